@@ -17,6 +17,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.attempts import parse_responder
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, ONCE, POOL, SERVER
 from nodegate.nodes.kinds.fields import optional_hash
+from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import encode_call, json_field
 
 T = TypeVar("T")
@@ -56,19 +57,18 @@ async def first_result(
 ) -> tuple[int, T | None]:
     """(number, result) of the first `attempt` whose result is not None, trying node numbers from `number` on. The next
     one starts when an attempt fails, or after `hedge_delay` seconds."""
-    tasks: dict[asyncio.Task[T | None], int] = {}
-    try:
-        for each in range(number, number + MAX_ATTEMPTS):
-            tasks[asyncio.create_task(attempt(each))] = each
-            done, _ = await asyncio.wait(tasks, timeout=hedge_delay, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                responder = tasks.pop(task)
-                if (result := task.result()) is not None:
+    numbers = range(number, number + MAX_ATTEMPTS)
+    with suppress(TimeoutError):
+        async with (
+            asyncio.timeout(MAX_ATTEMPTS * hedge_delay),
+            fan_out(attempt, numbers, hedge_delay=hedge_delay) as results,
+        ):
+            async for responder, result in results:
+                if result is not None:
                     return responder, result
-        return number, None
-    finally:
-        for task in tasks:
-            task.cancel()
+                if responder == numbers[-1]:  # any others hang
+                    break
+    return number, None
 
 
 class Response(NamedTuple):

@@ -10,6 +10,7 @@ import pytest
 from nodegate.common.model import ChangeKind, ServerState
 from nodegate.common.model.trust import Trust
 from nodegate.relay.members import Members
+from support import until
 from support.dataplane.dataplane_support import drained, http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, responding, rpc, rpc_pool
 
@@ -53,6 +54,19 @@ async def test_an_owners_nodes_make_no_quorum_but_add_to_that_of_a_trusted_node(
         assert (await pool.call(BALANCE))["error"]["message"].startswith("no quorum")
         pool.reset(RIGHT, FALSE, RIGHT)
         assert (await pool.call(BALANCE))["result"] == "0x1"
+
+
+async def test_a_quorum_read_is_charged_even_if_its_lane_lacks_the_first_voter() -> None:
+    async with rpc_pool("[methods.eth_getBalance]\nquorum = 2\n", size=4) as pool:
+        await set_owners(pool, node1="alice", node2="bob", node3="carol")
+        await pool.rig.do(ChangeKind.SET_STATE, drained(pool.rig.wanted["pool_main", "node0"]))
+        assert (await pool.call(BALANCE))["result"] == "0x1"
+
+        def costs() -> list[int]:
+            return [line["cost"] for line in pool.rig.lines() if line["method"] == BALANCE["method"]]
+
+        await until(lambda: len(costs()) == sum(pool.reached), what="all votes are logged")
+        assert len([cost for cost in costs() if cost]) == 1
 
 
 async def client_of(pool: RpcPool, index: int) -> str:

@@ -73,7 +73,8 @@ ANSWERED = "x-nodegate-answered"
 
 PICK = "x-nodegate-pick"
 """`SEED INDEX`: the call is for that node of its lane, counted from 0 in an order that depends on the seed. With
-` primary` appended, backups count only if there is no other node."""
+` primary` appended, backups count only if there is no other node. `0 0 =SERVER` names the node. If the lane has no such
+node, the response has this header with the number of nodes that it has, and the names of the first ones."""
 
 TRIED = "x-nodegate-tried"
 """A request's discarded attempts (`contract.attempts`). In a response, it asks the relay's executor for another one."""

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
+from typing import Any
 
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.decision import NO_ID, Decision
 from nodegate.haproxy.contract.headers import RESENT
+from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import OVER_BUDGET, result_of
 from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import OverBudget
@@ -103,7 +105,7 @@ def _is_accepted(response: bytes | bytearray, call_id: str) -> bool:
 
 
 async def _send_copies(
-    send: Callable[[int], Awaitable[tuple[str, bytes]]],
+    send: Callable[[int], Coroutine[Any, Any, tuple[str, bytes]]],
     call_id: str,
     nodes: int,
     trust: Trust,
@@ -113,24 +115,18 @@ async def _send_copies(
     """`send` a transaction to up to `nodes` distinct nodes. `accepted` gets the first confirmed success, or else b"".
     `reached` gets the nodes that have responded, and "" for a copy whose fate is in doubt."""
     senders: dict[bytes, list[str]] = {}
-
-    async def send_to(number: int) -> None:
-        node, response = await send(number)
-        reached.add(node)
-        if not _is_accepted(response, call_id) or accepted.done():
-            return
-        senders.setdefault(response, []).append(node)
-        if trust.confirms(senders[response]):
-            accepted.set_result(response)
-        else:
-            reached.add("")
-
+    numbers = range(1, MAX_ATTEMPTS_PER_NODE * nodes + 1)
     try:
-        number = 1
-        while len(reached - {""}) < nodes and number <= MAX_ATTEMPTS_PER_NODE * nodes:
-            numbers = range(number, number + nodes - len(reached - {""}))
-            await asyncio.gather(*map(send_to, numbers))
-            number = numbers.stop
+        async with fan_out(send, numbers, needed=lambda: nodes - len(reached - {""})) as responses:
+            async for _, (node, response) in responses:
+                reached.add(node)
+                if not _is_accepted(response, call_id) or accepted.done():
+                    continue
+                senders.setdefault(response, []).append(node)
+                if trust.confirms(senders[response]):
+                    accepted.set_result(response)
+                else:
+                    reached.add("")
     finally:
         if not accepted.done():
             accepted.set_result(b"")

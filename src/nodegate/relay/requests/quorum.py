@@ -17,6 +17,7 @@ from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decisi
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
 from nodegate.relay.announcements import announce_block, sessions_of
 from nodegate.relay.block_ids import LATEST
+from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
 from nodegate.relay.members import Members, MembersFile
 from nodegate.relay.memory.budget import OverBudget
@@ -24,9 +25,9 @@ from nodegate.relay.requests.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of
 from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.picks import lane_picks, named_pick
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 from nodegate.relay.requests.votes import at_block, newest_common, reads_latest, vote_of
-from nodegate.relay.tasks import cancel_all
 
 HEDGE_DELAY = 1.0
 """Seconds without a response after which a further node gets the call."""
@@ -62,8 +63,7 @@ _EVM_METHODS = ("eth_", "debug_", "trace_")
 @dataclass(slots=True)
 class _Round:
     """`groups` are the ids of the nodes by their vote, and `responses` has one for each vote. `picks` has the `PICK` of
-    each node. `refusal` is the gateway's response to one of the calls, if it has refused any for a limit. The round
-    `has_lost_node` if a call has got no response, or has reached another pick's node."""
+    each node. `refusal` is the gateway's response to one of the calls, if it has refused any for a limit."""
 
     needed: int
     trust: Trust
@@ -71,7 +71,6 @@ class _Round:
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
     picks: dict[str, str] = field(default_factory=dict)
     refusal: HttpResponse | None = None
-    has_lost_node: bool = False
 
     @property
     def voters(self) -> int:
@@ -83,6 +82,11 @@ class _Round:
         if self.winner is not None:
             return 0
         return max(1, self.needed - max(map(len, self.groups.values()), default=0))
+
+    @property
+    def room(self) -> int:
+        """The further votes that are allowed. With more, two results could both have a quorum."""
+        return 2 * self.needed - 1 - self.voters
 
     @property
     def winner(self) -> HttpResponse | None:
@@ -104,7 +108,6 @@ class _Round:
     def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
         # HAProxy goes on to another node if the chosen one refuses the connection.
         if node in self.picks:
-            self.has_lost_node = True
             return
         self.picks[node] = pick
         self.groups.setdefault(vote, []).append(node)
@@ -161,12 +164,9 @@ async def _decide(
     floor = floor_of(sender.request)
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
-    picks = _picks(members, 2 * needed - 1 + SPARE_NODES)
+    picks = await _picks(sender, decision, members, 2 * needed - 1 + SPARE_NODES)
     votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     decision = decision.without_cost()
-    if votes.winner is None and votes.has_lost_node and votes.refusal is None:
-        # A node has died meanwhile. That renumbers the others, so the picks may have missed one.
-        votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     voters = list(votes.picks.values())
     for repeat in range(MAX_REPEATS):
         if votes.winner is not None or len(votes.groups) < 2:
@@ -200,16 +200,15 @@ def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> 
     return pinned, [pick for pick, head in heads.items() if head.height >= common.height]
 
 
-def _picks(members: Members, count: int) -> list[str]:
-    """The `PICK` of each node to ask, in order. Trusted nodes come first, then one node of each owner with a vote."""
+async def _picks(sender: Sender, decision: Decision, members: Members, count: int) -> list[str]:
+    """The nodes to ask, in order. Trusted nodes come first, then one node of each owner with a vote. Raises OverBudget."""
     trust = members.trust
     if not trust.owners:
-        seed = random.randrange(1000)
-        return [f"{seed} {index}" for index in range(count)]
+        return (await lane_picks(sender, decision, random.randrange(1000)))[:count]
     nodes = random.sample(list(members.servers), len(members.servers))
     delegates = {names[0] for names in trust.by_owner(nodes).values()}
     nodes.sort(key=lambda node: (not trust.is_trusted(node), node not in delegates))
-    return [f"0 0 ={members.servers[node]}" for node in nodes[:MAX_NAMED_PICKS]]
+    return [named_pick(members.servers[node]) for node in nodes[:MAX_NAMED_PICKS]]
 
 
 def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decision:
@@ -237,47 +236,43 @@ async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> 
 async def _vote(
     sender: Sender, decision: Decision, body: bytes, votes: _Round, picks: Sequence[str]
 ) -> _Round:
-    """Call `votes.needed` of the nodes in `picks`, and more while they fail, are slow or disagree. At most `2 * needed - 1`
-    vote, so that two results cannot both have a quorum. Raises OverBudget."""
-    max_voters = 2 * votes.needed - 1
-    calls: dict[asyncio.Task[HttpResponse | None], str] = {}  # with their picks
-    started = 0
-    max_calls = len(picks)
-    is_slow = False
-    try:
-        while votes.lacking > 0:
-            wanted = min(max(votes.lacking, len(calls) + is_slow), max_voters - votes.voters)
-            while len(calls) < wanted and started < max_calls:
-                charged = decision.without_cost() if started else decision
-                pick = picks[started]
-                calls[asyncio.create_task(_call(sender, charged, body, pick))] = pick
-                started += 1
-            if not calls:
-                break
-            done, _ = await asyncio.wait(calls, timeout=HEDGE_DELAY, return_when=asyncio.FIRST_COMPLETED)
-            is_slow = not done
-            for call in done:
-                pick = calls.pop(call)
-                if (response := call.result()) is None:
-                    votes.has_lost_node = True
-                    continue
-                if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
-                    votes.refusal = response
-                    return votes  # only the first call is charged, so the others must not serve the client
-                if PICK not in response.headers:
-                    await _count(votes, pick, response, sender)
-                elif not votes.trust.owners:  # the lane has no further node
-                    max_calls = started
-    finally:
-        await cancel_all(calls)
+    """Call `votes.needed` of the nodes in `picks`, and more while they fail, are slow or disagree. Raises OverBudget."""
+    unpaid = [decision]
+
+    async def call(pick: str) -> HttpResponse | None:
+        charged = unpaid.pop() if unpaid else decision.without_cost()
+        try:
+            response = await sender.fetch(body, charged, {PICK: pick})
+        except OSError:
+            return None
+        if (
+            charged is decision and PICK in response.headers
+        ):  # the lane lacks this node, so nothing was charged
+            unpaid.append(decision)
+        return response
+
+    async with fan_out(
+        call,
+        picks,
+        needed=lambda: votes.lacking,
+        allowed=lambda: votes.room,
+        hedge_delay=HEDGE_DELAY,
+        is_lost=_is_lost,
+    ) as responses:
+        async for pick, response in responses:
+            if response is None:
+                continue
+            if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
+                votes.refusal = response
+                break  # only one call is charged, so the others must not serve the client
+            await _count(votes, pick, response, sender)
     return votes
 
 
-async def _call(sender: Sender, decision: Decision, body: bytes, pick: str) -> HttpResponse | None:
-    try:
-        return await sender.fetch(body, decision, {PICK: pick})
-    except OSError:
-        return None
+def _is_lost(response: HttpResponse | None) -> bool:
+    return response is None or (
+        response.status in UNAVAILABLE_STATUSES and response.headers.get(RULE) != "queue"
+    )
 
 
 async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sender) -> None:
@@ -286,8 +281,6 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
     start = bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
         votes.refusal = response
-    if response.status in UNAVAILABLE_STATUSES and response.headers.get(RULE) != "queue":
-        votes.has_lost_node = True
     if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:
         return
     if sender.guard.classify(response.status, start).outcome.is_fault:

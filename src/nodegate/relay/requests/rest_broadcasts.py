@@ -26,28 +26,32 @@ class RestBroadcasts:
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
         """Send the request to the decided number of nodes at once. Returns the first response with status 200, or else the
         one with the lowest status; None if the request has to go to a single node. Raises OverBudget."""
-        response = await self._broadcast(sender, decision, body)
+        tried: set[str] = set()
+        response = await self._broadcast(sender, decision, body, tried)
         if response is None or response.status < HTTPStatus.INTERNAL_SERVER_ERROR:
             return response
-        # The indices shift when a node fails or returns, so the first round may have skipped a healthy node.
-        return await self._broadcast(sender, decision.without_cost(), body)
+        return await self._broadcast(sender, decision.without_cost(), body, tried)
 
-    async def _broadcast(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
+    async def _broadcast(
+        self, sender: Sender, decision: Decision, body: bytes, tried: set[str]
+    ) -> HttpResponse | None:
+        """Prefers the nodes that are not in `tried`, and adds those that it takes."""
         assert decision.allowed is not None
         request = sender.request
         # HAProxy must not retry a copy on a node that gets its own.
         once = decision.without_retries()
-        lane = Lane(self._gateway, sender, once, backups=False)
+        lane = Lane(self._gateway, sender, once)
         headers = {"content-type": request.headers.get("content-type", "application/json")}
 
-        async def send_copy(lane: Lane, index: int) -> HttpResponse:
-            return await lane.send(index, request.method, request.raw_path, body, headers)
+        async def send_copy(lane: Lane, pick: str) -> HttpResponse:
+            return await lane.send(pick, request.method, request.raw_path, body, headers)
 
         try:
-            count = min(decision.allowed.nodes, await lane.size())
-            if count == 1:
+            picks = sorted(await lane.picks(backups=False), key=tried.__contains__)[: decision.allowed.nodes]
+            if len(picks) == 1:
                 return None
-            outcome = await lane.broadcast(self._tasks, count, len(body), send_copy, best_response)
+            tried.update(picks)
+            outcome = await lane.broadcast(self._tasks, picks, len(body), send_copy, best_response)
         except (RelayRefusal, OverBudget):
             return None  # the number of nodes may be a second old, and one node is better than none
         return await outcome

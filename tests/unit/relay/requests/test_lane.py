@@ -1,4 +1,4 @@
-"""Requests to the nodes of a lane by their index."""
+"""Requests to the nodes of a lane by their picks."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ from nodegate.haproxy.contract.decision import Decision, internal_call_line
 from nodegate.haproxy.contract.headers import CLIENT, CLIENT_NETWORK, ID, PICK, ROUTE
 from nodegate.relay.http.client import Client
 from nodegate.relay.memory.budget import MemoryBudget
+from nodegate.relay.requests.sender import Sender
 from nodegate.relay.requests.validators.lane import NO_NODE, Lane
 
 LOG_FIELDS = '"key":"-","method":"publish","class":"write","lane":"write","cost":1'
 
 
 async def lane_of_one_node(request: web.BaseRequest) -> web.Response:
-    """Responds as HAProxy does."""
+    """Responds as an HAProxy of 0.5.0 does, which names no nodes."""
     _, index = request.headers[PICK].split()
     return web.Response() if index == "0" else web.Response(status=NO_SUCH_NODE, headers={PICK: "1"})
 
@@ -35,11 +36,11 @@ async def test_a_request_for_a_node_that_has_left_the_lane_gets_503_and_not_hapr
     with tempfile.TemporaryDirectory() as directory, MemoryBudget().reserve("client") as reservation:
         await web.UnixSite(runner, f"{directory}/calls").start()
         gateway = Client(Path(directory, "calls"))
-        lane = Lane(gateway, Mock(request=Mock(headers=headers), reservation=reservation), decision)
-        size = await lane.size()
-        present = await lane.send(0, "POST", "/")
-        absent = await lane.send(1, "POST", "/")
+        lane = Lane(gateway, Sender(gateway, Mock(headers=headers, raw_path="/"), reservation), decision)
+        (pick,) = await lane.picks()
+        present = await lane.send(pick, "POST", "/")
+        absent = await lane.send("0 1", "POST", "/")
         gateway.close()
         await runner.cleanup()
-    assert (size, present.status, absent.status) == (1, 200, 503)
+    assert (present.status, absent.status) == (200, 503)
     assert json.loads(absent.body)["message"] == NO_NODE

@@ -41,13 +41,13 @@ class TwoNodes:
         self.requests: list[tuple[int, str, Any]] = []
         self._behaviour = behaviour
 
-    async def size(self) -> int:
-        return 2
+    async def picks(self) -> list[str]:
+        return ["0", "1"]
 
     async def send(
-        self, index: int, _: str, path: str, body: bytes = b"", *_args: Any, **_options: Any
+        self, pick: str, _: str, path: str, body: bytes = b"", *_args: Any, **_options: Any
     ) -> HttpResponse:
-        self.requests.append((index, path, json.loads(body or "null")))
+        self.requests.append((int(pick), path, json.loads(body or "null")))
         status, responder = self._behaviour(*self.requests[-1])
         document = json.dumps({"data": DATA.get(path), "message": "no"}).encode()
         return HttpResponse(status=status, headers={ANSWERED: str(responder)}, body=document)
@@ -90,9 +90,9 @@ async def test_a_block_from_another_node_than_the_prepared_one_is_discarded(stor
     assert await lane.produce(store) == (200, "1")
 
 
-async def test_a_node_that_was_skipped_because_indices_shifted_is_tried_too(store: RegistrationStore) -> None:
-    lane = TwoNodes(lambda node, *_: (500, node) if len(lane.requests) <= 2 else (200, 9))
-    assert await lane.produce(store) == (200, "9")
+async def test_nodes_that_have_all_failed_are_asked_once_more(store: RegistrationStore) -> None:
+    lane = TwoNodes(lambda node, *_: (500 if len(lane.requests) <= 2 else 200, node))
+    assert await lane.produce(store) == (200, "0")
 
 
 async def test_a_bad_block_request_goes_to_one_node_only(store: RegistrationStore) -> None:

@@ -44,7 +44,7 @@ FULL_BUFFER_FREE_BYTES = 1536
 """HAProxy stops reading before its buffer has less room than this: it reserves 1,024 bytes for rewriting headers."""
 
 NO_SUCH_NODE = 404
-"""The status for a request with `PICK` whose lane has too few nodes. In the response, that header has their number."""
+"""The status for a request with `PICK` whose lane lacks that node."""
 
 
 def lane_lines(

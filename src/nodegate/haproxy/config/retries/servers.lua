@@ -27,6 +27,7 @@ local servers = {}
 do
   local LIST_SECONDS = 1
   local MAX_UNCACHED = 16 -- servers in a lane
+  local MAX_LISTED = 32 -- names in a header
   local MASK = 0xffffffff
 
   function servers.is_up(f, backend, name)
@@ -147,9 +148,8 @@ do
     if best then txn:set_var(Var.AHEAD, best) end
   end)
 
-  -- txn.pick is `SEED INDEX`, or `SEED INDEX primary` to leave out backups while there are other nodes. Sets txn.pinned; if
-  -- the lane has too few nodes that are not in txn.tried, txn.pick becomes their number instead. `0 0 =SERVER` names
-  -- the node.
+  -- Sets txn.pinned to the node that txn.pick asks for, among those that are not in txn.tried. Without such a node, txn.pick
+  -- becomes the value for the response. contract/headers.py describes both.
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
     local seed, index, tier = match(txn:get_var(Var.PICK), "^(%d+) (%d+) ?(%S*)$")
     local named, pool = match(tier, "^=(.+)"), txn:get_var(Var.POOL)
@@ -162,6 +162,9 @@ do
       table.remove(untried)
     end
     local server = untried[tonumber(index) + 1]
-    if server then txn:set_var(Var.PINNED, server.name) else txn:set_var(Var.PICK, tostring(#untried)) end
+    if server then return txn:set_var(Var.PINNED, server.name) end
+    local words = { #untried }
+    for number = 1, math.min(#untried, MAX_LISTED) do words[number + 1] = untried[number].name end
+    txn:set_var(Var.PICK, concat(words, " "))
   end)
 end

@@ -17,15 +17,14 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, Read, receive
 from nodegate.relay.requests.executor import decision_header
 from nodegate.relay.requests.parsed import admitted
+from nodegate.relay.requests.picks import lane_picks
 from nodegate.relay.requests.sender import Sender, call_headers
 from nodegate.relay.tasks import BackgroundTasks
 
 NO_NODE = "no node for validators can take the request now, try again soon"
 
-_BEYOND_ANY_LANE = 1_000_000
-
 Copies = Sequence[asyncio.Task[HttpResponse]]
-SendCopy = Callable[["Lane", int], Coroutine[Any, Any, HttpResponse]]
+SendCopy = Callable[["Lane", str], Coroutine[Any, Any, HttpResponse]]
 Conclude = Callable[[Copies], Coroutine[Any, Any, HttpResponse]]
 
 
@@ -44,88 +43,65 @@ def error_response(status: int, message: str) -> HttpResponse:
 
 
 class Lane:
-    """The nodes that serve the lane of `decision`, numbered from 0 in an order that depends on the client. Responses
-    count against the reservation of `sender`. The client is charged once, for the first request that is not `free`. Without `backups`, those
-    are left out while there are other nodes."""
+    """The nodes that serve the lane of `decision`. Responses count against the reservation of `sender`. The client is
+    charged once, for the first request that is not `free`."""
 
-    def __init__(
-        self,
-        gateway: Client,
-        sender: Sender,
-        decision: Decision,
-        *,
-        backups: bool = True,
-    ) -> None:
-        request = sender.request
+    def __init__(self, gateway: Client, sender: Sender, decision: Decision) -> None:
         self._gateway = gateway
-        self._bill = sender.bill
-        self._headers = request.headers
-        self._decision = admitted(decision, request)
+        self._sender = sender
+        self._decision = admitted(decision, sender.request)
         self.reservation = sender.reservation
-        self._seed = zlib.crc32(request.headers[CLIENT_NETWORK].encode())
-        self._tier = "" if backups else " primary"
 
     async def broadcast(
-        self, tasks: BackgroundTasks, count: int, body_size: int, send: SendCopy, conclude: Conclude
+        self, tasks: BackgroundTasks, picks: Sequence[str], body_size: int, send: SendCopy, conclude: Conclude
     ) -> Awaitable[HttpResponse]:
-        """Start to `send` a copy of a body to each of the first `count` nodes, and return what `conclude` will make of
+        """Start to `send` a copy of a body to each of these nodes, and return what `conclude` will make of
         them. All of that goes on in `tasks` if the client leaves, with memory of its own. Raises OverBudget."""
         lane = copy.copy(self)
         lane.reservation = self.reservation.budget.reserve(self.reservation.client)
-        await lane.reservation.grow(body_size + count * REQUEST_BYTES)
-        copies = [tasks.start(send(lane, index)) for index in range(count)]
+        await lane.reservation.grow(body_size + len(picks) * REQUEST_BYTES)
+        copies = [tasks.start(send(lane, pick)) for pick in picks]
         outcome = tasks.start(conclude(copies))
         everything = asyncio.gather(outcome, *copies, return_exceptions=True)
         everything.add_done_callback(lambda _: lane.reservation.release())
         return asyncio.shield(outcome)
 
-    async def size(self) -> int:
-        """The number of nodes. Raises RelayRefusal if there is none."""
-        response = await self._exchange(self._decision.without_cost(), _BEYOND_ANY_LANE, "GET", "/")
-        if not (size := int(response.headers.get(PICK, 0))):
+    async def picks(self, *, backups: bool = True) -> list[str]:
+        """As `lane_picks`, in an order that depends on the client. Raises RelayRefusal if the lane has no node."""
+        seed = zlib.crc32(self._sender.request.headers[CLIENT_NETWORK].encode())
+        if not (picks := await lane_picks(self._sender, self._decision, seed, backups=backups)):
             raise RelayRefusal("no-node", HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
-        return size
+        return picks
 
     async def send(
         self,
-        index: int,
+        pick: str,
         method: str,
         target: str,
-        body: bytes | None = None,
+        body: bytes = b"",
         headers: Mapping[str, str] | None = None,
         *,
         free: bool = False,
     ) -> HttpResponse:
-        """Send a request with the client's and these lower-case `headers` to node `index`, and read the whole response.
-        If that node has just failed, another one may respond: see `ANSWERED`. If the lane has shrunk and has no such
-        node, the status is 503. Raises OverBudget."""
+        """Send a request with the client's and these lower-case `headers` to a node, and read the whole response.
+        If that node has just failed, another one may respond: see `ANSWERED`. If it has left the lane, the status is 503.
+        Raises OverBudget."""
         decision = self._decision
         if free:
             decision = decision.without_cost()
         else:
             self._decision = decision.without_cost()
-        response = await self._exchange(decision, index, method, target, body, headers)
+        fields = call_headers(self._sender.request.headers) | decision_header(decision)
+        fields |= {PICK: pick, **(headers or {})}
+        try:
+            reply = await self._gateway.request(method, target, fields.items(), body, reuse=False)
+            self._sender.bill.add(reply.headers.pop(CHARGED, ""))
+            response = await receive(reply, self.reservation, Read.WHOLE)
+        except OSError:
+            return error_response(HTTPStatus.BAD_GATEWAY, errors.MESSAGES[HTTPStatus.BAD_GATEWAY])
         if PICK in response.headers:
             return error_response(HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
         return response
-
-    async def _exchange(
-        self,
-        decision: Decision,
-        index: int,
-        method: str,
-        target: str,
-        body: bytes | None = None,
-        headers: Mapping[str, str] | None = None,
-    ) -> HttpResponse:
-        own = call_headers(self._headers) | decision_header(decision)
-        own |= {PICK: f"{self._seed} {index}{self._tier}", **(headers or {})}
-        try:
-            reply = await self._gateway.request(method, target, own.items(), body or b"", reuse=False)
-            self._bill.add(reply.headers.pop(CHARGED, ""))
-            return await receive(reply, self.reservation, Read.WHOLE)
-        except OSError:
-            return error_response(HTTPStatus.BAD_GATEWAY, errors.MESSAGES[HTTPStatus.BAD_GATEWAY])
 
 
 async def best_response(copies: Copies) -> HttpResponse:

@@ -6,7 +6,6 @@ are asked if the first one fails or is slow.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.headers import ANSWERED
+from nodegate.relay.fan_out import fan_out
 from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, error_response
 from nodegate.relay.validators.formats import (
@@ -66,38 +66,24 @@ class Proposal:
 
     async def produce(self) -> HttpResponse:
         """The first block, or else an error. Raises RelayRefusal and OverBudget."""
-        response = await self._ask_each_node()
-        if response.status < HTTPStatus.INTERNAL_SERVER_ERROR:
-            return response
-        # The indices shift when a node fails or returns, so the first round may have skipped a healthy node.
-        return await self._ask_each_node()
-
-    async def _ask_each_node(self) -> HttpResponse:
-        untried = list(range(min(await self._lane.size(), MAX_NODES)))
-        attempts: set[asyncio.Task[HttpResponse]] = set()
+        picks = await self._lane.picks()
         errors: list[HttpResponse] = []
-        try:
-            while untried or attempts:
-                if untried:
-                    attempts.add(asyncio.create_task(self._attempt(untried.pop(0))))
-                done, attempts = await asyncio.wait(
-                    attempts, timeout=HEDGE_DELAY, return_when=asyncio.FIRST_COMPLETED
-                )
-                for attempt in done:
-                    response = attempt.result()
-                    if response.status == HTTPStatus.OK:
-                        return replace(response, headers={**response.headers, **_UNCOMPRESSED})
-                    errors.append(response)
-                    if response.status in _CLIENT_ERRORS:
-                        untried.clear()
-        finally:
-            for attempt in attempts:
-                attempt.cancel()
+        async with fan_out(
+            self._attempt,
+            picks[:MAX_NODES],
+            allowed=lambda: 0 if any(each.status in _CLIENT_ERRORS for each in errors) else MAX_NODES,
+            hedge_delay=HEDGE_DELAY,
+            is_lost=lambda response: response.status >= HTTPStatus.INTERNAL_SERVER_ERROR,
+        ) as responses:
+            async for _, response in responses:
+                if response.status == HTTPStatus.OK:
+                    return replace(response, headers={**response.headers, **_UNCOMPRESSED})
+                errors.append(response)
         # A node's own error says more than the gateway's.
         return next((each for each in errors if ANSWERED in each.headers), errors[0])
 
-    async def _attempt(self, index: int) -> HttpResponse:
-        preparations = await self._prepare(index)
+    async def _attempt(self, pick: str) -> HttpResponse:
+        preparations = await self._prepare(pick)
         if preparations and (last := preparations[-1]).status != HTTPStatus.OK:
             reason = error_message(last.status, last.body)
             message = f"no block was built, because the node did not accept the fee recipient ({reason})"
@@ -105,9 +91,9 @@ class Proposal:
         preferences = await self._read(PROPOSER_PREFERENCES)
         # A node that already has them may reject them.
         await self._post(
-            index, PROPOSER_PREFERENCES, [each for each in preferences if each.last_slot == self._slot]
+            pick, PROPOSER_PREFERENCES, [each for each in preferences if each.last_slot == self._slot]
         )
-        response = await self._lane.send(index, "GET", self._target)
+        response = await self._lane.send(pick, "GET", self._target)
         builder = response.headers.get(ANSWERED)
         if response.status == HTTPStatus.OK and any(
             each.headers.get(ANSWERED) != builder for each in preparations
@@ -115,41 +101,41 @@ class Proposal:
             return error_response(HTTPStatus.SERVICE_UNAVAILABLE, "the node failed before it built the block")
         return response
 
-    async def _prepare(self, index: int) -> list[HttpResponse]:
+    async def _prepare(self, pick: str) -> list[HttpResponse]:
         """Send all fee recipients if there are few, and otherwise the proposer's. Returns as `_post` does."""
         few = await self._read(FEE_RECIPIENTS, limit=MAX_WITHOUT_LOOKUP + 1)
         if len(few) <= MAX_WITHOUT_LOOKUP:
-            responses = await self._post(index, FEE_RECIPIENTS, few)
+            responses = await self._post(pick, FEE_RECIPIENTS, few)
             # A rejection may be due to another validator's item.
             if not responses or responses[-1].status != HTTPStatus.BAD_REQUEST:
                 return responses
-        needed = await self._read(FEE_RECIPIENTS, key=await self._proposer(index))  # all, if it is unknown
+        needed = await self._read(FEE_RECIPIENTS, key=await self._proposer(pick))  # all, if it is unknown
         with self._lane.reservation.budget.reserve(self._lane.reservation.client) as reservation:
             await reservation.grow(len(needed) * FEE_RECIPIENT_BYTES, within=0)
-            return await self._post(index, FEE_RECIPIENTS, needed)
+            return await self._post(pick, FEE_RECIPIENTS, needed)
 
-    async def _proposer(self, index: int) -> str | None:
+    async def _proposer(self, pick: str) -> str | None:
         """The index of the slot's proposer, in the view of the node that will build the block."""
         try:
-            spec = await self._get(index, "/eth/v1/config/spec")
+            spec = await self._get(pick, "/eth/v1/config/spec")
             epoch = self._slot // int(spec["SLOTS_PER_EPOCH"])
-            duties = await self._get(index, f"/eth/v1/validator/duties/proposer/{epoch}")
+            duties = await self._get(pick, f"/eth/v1/validator/duties/proposer/{epoch}")
             proposers = {int(duty["slot"]): int(duty["validator_index"]) for duty in duties}
             return str(proposers[self._slot])
         except (ValueError, KeyError, TypeError, ZeroDivisionError):
             return None
 
-    async def _get(self, index: int, path: str) -> Any:
+    async def _get(self, pick: str, path: str) -> Any:
         """The `data` of a response. Raises ValueError, KeyError or TypeError if it has none."""
-        response = await self._lane.send(index, "GET", path, headers=_ACCEPT_JSON, free=True)
+        response = await self._lane.send(pick, "GET", path, headers=_ACCEPT_JSON, free=True)
         return json.loads(response.body)["data"]
 
-    async def _post(self, index: int, topic: Topic, registrations: list[Registration]) -> list[HttpResponse]:
+    async def _post(self, pick: str, topic: Topic, registrations: list[Registration]) -> list[HttpResponse]:
         """The responses to the requests for these, up to the first error."""
         headers = {**_ACCEPT_JSON, **topic.headers}
         responses = []
         for body in batches(registrations):
-            responses.append(await self._lane.send(index, "POST", topic.path, body, headers, free=True))
+            responses.append(await self._lane.send(pick, "POST", topic.path, body, headers, free=True))
             if responses[-1].status != HTTPStatus.OK:
                 break
         return responses

@@ -47,21 +47,21 @@ class Registrar:
             raise _refusal("registration-limit", f"{MAX_BODY_MIB} MiB per request")
         await lane.reservation.grow(PARSED_SIZE_FACTOR * len(body))
         registrations = await self._validated(scope, content_type, body)
-        size = await lane.size()
+        picks = await lane.picks()
         is_ssz = content_type == SSZ and scope.topic.ssz is not None
 
-        async def send_copy(lane: Lane, index: int) -> HttpResponse:
+        async def send_copy(lane: Lane, pick: str) -> HttpResponse:
             if not is_ssz:
-                return await lane.send(index, "POST", scope.topic.path, body)
-            response = await lane.send(index, "POST", scope.topic.path, body, {"content-type": SSZ})
+                return await lane.send(pick, "POST", scope.topic.path, body)
+            response = await lane.send(pick, "POST", scope.topic.path, body, {"content-type": SSZ})
             if response.status not in _SSZ_UNSUPPORTED:
                 return response
             as_json = json_body(each.item for each in registrations)
-            return await lane.send(index, "POST", scope.topic.path, as_json)
+            return await lane.send(pick, "POST", scope.topic.path, as_json)
 
         # It goes on if the client leaves, or nodes could have newer registrations than the store.
         conclude = partial(self._conclude, scope, registrations)
-        outcome = await lane.broadcast(self._tasks, size, len(body), send_copy, conclude)
+        outcome = await lane.broadcast(self._tasks, picks, len(body), send_copy, conclude)
         return await outcome
 
     async def _validated(self, scope: Scope, content_type: str, body: bytes) -> list[Registration]:
