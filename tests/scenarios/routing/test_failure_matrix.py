@@ -33,11 +33,19 @@ ERRORS = {
     "unsupported": {"code": -32601, "message": "Method not found"},
     "compressed": {"code": -32601, "message": "Method not found"},
 }
+OWN_FAULTS = {
+    "transaction": {"code": -28, "message": "Loading block index..."},
+    "query": {"code": -32603, "message": "Internal error", "data": "could not find results for height #5"},
+}
+"""By read, in place of `internal`: Bitcoin and CometBFT nodes also return its code for a client's mistake."""
+
 READS = {
     "nonce": rpc("eth_getTransactionCount", ADDRESS, "latest"),
     "proof": rpc("eth_getProof", ADDRESS, [], "latest"),
     "logs": rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x2"}),
     "balance": rpc("iotax_getBalance", "0x" + "11" * 32),
+    "transaction": rpc("getrawtransaction", "11" * 32),
+    "query": rpc("abci_query", "/store", "ab"),
 }
 RAW = bytes.fromhex("02" + "ab" * 60)
 TRANSACTION = rpc("eth_sendRawTransaction", "0x" + RAW.hex())
@@ -68,7 +76,7 @@ class Cell:
     def is_streamed_by_haproxy(self) -> bool:
         """The node fails after HAProxy has begun to forward its response, and the relay does not have the request."""
         fails_late = self.failure.startswith("broken") or (self.is_batch and self.failure in ERRORS)
-        is_held = self.read == "logs" or (self.read == "proof" and self.is_batch)
+        is_held = self.read == "logs" or (self.read in {"proof", "transaction", "query"} and self.is_batch)
         in_haproxy = not self.over_websocket and self.padding < REQUEST_PADDING[-1] and not is_held
         return fails_late and in_haproxy and self.response_bytes == LARGE
 
@@ -101,6 +109,8 @@ class Cell:
         return self._failed(body, request) if fails else http(body)
 
     def _error(self, *, fails: bool) -> dict[str, Any] | None:
+        if fails and self.failure == "internal" and self.read in OWN_FAULTS:
+            return OWN_FAULTS[self.read]
         if fails:
             return ERRORS.get(self.failure)
         was_passed_on = self.is_transaction and self.failure not in {"unsupported", "compressed"}
@@ -164,6 +174,8 @@ def billed_calls(rig: PolicyRig) -> int:
         ("evm", "logs", "auto"),
         ("evm", "proof", "auto"),
         ("rebased", "balance", "auto"),
+        ("bitcoin", "transaction", "auto"),
+        ("cometbft", "query", "auto"),
     ],
 )
 async def test_a_second_node_serves_the_call_and_it_is_billed_once(

@@ -1,4 +1,4 @@
-"""Gives the relay's executor the reads whose responses HAProxy could not replace: log ranges, and batches of chain data
+"""Gives the relay's executor the reads whose responses HAProxy could not replace: log ranges, and batches of items
 or heavy calls.
 
 The guard marks them with `Route.HELD`. They are complete without the relay, so they go straight to a lane while it is busy,

@@ -120,6 +120,12 @@ pub const Method = struct {
     pub fn isChainData(self: *const Method) bool {
         return self.persist != null and self.height != null;
     }
+
+    /// True if a few of its results may fill HAProxy's buffer. Lookups of state, such as balances, are mostly small.
+    pub fn mayBeLarge(self: *const Method) bool {
+        const returns_item = self.isChainData() or (self.lookup and self.state == null);
+        return returns_item or std.mem.eql(u8, self.class, "heavy");
+    }
 };
 pub const Header = struct {
     name: []const u8,

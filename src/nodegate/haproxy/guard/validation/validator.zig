@@ -94,7 +94,7 @@ pub const Totals = struct {
     any_cached: bool = false,
     blocks: blocks.Blocks = .{},
     finalized: bool = false,
-    /// Some call returns blocks, transactions, receipts or logs, or is a heavy one, such as a contract call.
+    /// See `Method.mayBeLarge`.
     may_be_large: bool = false,
     count: i64 = 0,
 
@@ -398,7 +398,7 @@ pub const Validator = struct {
         totals.any_cached = totals.any_cached or cached;
         totals.ms = @max(totals.ms, method.ms);
         totals.finalized = totals.finalized or call.finalized;
-        totals.may_be_large = totals.may_be_large or method.isChainData() or eql(method.class, "heavy");
+        totals.may_be_large = totals.may_be_large or method.mayBeLarge();
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
         if (call.blocks.lane) |lane| {
             const needs_archive = totals.blocks.lane != null and eql(totals.blocks.lane.?, self.policy.archive_lane);
