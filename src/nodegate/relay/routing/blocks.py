@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from nodegate.relay.routing import faults
-from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, Case, Unavailable
+from nodegate.relay.routing.case import SHORT_WAIT, Case, Unavailable
 from nodegate.relay.routing.record import Node
 
 
@@ -38,8 +38,7 @@ async def await_block(case: Case) -> None:
     # Without any node, HAProxy's own error says more. In a lane of other third parties, the response is checked.
     if not case.record.text.lane_size or (case.record.text.has_third_parties and not lane_nodes(case)):
         return
-    deadline = case.gateway.now() + LOOK_DEADLINE
-    for look, delay in enumerate(LOOK_DELAYS):
+    for look, delay in enumerate(case.delays(SHORT_WAIT)):
         await case.pause(delay)
         nodes = lane_nodes(case)
         nodes = [node for node in nodes if node.server in case.serving] or nodes
@@ -47,7 +46,7 @@ async def await_block(case: Case) -> None:
             case.ahead = server
             return
         # An implausible block is not waited for. One node is asked, because a development chain may leap.
-        if not nodes or case.gateway.now() > deadline or (look and not case.record.text.is_plausible):
+        if not nodes or (look and not case.record.text.is_plausible):
             break
         server = nodes[(case.turn + look) % len(nodes)].server
         if await case.probe(server, case.required_block):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import random
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from http import HTTPStatus
+from itertools import chain, repeat
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -25,10 +26,13 @@ from nodegate.relay.routing.record import Node, Record, parse_record
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
 LOOK_DELAYS = (0.0, 0.0, 0.02, 0.05, 0.1, 0.2, 0.3, 0.4, 0.4, 0.5)
-"""Seconds before each look for a block: two in all."""
+"""Seconds before each look at the nodes. The last one repeats."""
 
-LOOK_DEADLINE = 2.5
-"""Seconds after which no further look starts, because slow nodes have used up the time."""
+SHORT_WAIT = 2.0
+"""Seconds to wait for something that may never come, such as a block that no node is known to have."""
+
+MAX_WAIT = 5.0
+"""Seconds for all waits of one referral together. Most client libraries give up after ten."""
 
 PROBE_INTERVAL = 0.1
 """Seconds between two probes of one node for one block, however many requests wait."""
@@ -92,6 +96,7 @@ class Case:
         if referral.own_node:
             number, height, server = referral.own_node.split(" ")
             self.own = OwnNode(int(number), int(height), server)
+        self._deadline = gateway.now() + MAX_WAIT
         self._named = {referral.server, referral.pinned, self.ahead, *self.serving} - {""}
 
     @cached_property
@@ -167,6 +172,15 @@ class Case:
     async def any_node_has(self, block: int) -> bool:
         record = parse_record(await self.gateway.read_record(replace(self._query(), block=block)))
         return any(node.has(Flag.HAS_BLOCK) for node in record.by_block)
+
+    def delays(self, seconds: float) -> Iterator[float]:
+        """The `pause` before each look of a wait that lasts this long, or until the referral's deadline."""
+        end = min(self.gateway.now() + seconds, self._deadline)
+        for delay in chain(LOOK_DELAYS, repeat(LOOK_DELAYS[-1])):
+            left = end - self.gateway.now()
+            if delay and left <= 0:
+                return
+            yield min(delay, left) if delay else 0.0
 
     async def pause(self, seconds: float) -> None:
         if seconds:

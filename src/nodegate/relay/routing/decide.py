@@ -12,13 +12,13 @@ from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Action, Cause, Instruction
 from nodegate.relay.jsonrpc import encode_call, json_field, to_bytes
 from nodegate.relay.routing import blocks, faults, floors, history, logs, lookups, selection, steps
-from nodegate.relay.routing.case import Case, OwnNode, Unavailable
+from nodegate.relay.routing.case import MAX_WAIT, Case, OwnNode, Unavailable
 from nodegate.relay.routing.ports import NodeRequest
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
 
-HURRIED_LOOKS = 6
-"""While HAProxy inspects a response for at most two seconds: 0.4 s."""
+HURRIED_WAIT = 0.4
+"""Seconds, while HAProxy inspects a response for at most two."""
 
 TRANSACTION_TIMEOUT = 10.0
 
@@ -96,9 +96,7 @@ async def _after_older(case: Case) -> Instruction:
     if case.unindexed and floors.best_node(case) is None:
         # The nodes that were slow or late at the check of their logs may have the floor, so they are checked again.
         return await steps.take(case, Step(RetryReason.OLDER, refusal=floors.no_floor(case)))
-    node = await (
-        floors.await_floor(case, HURRIED_LOOKS) if referral.is_hurried else floors.await_floor(case)
-    )
+    node = await floors.await_floor(case, HURRIED_WAIT if referral.is_hurried else MAX_WAIT)
     if node is None:
         return (
             Instruction(action=Action.DEFER) if referral.is_hurried else steps.refuse(floors.no_floor(case))

@@ -100,7 +100,8 @@ def node_after(case: Case, fault: RetryReason) -> Node | None:
     nodes = candidates(case)
     if fault is RetryReason.PRUNED:
         nodes.sort(key=lambda node: not node.has(Flag.LEAST_PRUNED))
-    if not nodes and fault not in BLAMELESS:
-        # The "not found" of a node that was only behind is better than an error.
+    # The "not found" of a node that was only behind is better than an error. But if it is still behind, the request
+    # must be able to come back, or the client would get neither response.
+    if not nodes and fault not in BLAMELESS and may_retry(case, RetryReason.OLDER):
         nodes = candidates(case, may_return=True)
     return nodes[0] if nodes else None

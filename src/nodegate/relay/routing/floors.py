@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, Case
+from nodegate.relay.routing.case import MAX_WAIT, SHORT_WAIT, Case
 from nodegate.relay.routing.record import Node
 
 MAX_ASKS = 3
@@ -97,22 +97,28 @@ async def with_floor(case: Case, servers: Sequence[str]) -> list[str]:
     return among(has_floor=True)
 
 
-async def await_floor(case: Case, looks: int = len(LOOK_DELAYS)) -> Node | None:
-    """A node with the floor, if there is one within this many looks. One that has failed the request is taken only at the
-    last of them. Renews the ticket."""
-    deadline = case.gateway.now() + LOOK_DEADLINE
+async def await_floor(case: Case, seconds: float = MAX_WAIT) -> Node | None:
+    """A node with the floor, if there is one in time. Renews the ticket.
+
+    After `SHORT_WAIT`, any such node will do, even one that has failed the request. The wait then goes on only while the
+    floor is held, and no longer releases it: waiting must not turn an error into an older result."""
+    short_end = case.gateway.now() + SHORT_WAIT
     node = None
-    for look, delay in enumerate(LOOK_DELAYS[:looks]):
+    for look, delay in enumerate(case.delays(seconds)):
+        is_overdue = case.gateway.now() >= short_end
         await case.pause(delay)
-        needs_home = _needs_home(case, look)
+        needs_home = not is_overdue and _needs_home(case, look)
         # If the floor is an orphan, only a higher head shows that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
         servers = _servers_to_ask(case, look, only_preferred=look == 0 or needs_home)
         await _probe_all(case, servers, None if asks_for_head else case.record.height)
         node = await _best_after_closing(case)
-        if look >= _PATIENT_LOOKS:
+        if look >= _PATIENT_LOOKS and not is_overdue:
             node = node or await _best_after_release(case)
-        if case.gateway.now() > deadline or (node and _is_final(case, node, needs_home=needs_home)):
+        if node and _is_final(case, node, needs_home=needs_home):
+            break
+        is_worth_waiting = node is None and case.record.is_held and usable_nodes(case)
+        if case.gateway.now() >= short_end and not is_worth_waiting:
             break
     case.ticket = case.record.ticket
     return node
@@ -131,8 +137,7 @@ def _needs_home(case: Case, look: int) -> bool:
     """Read-your-writes: other nodes may lack the client's write, so they serve only if its own does not catch up."""
     if (home := home_of(case)) is None:
         return False
-    is_last = look == len(LOOK_DELAYS) - 1
-    return (case.record.is_writing and not is_last) or (not home.is_trusted and look < THIRD_PARTY_LOOKS)
+    return case.record.is_writing or (not home.is_trusted and look < THIRD_PARTY_LOOKS)
 
 
 def _is_final(case: Case, node: Node, *, needs_home: bool) -> bool:

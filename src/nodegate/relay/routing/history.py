@@ -13,8 +13,9 @@ from nodegate.haproxy.contract.headers import PICK, SOURCE
 from nodegate.haproxy.contract.referrals import NOT_FOUND, Action, Flag, Instruction
 from nodegate.relay.jsonrpc import json_object, to_bytes
 from nodegate.relay.requests import iri_transactions
+from nodegate.relay.requests.picks import named_pick
 from nodegate.relay.routing import faults, steps
-from nodegate.relay.routing.case import LOOK_DELAYS, Case
+from nodegate.relay.routing.case import MAX_WAIT, Case
 from nodegate.relay.routing.steps import Step
 
 NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
@@ -67,7 +68,7 @@ async def _fill_transactions(case: Case) -> Instruction | None:
         return response and (response.headers.get(SOURCE, ""), response.body or b"")
 
     others = (node for node in case.members.values() if node.server != referral.server)
-    picks = [f"0 0 ={node.server}" for node in others if node.has(Flag.IN_HISTORY) and node.is_trusted]
+    picks = [named_pick(node.server) for node in others if node.has(Flag.IN_HISTORY) and node.is_trusted]
     trust = case.gateway.trust(referral.pool)
     call = json_object(referral.body or b"")
     transactions = await iri_transactions.completed(call, referral.text, picks, fetch, trust)
@@ -87,10 +88,13 @@ async def find_old_item(case: Case) -> Instruction | None:
     """The instruction for a pruned node's "not found"; None if it is not pruned, or a least-pruned one lacks the item too."""
     if not case.referral.lacks_old_item or case.responder.has(Flag.LEAST_PRUNED) or _lacking_member(case):
         return None
-    members = [node for node in faults.candidates(case) if node.has(Flag.LEAST_PRUNED)]
-    if not members or not faults.may_retry(case, RetryReason.BEHIND):
+    nodes = faults.candidates(case)
+    if not nodes or not faults.may_retry(case, RetryReason.BEHIND):
         return steps.refuse(NO_HISTORY)
-    return await steps.take(case, Step(RetryReason.BEHIND, Advice(members[0].server), NO_HISTORY))
+    # Without a least-pruned node, another one may still have the item: it may be in a block that has just arrived.
+    ahead = case.referral.alternatives.split()
+    best = max(nodes, key=lambda node: (node.has(Flag.LEAST_PRUNED), str(node.id) in ahead))
+    return await steps.take(case, Step(RetryReason.BEHIND, Advice(best.server), NO_HISTORY))
 
 
 async def await_history(case: Case) -> Instruction | None:
@@ -110,7 +114,7 @@ async def await_history(case: Case) -> Instruction | None:
         return None
     newest = max([(await case.ask(server)).height or 0 for server in unable])
     refusal = f"the nodes with the oldest data have not caught up with block {newest}, try again soon"
-    for delay in LOOK_DELAYS:
+    for delay in case.delays(MAX_WAIT):
         await case.pause(delay)
         if (height := (await case.ask(member)).height) is None:
             break

@@ -17,7 +17,7 @@ from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sender import parse_heights
 from nodegate.relay.routing import floors
 from nodegate.relay.routing.blocks import lane_nodes
-from nodegate.relay.routing.case import Case, Unavailable
+from nodegate.relay.routing.case import MAX_WAIT, Case, Unavailable
 from nodegate.relay.subscriptions.block_logs import IndexState
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
@@ -31,11 +31,12 @@ MAX_NODES = 16
 HASH_CHARACTERS = 18
 """Of a hash in an advice."""
 
-RETRY_DELAYS = (0.1, 0.1, 0.2, 0.2, 0.4, 0.5, 0.5, 0.5)
-PREFERRED_LOOKS = 3
+MIN_DELAY = 0.1
+"""Seconds between two checks, each of which costs the nodes several calls."""
+
+PREFERRED_LOOKS = 4
 """Until nodes in reserve and backups are checked too: 0.4 s."""
 
-DEADLINE = 2.5
 NODE_TIMEOUT = 2.0
 
 REUSE = 0.1
@@ -73,15 +74,12 @@ async def await_logs(case: Case) -> None:
     if (last := _last_block(case)) is None:
         return
     block, end = last
-    deadline = case.gateway.now() + DEADLINE
     await case.find_own_node()
-    for look, delay in enumerate(RETRY_DELAYS):
+    for look, delay in enumerate(case.delays(MAX_WAIT)):
+        await case.pause(max(delay, MIN_DELAY) if look else 0)
         if (awaited := await _route(case, block, end, takes_any=look >= PREFERRED_LOOKS)) is None:
             return
         block = awaited
-        if case.gateway.now() + delay > deadline:
-            break
-        await case.pause(delay)
     raise Unavailable(NOT_INDEXED)
 
 

@@ -10,7 +10,7 @@ from nodegate.haproxy.contract.attempts import Advice, Attempt
 from nodegate.haproxy.contract.headers import GRADES
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, Case
+from nodegate.relay.routing.case import SHORT_WAIT, Case
 from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.record import Node
 from nodegate.relay.routing.steps import Step
@@ -136,8 +136,7 @@ async def settle_branches(case: Case) -> Instruction:
     finder = case.referral.server
     again = Step(RetryReason.OLDER, Advice(finder), UNDECIDED)
     is_first = Attempt(finder, RetryReason.OLDER, case.found) not in case.attempts
-    deadline = case.gateway.now() + LOOK_DEADLINE
-    for delay in LOOK_DELAYS:
+    for delay in case.delays(SHORT_WAIT):
         await case.pause(delay)
         await floors.close_reads(case, finder)
         found = await _position(case, finder)
@@ -152,8 +151,6 @@ async def settle_branches(case: Case) -> Instruction:
             return await steps.take(case, Step(RetryReason.BEHIND, Advice(node.server), UNDECIDED))
         if node.server == finder or found > (other[0], False):
             return await steps.take(case, again)
-        if case.gateway.now() > deadline:
-            break
     return steps.refuse(UNDECIDED)
 
 

@@ -80,6 +80,22 @@ async def test_an_older_response_is_checked_again_once_the_clients_other_reads_a
     assert not lane.open_reads
 
 
+async def test_a_detour_does_not_count_as_a_failure_of_the_node_that_it_returns_to() -> None:
+    lane = lane_of(2, floor=HEAD + 1)
+    lane.nodes[0].imports_at = 0.1
+    lane.nodes[0].result = LARGE
+    detour = await lane.refer(Cause.OLDER, server="n0", is_whole=False, tried="n1=internal")
+    assert (detour.action, detour.steered_to) == (Action.RETRY, "-")
+
+
+@pytest.mark.parametrize(("older", "action"), [(1, Action.RETRY), (faults.MAX_OLDER, Action.PROCEED)])
+async def test_a_request_that_alternates_with_a_lagging_node_ends_at_the_one_that_is_current(
+    older: int, action: Action
+) -> None:
+    tried = " ".join(["n0=missing n1=older"] * older)
+    assert (await lane_of(2).refer(Cause.FAULT, server="n0", fault="missing", tried=tried)).action is action
+
+
 @pytest.mark.parametrize(
     ("result", "action", "server"), [(NULL, Action.RESPOND, ""), (LARGE, Action.RETRY, "n1")]
 )
@@ -150,8 +166,14 @@ async def test_pruned_data_of_any_size_comes_from_the_longest_history(result: by
 
 
 async def test_a_pruned_nodes_not_found_is_an_error_while_no_least_pruned_node_serves() -> None:
-    instruction = await lane_of(2).refer(Cause.LOOKUP, server="n0", grades="0", lacks_old_item=True)
-    assert instruction.refusal == history.NO_HISTORY
+    lane = lane_of(3)
+    fields = {"grades": "0", "lacks_old_item": True}
+    first = await lane.refer(Cause.LOOKUP, server="n0", alternatives="3", **fields)
+    assert first.steered_to == "n2"  # it is ahead, and may have the item in a new block
+    second = await lane.refer(Cause.LOOKUP, server="n2", tried=first.tried, **fields)
+    assert second.steered_to == "n1"
+    last = await lane.refer(Cause.LOOKUP, server="n1", tried=second.tried, **fields)
+    assert last.refusal == history.NO_HISTORY
 
 
 @pytest.mark.parametrize(("imports_at", "action"), [(1.0, Action.RETRY), (9.0, Action.REPEAT)])

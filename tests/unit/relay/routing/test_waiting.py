@@ -7,11 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.haproxy.contract.referrals import Action, Cause
-from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, PROBE_TIMEOUT
+from nodegate.relay.routing.case import LOOK_DELAYS, MAX_WAIT, PROBE_TIMEOUT, SHORT_WAIT
 from nodegate.relay.routing.logs import NOT_INDEXED
 from support.dataplane.lane_double import HEAD, HOLD_SECONDS, NEVER, LaneDouble, SimulatedNode
 
-WAIT = sum(LOOK_DELAYS)
 LOGS = {"logs_method": "eth_getLogs"}
 
 
@@ -23,18 +22,38 @@ def chosen(lane: LaneDouble, ahead: str) -> SimulatedNode:
     return lane.nodes[0] if ahead == "-" else lane.node(ahead)
 
 
-@given(st.lists(st.sampled_from([0, 0.3, 1.2, 3, NEVER]), min_size=1, max_size=3))
+@given(st.lists(st.sampled_from([0, 0.3, 1.2, 4.5, 6, NEVER]), min_size=1, max_size=3))
 async def test_a_request_gets_a_node_with_its_clients_block_if_any_has_it_in_time(
     imports_at: list[float],
 ) -> None:
     lane = lane_of(*imports_at, floor=HEAD + 1)
     instruction = await lane.refer(Cause.UNDECIDED)
-    if min(imports_at) > WAIT:
+    if min(imports_at) > MAX_WAIT:
         assert f"block {HEAD + 1}, which you have seen" in instruction.refusal
     else:
         assert lane.height_of(chosen(lane, instruction.ahead)) == HEAD + 1
         assert lane.time <= min(imports_at) + max(LOOK_DELAYS)
-    assert lane.time <= LOOK_DEADLINE
+    assert lane.time <= MAX_WAIT
+
+
+async def test_a_wait_that_outlasts_the_hold_ends_there_and_never_in_an_older_result() -> None:
+    lane = lane_of(NEVER, NEVER, floor=HEAD + 1, time=1.0)
+    assert (await lane.refer(Cause.UNDECIDED)).refusal
+    assert lane.floor == HEAD + 1
+    assert HOLD_SECONDS <= lane.time <= HOLD_SECONDS + max(LOOK_DELAYS)
+
+
+async def test_the_long_wait_is_not_spent_on_nodes_that_are_dead() -> None:
+    lane = lane_of(NEVER, floor=HEAD + 1)
+    lane.nodes[0].is_dead = True
+    await lane.refer(Cause.UNDECIDED)
+    assert lane.time <= SHORT_WAIT + max(LOOK_DELAYS)
+
+
+async def test_the_waits_for_a_block_and_for_its_logs_have_one_deadline() -> None:
+    lane = LaneDouble([SimulatedNode("n0", 1.8, indexes_at=NEVER)], required=HEAD + 1)
+    assert (await lane.refer(Cause.UNDECIDED, **LOGS)).refusal == NOT_INDEXED
+    assert lane.time == pytest.approx(MAX_WAIT, abs=0.1)
 
 
 async def test_a_client_stays_with_its_own_node_and_only_that_is_asked_if_it_has_the_block() -> None:
@@ -49,18 +68,18 @@ async def test_a_read_at_another_node_is_closed_first_and_raises_the_floor() -> 
     assert lane.floor == HEAD + 1
 
 
-@pytest.mark.parametrize(("is_writing", "ahead"), [(True, "-"), (False, "n1")])
-async def test_only_a_client_that_has_just_written_waits_for_its_own_node(
-    is_writing: bool, ahead: str
+@pytest.mark.parametrize(("is_writing", "lag", "ahead"), [(True, 1, "-"), (True, 3, "n1"), (False, 1, "n1")])
+async def test_only_a_client_that_has_just_written_waits_briefly_for_its_own_node(
+    is_writing: bool, lag: float, ahead: str
 ) -> None:
-    lane = lane_of(1.0, 0, floor=HEAD + 1, is_writing=is_writing)
+    lane = lane_of(lag, 0, floor=HEAD + 1, is_writing=is_writing)
     assert (await lane.refer(Cause.UNDECIDED)).ahead == ahead
 
 
 async def test_a_block_that_no_node_has_is_given_up_after_its_hold() -> None:
     lane = lane_of(NEVER, NEVER, floor=HEAD + 1)
     while (await lane.refer(Cause.UNDECIDED)).refusal:
-        assert lane.time < HOLD_SECONDS
+        assert lane.time <= HOLD_SECONDS
     assert lane.time >= HOLD_SECONDS
 
 
@@ -68,7 +87,7 @@ async def test_hung_nodes_do_not_stretch_the_wait() -> None:
     lane = lane_of(NEVER, NEVER, NEVER, floor=HEAD + 1)
     lane.nodes[0].hangs = lane.nodes[1].hangs = True
     assert (await lane.refer(Cause.UNDECIDED)).refusal
-    assert lane.time <= LOOK_DEADLINE + PROBE_TIMEOUT + max(LOOK_DELAYS)
+    assert lane.time <= MAX_WAIT + PROBE_TIMEOUT
     assert [node.probes for node in lane.nodes[:2]] == [1, 1]
 
 
@@ -83,7 +102,7 @@ async def test_another_clients_third_party_never_serves_in_place_of_a_lagging_no
 async def test_a_range_goes_only_to_a_node_that_has_its_last_block(imports_at: list[float]) -> None:
     lane = lane_of(*imports_at, required=HEAD + 1)
     instruction = await lane.refer(Cause.UNDECIDED)
-    if min(imports_at) > WAIT:
+    if min(imports_at) > SHORT_WAIT:
         assert f"block {HEAD + 1} is not available" in instruction.refusal
     else:
         assert lane.height_of(lane.node(instruction.ahead)) == HEAD + 1
@@ -95,7 +114,7 @@ async def test_an_implausible_block_is_not_waited_for() -> None:
     assert (lane.time, sum(node.probes for node in lane.nodes)) == (0, 1)
 
 
-@given(st.lists(st.sampled_from([0, 0.3, 1.5, NEVER]), min_size=1, max_size=4))
+@given(st.lists(st.sampled_from([0, 0.3, 4.5, NEVER]), min_size=1, max_size=4))
 async def test_logs_come_only_from_a_node_that_has_indexed_them(indexes_at: list[float]) -> None:
     nodes = [SimulatedNode(f"n{index}", indexes_at=at) for index, at in enumerate(indexes_at)]
     lane = LaneDouble(nodes)
