@@ -110,6 +110,13 @@ def test_a_batch_is_a_fault_if_one_of_its_calls_is(outcome: CallOutcome, code: i
         assert classify("batch", 200, body) is (outcome if outcome.is_fault else CallOutcome.OK)
 
 
+@given(st.lists(_JSON | st.sampled_from([[], {}, "", 0, None]), max_size=3), st.sampled_from([None, 2]))
+def test_no_result_hides_a_later_fault_in_its_batch(results: list[object], indent: int | None) -> None:
+    batch = [{"jsonrpc": "2.0", "id": 1, "result": result} for result in results]
+    batch.append({"jsonrpc": "2.0", "id": 2, "error": {"code": -32603, "message": "internal error"}})
+    assert classify("batch", 200, encoded(batch, indent)) is CallOutcome.INTERNAL
+
+
 @given(_JSON)
 def test_no_result_is_mistaken_for_an_error(result: object) -> None:
     response = {"jsonrpc": "2.0", "id": 1, "result": result}

@@ -129,7 +129,7 @@ pub fn readSingle(body: []const u8) Envelope {
         at = endOfString(body, start) orelse break;
         const name = body[start..at];
         const value = valueAt(body, at) orelse continue;
-        if (value.len < "null".len) break;
+        if (value.len < "null".len and startsWith(u8, "null", value)) break; // it may be cut off
         if (eql(u8, name, "\"error\"") and !startsWith(u8, value, "null")) return .{ .failure = value };
         if (!eql(u8, name, "\"result\"")) continue;
         if (!startsWith(u8, value, "null")) return .{};
