@@ -27,11 +27,17 @@ do
     txn.http:res_set_status(failover.RETRIED_STATUS)
   end
 
+  -- Iterates over the guard's lines on the client's floor: PREFERRED, HAS_FLOOR, OPEN and SERVER of each node.
+  local function floor_lines(txn)
+    local ticket = txn:get_var(Var.FLOOR)
+    local lines = ticket and record.floor(txn.f:be_name(), ticket, "", false) or ""
+    return string.gmatch(lines, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)")
+  end
+
   -- By server: 2 if the client has an open read there, 1 if it is otherwise known to have the floor. And whether all nodes have it.
   local function floor_ranks(txn)
-    local ticket, ranks, all_have_it = txn:get_var(Var.FLOOR), {}, true
-    local lines = ticket and record.floor(txn.f:be_name(), ticket, "", false) or ""
-    for preferred, has_floor, is_open, name in string.gmatch(lines, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)") do
+    local ranks, all_have_it = {}, true
+    for preferred, has_floor, is_open, name in floor_lines(txn) do
       if has_floor == "1" then ranks[name] = 1 + tonumber(is_open) end
       all_have_it = all_have_it and (has_floor == "1" or preferred == "0")
     end
@@ -40,10 +46,10 @@ do
 
   -- Only the relay asks nodes for their heads, so without it a client's reads at a dead node would stay open.
   function failover.close_lost_reads(txn)
-    local ticket, backend = txn:get_var(Var.FLOOR), txn.f:be_name()
     local _, tried = attempts.of(txn)
-    for name in string.gmatch(ticket and record.floor(backend, ticket, "", false) or "", "\n%d+ %d %d 1 %d %d %d ([^\n]+)") do
-      if TRANSPORT[tried[name]] or not servers.is_up(txn.f, backend, name) then guard.report_unreachable(txn:get_var(Var.POOL), name) end
+    for _, _, is_open, name in floor_lines(txn) do
+      local is_lost = is_open == "1" and (TRANSPORT[tried[name]] or not servers.is_up(txn.f, txn.f:be_name(), name))
+      if is_lost then guard.report_unreachable(txn:get_var(Var.POOL), name) end
     end
   end
 
