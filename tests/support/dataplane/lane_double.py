@@ -7,7 +7,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec.structs import replace
+
 from nodegate.common.model.call_stats import CallOutcome
+from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.attempts import Advice
@@ -43,6 +46,7 @@ class SimulatedNode:
     indexes_at: float = 0.0
     known: int = HEAD
     is_trusted: bool = True
+    is_in_lane: bool = True
     is_balanced: bool = True
     is_preferred: bool = True
     is_least_pruned: bool = False
@@ -63,6 +67,7 @@ class LaneDouble:
     open_reads: set[str] = field(default_factory=set)
     is_writing: bool = False
     required: int = 0
+    name: str = MAIN_LANE
     time: float = 0.0
     executed: list[str] = field(default_factory=list)
     recent: Recent = field(default_factory=Recent)
@@ -76,6 +81,7 @@ class LaneDouble:
             newest_block=self.required and REQUIRED_BLOCK + self.required,
         )
         decision = Decision(outcome=Outcome.ALLOWED, limits=AccountLimits(1, 1, 1), allowed=allowed)
+        decision = replace(decision, call=replace(decision.call, lane=self.name))
         record = self._record()
         defaults = {name: getattr(record, name) for name in record.__struct_fields__} | {
             "pool": "main",
@@ -112,7 +118,7 @@ class LaneDouble:
         servers, by_floor, by_block = [], [], []
         for number, node in enumerate(self.nodes, 1):
             flags = {"t": node.is_trusted, "k": node.known >= self.required, "b": node.is_balanced}
-            flags |= {"p": node.is_least_pruned, "u": True, "m": not node.is_dead}
+            flags |= {"p": node.is_least_pruned, "u": node.is_in_lane, "m": not node.is_dead}
             servers.append(f"{number} {node.name} {''.join(flag for flag in flags if flags[flag])}\n")
             states = (
                 node.is_preferred,

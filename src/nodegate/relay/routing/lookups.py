@@ -83,9 +83,10 @@ def _is_worth_comparing(case: Case, node: Node) -> bool:
 
 def _may_leave_lane(case: Case) -> bool:
     """True if any node can serve each call, or it is a lookup by hash that may be about a new block."""
-    for call in case.gateway.calls_in(case.referral):
-        lane = call.decision.call.lane
-        first = _FIRST_ARGUMENT.search(call.text)
+    calls = [(call.decision, call.text) for call in case.gateway.calls_in(case.referral)]
+    for decision, text in calls or [(case.decision, b"")]:  # a REST request has no calls
+        lane = decision.call.lane
+        first = _FIRST_ARGUMENT.search(text)
         is_by_hash = first is not None and len(first[1]) >= _MIN_HASH_LENGTH
         if lane not in {MAIN_LANE, HEAVY_LANE} and not (is_by_hash and lane in {BLOCKS_LANE, RECEIPTS_LANE}):
             return False

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.haproxy.contract.referrals import Action, Cause
 from nodegate.relay.routing import faults, history
 from support.dataplane.lane_double import HEAD, LaneDouble, SimulatedNode
@@ -144,6 +145,14 @@ async def test_a_usable_response_is_replaced_only_by_one_that_has_more_and_lacks
     lane.node("n1").grades = grades
     instruction = await lane.refer(Cause.LOOKUP, server="n0", alternatives="2", grades="13", is_usable=True)
     assert instruction.action is (Action.RESPOND if is_replaced else Action.PROCEED)
+
+
+@pytest.mark.parametrize(("name", "executed"), [(MAIN_LANE, ["n1"]), ("validators", [])])
+async def test_a_rest_lookup_stays_in_a_lane_that_needs_a_feature(name: str, executed: list[str]) -> None:
+    lane = lane_of(2, name=name)
+    lane.nodes[1].is_in_lane = lane.nodes[1].is_balanced = False
+    await lane.refer(Cause.LOOKUP, server="n0", alternatives="2", grades="0")
+    assert lane.executed == executed
 
 
 async def test_a_pending_transaction_is_compared_with_a_node_whose_response_was_discarded_as_older() -> None:
