@@ -17,10 +17,9 @@ async def lane_picks(sender: Sender, decision: Decision, seed: int, *, backups: 
     """One for each node in the lane of `decision`, best first. The `seed` orders equal nodes. Without `backups`, those
     are left out while there are other nodes. Raises OverBudget."""
     tier = "" if backups else " primary"
+    no_node = {PICK: f"{seed} {_BEYOND_ANY_LANE}{tier}"}  # its refusal lists the nodes
     try:
-        response = await sender.fetch(
-            b"", decision.without_cost(), {PICK: f"{seed} {_BEYOND_ANY_LANE}{tier}"}
-        )
+        response = await sender.fetch(b"", decision.without_cost(), no_node)
     except OSError:
         return []
     count, *servers = response.headers.get(PICK, "0").split(" ")

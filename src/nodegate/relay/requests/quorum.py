@@ -245,9 +245,8 @@ async def _vote(
             response = await sender.fetch(body, charged, {PICK: pick})
         except OSError:
             return None
-        if (
-            charged is decision and PICK in response.headers
-        ):  # the lane lacks this node, so nothing was charged
+        # If the lane lacks this node, nothing was charged.
+        if charged is decision and PICK in response.headers:
             unpaid.append(decision)
         return response
 
