@@ -105,20 +105,20 @@ async def await_floor(case: Case, seconds: float = MAX_WAIT) -> Node | None:
     short_end = case.gateway.now() + SHORT_WAIT
     node = None
     for look, delay in enumerate(case.delays(seconds)):
-        is_overdue = case.gateway.now() >= short_end
+        may_release = look >= _PATIENT_LOOKS and case.gateway.now() < short_end
         await case.pause(delay)
+        is_overdue = case.gateway.now() >= short_end
         needs_home = not is_overdue and _needs_home(case, look)
         # If the floor is an orphan, only a higher head shows that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
         servers = _servers_to_ask(case, look, only_preferred=look == 0 or needs_home)
         await _probe_all(case, servers, None if asks_for_head else case.record.height)
         node = await _best_after_closing(case)
-        if look >= _PATIENT_LOOKS and not is_overdue:
+        if may_release:
             node = node or await _best_after_release(case)
-        if node and _is_final(case, node, needs_home=needs_home):
+        if node and (is_overdue or _is_final(case, node, needs_home=needs_home)):
             break
-        is_worth_waiting = node is None and case.record.is_held and usable_nodes(case)
-        if case.gateway.now() >= short_end and not is_worth_waiting:
+        if is_overdue and not (case.record.is_held and usable_nodes(case)):
             break
     case.ticket = case.record.ticket
     return node

@@ -76,6 +76,11 @@ async def test_only_a_client_that_has_just_written_waits_briefly_for_its_own_nod
     assert (await lane.refer(Cause.UNDECIDED)).ahead == ahead
 
 
+async def test_a_writer_whose_own_node_stays_behind_gets_another_one_also_after_the_hold() -> None:
+    lane = lane_of(NEVER, 0, floor=HEAD + 1, is_writing=True, time=2.9)
+    assert (await lane.refer(Cause.UNDECIDED)).ahead == "n1"
+
+
 async def test_a_block_that_no_node_has_is_given_up_after_its_hold() -> None:
     lane = lane_of(NEVER, NEVER, floor=HEAD + 1)
     while (await lane.refer(Cause.UNDECIDED)).refusal:
