@@ -164,10 +164,11 @@ async def test_real_nodes_that_lag_fork_or_die_fail_no_call() -> None:
     async with AsyncExitStack() as stack:
         validator = await stack.enter_async_context(Comet("validator"))
         link = await stack.enter_async_context(Link(validator.peer_port))
-        peers = {"killed": validator.peer_at(), "lagging": validator.peer_at(link.port), "forked": ""}
-        killed, lagging, forked = nodes = [
-            Comet(name, genesis_of=validator, peer=peer) for name, peer in peers.items()
-        ]
+        killed = Comet("killed", genesis_of=validator, peer=validator.peer_at())
+        lagging = Comet("lagging", genesis_of=validator, peer=validator.peer_at(link.port))
+        # It starts later, and must catch up: otherwise a busy machine has it out for its lag instead.
+        forked = Comet("forked", genesis_of=validator, block_time="900ms")
+        nodes = [killed, lagging, forked]
         await asyncio.gather(*map(stack.enter_async_context, nodes))
         gateway = await stack.enter_async_context(Gateway([validator, *nodes], toml=ROUND_ROBIN))
         await gateway.until_serving(validator.id, killed.id, lagging.id)
