@@ -20,6 +20,7 @@ from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.bodies import BodyWriter
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.picks import indexed_pick
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 TRANSACTION_TRYTES = 2673
@@ -57,7 +58,7 @@ async def handle_get_trytes(members: MembersFile, sender: Sender, request: Parse
     transactions = None
     if sender.reservation.try_grow(2 * len(response.body)):  # for two copies
         seed = random.randrange(1000)
-        picks = [f"{seed} {index} primary" for index in range(MAX_REFETCHES)]
+        picks = [indexed_pick(seed, index, backups=False) for index in range(MAX_REFETCHES)]
         trust = members.of(sender.pool).trust
         transactions = await completed(json_object(request.body), response.body, picks, fetch, trust)
     if transactions is None:

@@ -140,11 +140,11 @@ def _tried(case: Case) -> str:
 
 def _retry(case: Case, step: Step, node: Node) -> Instruction:
     # HAProxy avoids the present node, so a retry that misses it is no sign of its death.
-    is_exact = case.referral.is_sticky and node.server != case.referral.server
+    is_steered = case.referral.is_sticky and node.server != case.referral.server
     instruction = Instruction(
         action=Action.RETRY,
         server_id=node.id,
-        steered_to=node.server if is_exact else "-",
+        steered_to=node.server if is_steered else "-",
         ahead="" if node.is_trusted else node.server,  # or its lane would refuse it as a stray
         tried=_tried(case),
         is_blameless=step.reason in faults.BLAMELESS,
