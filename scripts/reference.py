@@ -24,6 +24,7 @@ from pydantic.fields import FieldInfo
 from typer.main import get_command
 
 from nodegate import cli
+from nodegate.cli.common.help import choices_of, value_types
 from nodegate.common.model.refusals import INTERNAL_ERROR
 from nodegate.common.settings import Section, Settings
 from nodegate.common.settings.changes import SettingChange
@@ -217,7 +218,7 @@ def _with_subcommands(path: str, command: Any) -> Iterator[tuple[str, Any]]:
             yield from _with_subcommands(f"{path} {name}", inner)
 
 
-def _parameter(parameter: Any) -> tuple[str, str, str]:
+def _parameter(parameter: Any, value_type: Any) -> tuple[str, str, str]:
     """The name, default and description of an argument or option."""
     if parameter.param_type_name == "argument":
         name = f"`{parameter.metavar}`"
@@ -230,8 +231,8 @@ def _parameter(parameter: Any) -> tuple[str, str, str]:
     if not default and (described := re.search(r" \(default: ([^()]+)\)", text)):
         text = text.replace(described[0], "")
         default = described[1]
-    if text and (choices := parameter.type_descriptor.choices):
-        text += f" Values: {code(getattr(choice, 'value', choice) for choice in choices)}."
+    if text and (choices := choices_of(value_type)):
+        text += f" Values: {code(choices)}."
     if text and parameter.envvar:
         text += f" Environment variable: `{parameter.envvar}`."
     return name, default, text
@@ -252,7 +253,9 @@ def _parameter_default(parameter: Any) -> str:
 
 def _parameters(command: Any) -> list[tuple[str, str, str]]:
     visible = (each for each in command.params if not each.hidden)
-    return [_parameter(each) for each in sorted(visible, key=lambda each: each.param_type_name != "argument")]
+    arguments_first = sorted(visible, key=lambda each: each.param_type_name != "argument")
+    types = value_types(command)
+    return [_parameter(each, types.get(each.name)) for each in arguments_first]
 
 
 def _command(path: str, command: Any, common: Sequence[tuple[str, str, str]]) -> Blocks:

@@ -7,7 +7,6 @@ enough today.
 
 from __future__ import annotations
 
-import enum
 import inspect
 import json
 import re
@@ -24,6 +23,7 @@ from typer.main import get_command
 
 import nodegate
 from nodegate.cli import COMMANDS, application, load
+from nodegate.cli.common.help import choices_of, value_types
 from nodegate.common import errors
 from nodegate.common.settings import Settings
 from nodegate.common.settings.alerts import ALERT_EVENTS, SIGNALS
@@ -80,14 +80,13 @@ def _command(path: str, command: Any) -> Iterator[str]:
 
 
 def _options(path: str, command: Any) -> Iterator[str]:
+    types = value_types(command)
     for option in command.params:
         if option.param_type_name != "option":
             continue
         takes = "" if option.is_flag else " VALUE"
         yield from (f"command {path} {name}{takes}" for name in (*option.opts, *option.secondary_opts))
-        kind = option.type_descriptor.annotation if hasattr(option, "type_descriptor") else None
-        words = [each.value for each in kind] if isinstance(kind, enum.EnumMeta) else []
-        words += get_args(kind) if get_origin(kind) is Literal else []
+        words = choices_of(types.get(option.name))
         yield from (f"command {path} {option.opts[0]} {word}" for word in words)
         for variable in [option.envvar] if isinstance(option.envvar, str) else option.envvar or ():
             yield f"variable {variable}: {path} {option.opts[0]}"

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from enum import Enum
+from enum import Enum, EnumType
 from pathlib import Path
-from typing import Any, get_args
+from types import NoneType, UnionType
+from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 
 from nodegate.cli.common.examples import examples_of
 
@@ -19,13 +20,37 @@ METAVARS_BY_TYPE = {int: "N", float: "SECONDS", Path: "FILE"}
 def complete_help(command: Any, path: str) -> None:
     """Give the command at `path` (such as `nodes`) and its subcommands their examples and metavars."""
     command.epilog = examples_of(path) or None
+    types = value_types(command)
     for parameter in command.params:
         if parameter.param_type_name == "argument":
             parameter.metavar = _argument_metavar(parameter)
         elif not parameter.is_flag and parameter.metavar is None:
-            parameter.metavar = _option_metavar(parameter)
+            parameter.metavar = _option_metavar(parameter, types[parameter.name])
     for name, subcommand in getattr(command, "commands", {}).items():
         complete_help(subcommand, f"{path} {name}")
+
+
+def value_types(command: Any) -> dict[str, Any]:
+    """The type of one value of each parameter, from the command's own annotations: Typer's description is private."""
+    if command.callback is None:
+        return {}
+    return {name: _value_type(hint) for name, hint in get_type_hints(command.callback).items()}
+
+
+def _value_type(hint: Any) -> Any:
+    """`int` for `list[int] | None`."""
+    while get_origin(hint) in {list, Union, UnionType}:
+        hint = next(each for each in get_args(hint) if each is not NoneType)
+    return hint
+
+
+def choices_of(value_type: Any) -> list[str]:
+    """The words that a parameter of this type accepts; empty unless it is an enum or a literal."""
+    if get_origin(value_type) is Literal:
+        return [str(each) for each in get_args(value_type)]
+    if isinstance(value_type, EnumType):
+        return [str(_plain(each)) for each in value_type.__members__.values()]
+    return []
 
 
 def _argument_metavar(argument: Any) -> str:
@@ -37,15 +62,10 @@ def _argument_metavar(argument: Any) -> str:
     return name
 
 
-def _option_metavar(option: Any) -> str:
-    described = option.type_descriptor
-    if described.choices:
-        return "|".join(str(_plain(choice)) for choice in described.choices)
+def _option_metavar(option: Any, value_type: Any) -> str:
+    if choices := choices_of(value_type):
+        return "|".join(choices)
     word = str(max(option.opts, key=len)).rpartition("-")[2].upper()
-    if option.multiple:
-        value_type = get_args(described.annotation)[0]
-    else:
-        value_type = described.annotation
     if word == "PORT":
         return word
     return METAVARS_BY_TYPE.get(value_type, word)
