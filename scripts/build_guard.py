@@ -4,16 +4,22 @@ Hatchling runs it for each wheel, which gets one library and the matching platfo
 machine, or cross-compiled for the architecture in GUARD_MACHINE (x86_64 or aarch64). On systems other than Linux, which
 cannot run a gateway, an installation gets no library. After editing the sources, run `python scripts/build_guard.py`.
 
-The libraries stay beside the sources, so that installing a checkout again does not compile them again.
+Compiled libraries are cached by the content of their sources in ~/.cache/nodegate/guard, for all checkouts and installations.
+A copy stays beside the sources, where an editable installation loads it.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import platform
+import shutil
 import subprocess
 import sys
 import tempfile
+import time
+from contextlib import suppress
+from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +28,8 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 SOURCES = "src/nodegate/haproxy/guard"
 GLIBC = "2.28"
 """The oldest supported glibc: Debian 10's."""
+MAX_CACHED = 32
+"""Libraries, of about 1 MB each."""
 
 
 class NativeGuard(BuildHookInterface[Any]):
@@ -29,14 +37,16 @@ class NativeGuard(BuildHookInterface[Any]):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Build before the files are collected. An editable install finds the library among the sources."""
-        root = Path(self.root)
+        sources = Path(self.root) / SOURCES
         self._temporary = tempfile.TemporaryDirectory()  # for read-only checkouts
-        folder = root / SOURCES if os.access(root / SOURCES, os.W_OK) else Path(self._temporary.name)
         machine = os.environ.get("GUARD_MACHINE")
         if not machine and sys.platform != "linux":
             return
         machine = machine or platform.machine()
-        library = _ensure_built(root, machine, folder)
+        library = sources / f"libguard-{machine}.so"
+        if not _is_current(library):
+            folder = sources if os.access(sources, os.W_OK) else Path(self._temporary.name)
+            library = build(sources, machine, folder)
         if version != "editable":
             build_data["force_include"][str(library)] = f"{SOURCES.removeprefix('src/')}/{library.name}"
             # The library is loaded with ctypes, so it fits every Python version.
@@ -48,49 +58,82 @@ class NativeGuard(BuildHookInterface[Any]):
         self._temporary.cleanup()
 
 
-def _ensure_built(root: Path, machine: str, folder: Path) -> Path:
-    """The library for `machine`, rebuilt in `folder` unless it is newer than its sources and this file."""
-    library = root / SOURCES / f"libguard-{machine}.so"
-    sources = (Path(__file__), *(root / SOURCES).rglob("*.zig"), *(root / SOURCES).glob("*.c"))
-    if library.exists() and library.stat().st_mtime > max(each.stat().st_mtime for each in sources):
-        return library
-    return build(root, machine, folder)
+def _source_files(sources: Path) -> list[Path]:
+    return sorted((*sources.rglob("*.zig"), *sources.glob("*.c")))
 
 
-def build(root: Path, machine: str, folder: Path) -> Path:
-    """Build the library for `machine` in `folder`. A running HAProxy keeps the file that it has loaded."""
+def _is_current(library: Path) -> bool:
+    """True if the library is newer than the sources beside it, and than this file."""
+    inputs = (Path(__file__), *_source_files(library.parent))
+    return library.exists() and library.stat().st_mtime > max(each.stat().st_mtime for each in inputs)
+
+
+def build(sources: Path, machine: str, folder: Path) -> Path:
+    """Put the library for `machine` into `folder`. A running HAProxy keeps the file that it has loaded."""
     library = folder / f"libguard-{machine}.so"
-    output = library.with_suffix(".new")
-    with tempfile.TemporaryDirectory() as cache:
-        subprocess.run(
-            [
-                sys.executable,
-                "-m",
-                "ziglang",
-                "build-lib",
-                "-dynamic",
-                "-OReleaseSafe",
-                "-fstrip",
-                "-lc",
-                "-fallow-shlib-undefined",
-                *("-z", "nodelete"),  # HAProxy may still call `access_log.c` after closing Lua
-                "-target",
-                f"{machine}-linux-gnu.{GLIBC}",
-                "-mcpu=baseline",
-                f"-femit-bin={output}",
-                "--cache-dir",
-                cache,
-                "--global-cache-dir",
-                cache,
-                str(root / SOURCES / "guard.zig"),
-                *map(str, sorted((root / SOURCES).glob("*.c"))),
-            ],
-            check=True,
-        )
-    output.replace(library)
+    draft = library.with_suffix(f".{os.getpid()}.new")
+    options = _compiler_options(sources, machine)
+    cached = _cache_folder() / f"{_digest(sources, options)}.so"
+    try:
+        shutil.copy(cached, draft)
+    except OSError:
+        _compile(sources, options, draft)
+        with suppress(OSError):  # a build user may have no home directory
+            _store(draft, cached)
+    draft.replace(library)
     return library
 
 
+def _compiler_options(sources: Path, machine: str) -> list[str]:
+    """Paths are relative to `sources`, so that all checkouts have the same options."""
+    return [
+        "build-lib",
+        "-dynamic",
+        "-OReleaseSafe",
+        "-fstrip",
+        "-lc",
+        "-fallow-shlib-undefined",
+        *("-z", "nodelete"),  # HAProxy may still call `access_log.c` after closing Lua
+        *("-target", f"{machine}-linux-gnu.{GLIBC}"),
+        "-mcpu=baseline",
+        "guard.zig",
+        *sorted(path.name for path in sources.glob("*.c")),
+    ]
+
+
+def _compile(sources: Path, options: list[str], output: Path) -> None:
+    print("· compiling the guard, nodegate's native library: one to two minutes, only once", file=sys.stderr)
+    started = time.monotonic()
+    with tempfile.TemporaryDirectory() as cache:
+        caches = ("--cache-dir", cache, "--global-cache-dir", cache)
+        command = [sys.executable, "-m", "ziglang", *options, f"-femit-bin={output.absolute()}", *caches]
+        subprocess.run(command, cwd=sources, check=True)
+    print(f"· compiled the guard in {time.monotonic() - started:.0f} seconds", file=sys.stderr)
+
+
+def _cache_folder() -> Path:
+    home = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    return Path(home) / "nodegate" / "guard"
+
+
+def _digest(sources: Path, options: list[str]) -> str:
+    """Covers everything that the library depends on."""
+    files = [(path.relative_to(sources).as_posix(), path.read_bytes()) for path in _source_files(sources)]
+    return hashlib.sha256(repr((metadata.version("ziglang"), options, files)).encode()).hexdigest()
+
+
+def _store(library: Path, cached: Path) -> None:
+    """Add a library to the cache atomically, and drop the oldest ones."""
+    cached.parent.mkdir(parents=True, exist_ok=True)
+    draft = cached.with_suffix(f".{os.getpid()}.new")
+    shutil.copy(library, draft)
+    draft.replace(cached)
+    oldest_first = sorted(cached.parent.iterdir(), key=lambda path: path.stat().st_mtime)
+    for path in oldest_first[:-MAX_CACHED]:
+        path.unlink()
+
+
 if __name__ == "__main__":
-    checkout = Path(__file__).parent.parent
-    print(build(checkout, platform.machine(), checkout / SOURCES))
+    # The argument is another checkout, such as that of a release.
+    checkout = Path(sys.argv[1]) if len(sys.argv) > 1 else Path(__file__).parent.parent
+    build(checkout / SOURCES, platform.machine(), checkout / SOURCES)

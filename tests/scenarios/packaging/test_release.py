@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import tomllib
 import zipfile
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ import pytest
 import yaml
 
 from nodegate import __version__
+from nodegate.cli import COMMANDS
 from nodegate.haproxy.guard import library
 from nodegate.tools.host.provision.wheel import own_wheel
 from support import TEST_TIMEOUT, until
@@ -36,6 +38,7 @@ pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1500)]
 TOOLS = Path(sys.executable).parent
 MACHINES = ("aarch64", "x86_64")
 GIT_URL = "https://git.example.org/nodegate.git"
+EXTRAS = tuple(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"])
 
 
 def shell(script: str, folder: Path, **variables: str) -> str:
@@ -120,6 +123,26 @@ async def test_a_gateway_works_when_installed_from_a_git_url(repository: Path, t
     await serves_and_refuses(program)
 
 
+@pytest.mark.parametrize("resolution", ["lowest-direct", "highest"])
+@pytest.mark.parametrize("extras", [(), EXTRAS], ids=["bare", "all-extras"])
+@pytest.mark.system
+async def test_a_gateway_works_with_the_oldest_and_the_newest_permitted_libraries(
+    repository: Path, tmp_path: Path, resolution: str, extras: tuple[str, ...]
+) -> None:
+    """uv resolves only the requirements that it reads itself to their lowest versions, so nodegate follows them."""
+    options = " ".join(f"--extra {name}" for name in extras)
+    script = f"""
+        uv venv --python '{sys.executable}' .venv
+        uv pip install --compile-bytecode --resolution {resolution} --requirement '{repository}/pyproject.toml' {options}
+        uv pip install --compile-bytecode --no-deps '{repository}'
+    """
+    shell(script, tmp_path, **uv_environment(), UV_NO_CONFIG="1", UV_PYTHON=str(tmp_path / ".venv"))
+    program = tmp_path / ".venv/bin/nodegate"
+    for command in COMMANDS:  # each imports its own modules
+        assert "Usage:" in shell(f"'{program}' {command} --help", tmp_path)
+    await serves_and_refuses(program, has_dashboard=bool(extras))
+
+
 def guards_in(folder: Path) -> set[str]:
     return {path.name for path in folder.rglob("libguard-*.so")}
 
@@ -137,7 +160,7 @@ def install(command: str, folder: Path) -> Path:
     return folder / "tool_bin/nodegate"
 
 
-async def serves_and_refuses(program: Path) -> None:
+async def serves_and_refuses(program: Path, *, has_dashboard: bool = True) -> None:
     """The main job: a gateway in front of two nodes serves a request, refuses a forbidden one, shows its dashboard, and
     runs a command for an alert."""
     toml = f'{QUICK}\n[alerts.channels.command]\nkind = "command"\ncommand = ["true"]\ntimeout = {TEST_TIMEOUT}\n'
@@ -170,8 +193,9 @@ async def serves_and_refuses(program: Path) -> None:
             assert (status, body["result"][:2]) == (200, "0x")
             _, body = await call("admin_peers")
             assert "(rule method-unknown)" in body["error"]["message"]
-            async with client.get(f"http://{gateway.admin}/ui/login") as response:
-                assert response.status == 200
+            if has_dashboard:
+                async with client.get(f"http://{gateway.admin}/ui/login") as response:
+                    assert response.status == 200
             (delivery,) = (await gateway.api("POST", "/api/v1/alerts/test", {"channel": None}))["results"]
             assert delivery["ok"], delivery
             assert await gateway.interrupt() == 0
