@@ -3,4 +3,4 @@
 docs/architecture.md describes the main loop and every package.
 """
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"

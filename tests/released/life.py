@@ -128,14 +128,14 @@ async def _register(gateway: Gateway, mails: MailServer, first: str, second: str
     mails.refuse = lambda address: "451 later" if address == LATE else None
     cookies = aiohttp.CookieJar(unsafe=True)  # those of an IP address too
     async with aiohttp.ClientSession(base_url=base[1], cookie_jar=cookies) as browser:
-        await _send(browser, "/", "/", email=OWNER, place=first, kind="iri")
+        await send_form(browser, "/", "/", email=OWNER, place=first, kind="iri")
         link = (await mails.mail(OWNER, "Confirm your node")).link.removeprefix(base[1])
-        await _send(browser, link, link)
+        await send_form(browser, link, link)
         await mails.mail(OWNER, "is in")
-        await _send(browser, "/", "/", email=LATE, place=second, kind="iri")
+        await send_form(browser, "/", "/", email=LATE, place=second, kind="iri")
 
 
-async def _send(browser: aiohttp.ClientSession, page: str, path: str, **fields: str) -> None:
+async def send_form(browser: aiohttp.ClientSession, page: str, path: str, **fields: str) -> None:
     """Send the form that stands on the page."""
     async with browser.get(page) as shown:
         token = re.search(r'name="form" value="([^"]+)"', await shown.text())
@@ -154,12 +154,12 @@ async def remembered(gateway: Gateway) -> dict[str, Any]:
     scaling = await gateway.api("GET", "/api/v1/scaling")
     return await shared(gateway) | {
         "registrations": [
-            _picked(row, "id", "state", "email", "url", "node", "created_at")
+            picked(row, "id", "state", "email", "url", "node", "created_at")
             for row in registrations["registrations"]
         ],
-        "registration bans": [_picked(row, "subject", "reason") for row in bans["bans"]],
-        "silences": [_picked(row, "rule", "subject", "until", "reason") for row in alerts["silences"]],
-        "events": [_picked(row, "id", "at", "kind", "subject", "text") for row in events[:started]],
+        "registration bans": [picked(row, "subject", "reason") for row in bans["bans"]],
+        "silences": [picked(row, "rule", "subject", "until", "reason") for row in alerts["silences"]],
+        "events": [picked(row, "id", "at", "kind", "subject", "text") for row in events[:started]],
         "started by scaling": [row["id"] for pool in scaling["pools"] for row in pool["own"]],
         "password": await _may_log_in(gateway, PASSWORD),
     }
@@ -170,10 +170,10 @@ async def shared(gateway: Gateway) -> dict[str, Any]:
     policy = await gateway.api("GET", "/api/v1/policies/iri")
     fields = ("id", "url", "kind", "pool", "weight", "maxconn", "intent", "tls_verify", "address", "options")
     nodes = await gateway.nodes()
-    return {"nodes": [_picked(row, *fields) for row in nodes.values()], "policy": policy["document"]}
+    return {"nodes": [picked(row, *fields) for row in nodes.values()], "policy": policy["document"]}
 
 
-def _picked(row: Mapping[str, Any], *names: str) -> dict[str, Any]:
+def picked(row: Mapping[str, Any], *names: str) -> dict[str, Any]:
     return {name: row[name] for name in names}
 
 

@@ -6,6 +6,7 @@ import asyncio
 import io
 import json
 import lzma
+import subprocess
 import sys
 import tarfile
 from collections.abc import Awaitable, Callable
@@ -15,6 +16,7 @@ from typing import Any
 from nodegate import __version__
 from nodegate.gateway.api_keys.shared_usage import SYNC_INTERVAL
 from released import customers, life, transient, verdicts
+from released.community import community
 from released.json_types import json_types
 from released.surface import surface
 from support.cluster.consul import ConsulAgent, consul_binary
@@ -75,8 +77,20 @@ async def renew(folder: Path) -> None:
     (folder / "consul.tar.xz").write_bytes(state)
     (folder / "consul.json").write_text(knows, "utf-8")
     await record_customers(folder)
+    await record_community(folder)
     await record_transient(folder)
     await record_behaviour(folder)
+
+
+async def record_community(folder: Path) -> None:
+    """Write the files that `test_community.py` reads."""
+    async with community(on_fixed_ports=True) as both:
+        await both.start()
+        await both.fill()
+        (folder / "community.json").write_text(life.as_text(await both.remembered()), "utf-8")
+        for name, gateway in both.gateways.items():
+            await gateway.interrupt()
+            (folder / f"community-{name}.tar.xz").write_bytes(packed(gateway.state))
 
 
 async def record_transient(folder: Path) -> None:
@@ -140,5 +154,6 @@ async def _with_customers(gateway: Gateway) -> dict[str, Any]:
 if __name__ == "__main__":
     version = Path(__file__).parent / __version__
     version.mkdir()  # a release's record is never overwritten
+    (version / "commit").write_bytes(subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=version))
     asyncio.run(renew(version))
     print(f"{__version__} is written", file=sys.stderr)
