@@ -181,12 +181,34 @@ def billed_calls(rig: PolicyRig) -> int:
 async def test_a_second_node_serves_the_call_and_it_is_billed_once(
     kind: str, read: str, binding: str
 ) -> None:
+    await check_all_cells(kind, read, binding)
+
+
+@pytest.mark.parametrize(
+    ("kind", "read"),
+    [
+        ("evm", "nonce"),
+        ("evm", "logs"),
+        ("rebased", "balance"),
+        ("bitcoin", "transaction"),
+        ("cometbft", "query"),
+    ],
+)
+async def test_a_second_third_party_serves_the_call_in_a_pool_without_a_trusted_node(
+    kind: str, read: str
+) -> None:
+    await check_all_cells(kind, read, "auto", owners={"one": "alice", "two": "bob", "three": "carol"})
+
+
+async def check_all_cells(kind: str, read: str, binding: str, owners: dict[str, str] | None = None) -> None:
     headers = {"X-Forwarded-For": "192.0.2.1", "X-Api-Key": SECRET, "Content-Type": "application/json"}
     async with (
         PolicyRig(POLICY, kind=kind, gateway={"guard_binding": binding}) as rig,
         aiohttp.ClientSession(f"http://127.0.0.1:{rig.port}", headers=headers) as session,
     ):
         nodes = [await rig.serve(name) for name in ("one", "two", "three")]
+        if owners:
+            await rig.set_owners(**owners)
         failed = []
         for cell in cells(kind, read):
             for node in nodes:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 
-import msgspec
 import pytest
 
-from nodegate.common.model import ChangeKind, ServerState
-from nodegate.common.model.trust import Trust
-from nodegate.relay.members import Members
+from nodegate.common.model import ChangeKind, Server, ServerState
 from support import until
-from support.dataplane.dataplane_support import drained, http
+from support.dataplane.dataplane_support import Request, drained, http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
@@ -22,21 +20,9 @@ FALSE = responding({"result": "0xbad"})
 UNAVAILABLE = responding(MISSING, lambda body: http(body, status=503))
 
 
-async def set_owners(pool: RpcPool, **owners: str) -> None:
-    """The other nodes are trusted."""
-    pool.rig.main_traffic = replace(pool.rig.main_traffic, third_parties=True)
-    await pool.rig.pass_()
-    servers = {node.name: node.name for node in pool.nodes}
-    trust = Trust(trusted=frozenset(servers.keys() - owners.keys()), owners=owners, voters=frozenset(owners))
-    pool.rig.driver.paths.members.write_bytes(
-        msgspec.json.encode({"main": Members(trust=trust, servers=servers)})
-    )
-    await pool.rig.driver.set_trust({"main": trust}, (await pool.rig.driver.running()).routing)
-
-
 async def test_a_failed_call_is_retried_only_on_a_trusted_node() -> None:
     async with rpc_pool() as pool:
-        await set_owners(pool, node0="alice", node2="eve")
+        await pool.rig.set_owners(node0="alice", node2="eve")
         retried = 0
         for number in range(1, 31):
             pool.reset(responding(MISSING), RIGHT, FALSE)
@@ -49,7 +35,7 @@ async def test_a_failed_call_is_retried_only_on_a_trusted_node() -> None:
 
 async def test_an_owners_nodes_make_no_quorum_but_add_to_that_of_a_trusted_node() -> None:
     async with rpc_pool("[methods.eth_getBalance]\nquorum = 2\n") as pool:
-        await set_owners(pool, node1="eve", node2="eve")
+        await pool.rig.set_owners(node1="eve", node2="eve")
         pool.reset(RIGHT, FALSE, FALSE)
         assert (await pool.call(BALANCE))["error"]["message"].startswith("no quorum")
         pool.reset(RIGHT, FALSE, RIGHT)
@@ -58,7 +44,7 @@ async def test_an_owners_nodes_make_no_quorum_but_add_to_that_of_a_trusted_node(
 
 async def test_a_quorum_read_is_charged_even_if_its_lane_lacks_the_first_voter() -> None:
     async with rpc_pool("[methods.eth_getBalance]\nquorum = 2\n", size=4) as pool:
-        await set_owners(pool, node1="alice", node2="bob", node3="carol")
+        await pool.rig.set_owners(node1="alice", node2="bob", node3="carol")
         await pool.rig.do(ChangeKind.SET_STATE, drained(pool.rig.wanted["pool_main", "node0"]))
         assert (await pool.call(BALANCE))["result"] == "0x1"
 
@@ -79,28 +65,57 @@ async def client_of(pool: RpcPool, index: int) -> str:
     raise AssertionError("the node has no clients")
 
 
-async def test_status_503_and_a_dead_trusted_node_take_no_client_to_a_third_party() -> None:
+async def test_status_503_takes_no_client_to_a_third_party() -> None:
     async with rpc_pool() as pool:
-        await set_owners(pool, node0="alice", node2="eve")
+        await pool.rig.set_owners(node0="alice", node2="eve")
         client = await client_of(pool, 0)
         pool.reset(UNAVAILABLE, RIGHT, FALSE)
         assert (await pool.rig.ask(encoded(BALANCE), by=client)).json["result"] == "0x1"
-        await pool.nodes[1].stop()
-        assert "error" in (await pool.rig.ask(encoded(BALANCE), by=client)).json
-        await set_owners(pool, node0="alice", node1="bob", node2="eve")
-        pool.reset(UNAVAILABLE, RIGHT, FALSE)
-        assert (await pool.rig.ask(encoded(BALANCE), by=client)).status == 503
         assert not pool.reached[2]
+
+
+@pytest.mark.parametrize("has_relay", [True, False])
+@pytest.mark.parametrize("failure", [responding(MISSING), UNAVAILABLE], ids=["error", "503"])
+async def test_an_error_fails_over_to_a_third_party_only_while_no_trusted_node_serves(
+    failure: Callable[[Request], bytes | None], has_relay: bool
+) -> None:
+    async with rpc_pool() as pool:
+        await pool.rig.set_owners(node0="alice", node2="bob")
+        client = await client_of(pool, 0)
+        if not has_relay:
+            await pool.rig.stop_relay()
+        pool.reset(failure, failure, RIGHT)
+        assert "error" in (await pool.rig.ask(encoded(BALANCE), by=client)).json
+        assert not pool.reached[2]
+
+        await pool.rig.do(ChangeKind.SET_STATE, *map(drained, servers_of(pool, "node1")))
+        pool.reset(failure, failure, RIGHT)
+        assert (await pool.rig.ask(encoded(BALANCE), by=client)).json["result"] == "0x1"
+        assert pool.reached == [1, 0, 1]
+
+
+def servers_of(pool: RpcPool, node: str) -> list[Server]:
+    return [server for server in pool.rig.wanted.values() if server.name == node]
+
+
+async def test_a_not_found_never_fails_over_to_a_third_party() -> None:
+    async with rpc_pool() as pool:
+        await pool.rig.set_owners(node0="alice", node1="bob", node2="eve")
+        client = await client_of(pool, 0)
+        pool.reset(responding({"result": None}), FALSE, FALSE)
+        receipt = rpc("eth_getTransactionReceipt", "0x" + "ab" * 32)
+        assert (await pool.rig.ask(encoded(receipt), by=client)).json["result"] is None
 
 
 @pytest.mark.parametrize("own", [0, 1])
 async def test_a_third_party_gets_no_client_by_failing_a_retry_that_was_meant_for_a_dead_node(
     own: int,
 ) -> None:
-    async with rpc_pool(size=5) as pool:
-        await set_owners(pool, **{node.name: node.name for node in pool.nodes[:2]})
+    async with rpc_pool(size=6) as pool:
+        await pool.rig.set_owners(**{node.name: node.name for node in pool.nodes[:2]})
         client = await client_of(pool, own)
-        for trusted in pool.nodes[2:]:
+        pool.nodes[2].answer = responding(MISSING)  # one trusted node goes on serving
+        for trusted in pool.nodes[3:]:
             await trusted.stop()
         failures = [responding(MISSING)]
         pool.nodes[own].answer = responding(MISSING)
@@ -110,7 +125,7 @@ async def test_a_third_party_gets_no_client_by_failing_a_retry_that_was_meant_fo
 
 async def test_a_writer_returns_to_its_own_node_once_the_trusted_one_with_its_transaction_has_died() -> None:
     async with rpc_pool() as pool:
-        await set_owners(pool, node0="alice", node2="eve")
+        await pool.rig.set_owners(node0="alice", node2="eve")
         clients = [await client_of(pool, 0), await client_of(pool, 2)]
         volunteers = [each for each in pool.rig.wanted.values() if each.name != "node1"]
         await pool.rig.do(ChangeKind.SET_STATE, *map(drained, volunteers))
@@ -129,7 +144,7 @@ async def test_a_writer_returns_to_its_own_node_once_the_trusted_one_with_its_tr
 
 async def test_a_lane_without_the_clients_node_gives_it_a_trusted_one() -> None:
     async with rpc_pool('[methods.eth_gasPrice]\nclass = "read"\nfeature = "rare"\n') as pool:
-        await set_owners(pool, node0="alice", node2="eve")
+        await pool.rig.set_owners(node0="alice", node2="eve")
         (lane,) = (name for name, config in pool.rig.lanes.items() if config.feature == "rare")
         server = pool.rig.wanted[f"pool_main:{lane}", "node0"]
         await pool.rig.do(ChangeKind.SET_STATE, replace(server, state=ServerState.MAINT))

@@ -11,9 +11,12 @@ from pathlib import Path
 from typing import Any, Self
 from unittest.mock import patch
 
+import msgspec
+
 from nodegate.common.documents import parse
 from nodegate.common.model import Change, ChangeKind, Plan, Routing
 from nodegate.common.model.lanes import backend_name
+from nodegate.common.model.trust import Trust
 from nodegate.core.policy.active import PolicyApplied
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.config import build
@@ -22,6 +25,7 @@ from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
+from nodegate.relay.members import Members
 from nodegate.relay.server import serve
 from support import until
 from support.dataplane.dataplane_support import Answer, Node, Response, Rig, call, server
@@ -84,6 +88,19 @@ class PolicyRig(Rig):
         self._patches.close()
         await self.stop_relay()
         await super().__aexit__(*details)
+
+    async def set_owners(self, **owners: str) -> None:
+        """Make these nodes third parties'. The others are trusted."""
+        self.main_traffic = replace(self.main_traffic, third_parties=True)
+        await self.pass_()
+        servers = {node.name: node.name for node in self.nodes}
+        trust = Trust(
+            trusted=frozenset(servers.keys() - owners.keys()), owners=owners, voters=frozenset(owners)
+        )
+        self.driver.paths.members.write_bytes(
+            msgspec.json.encode({"main": Members(trust=trust, servers=servers)})
+        )
+        await self.driver.set_trust({"main": trust}, (await self.driver.running()).routing)
 
     async def stop_relay(self) -> None:
         await self._service.aclose()

@@ -22,7 +22,7 @@ def lane_nodes(case: Case, *, takes_any: bool = False) -> list[Node]:
     others = [
         node
         for node in record.by_block
-        if node.is_up and (node.server == pinned if pinned else node.is_trusted)
+        if node.is_up and (node.server == pinned if pinned else case.may_detour_to(node))
         if own is None or node.server != own.server
     ]
     preferred = [own] if own and own.is_up else []

@@ -46,6 +46,8 @@ MAX_REMEMBERED = 4096
 
 _CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
 
+_NODE_ERRORS = frozenset(RetryReason) - _CATCHING_UP - {RetryReason.FAILED, RetryReason.BROKEN}
+
 
 class Unavailable(Exception):
     """No node suits the request. The message is for the client."""
@@ -129,6 +131,20 @@ class Case:
         """True unless the server is untried, or may serve the request once it has caught up."""
         reasons = [each.reason for each in self.attempts if each.server == server]
         return bool(reasons) and reasons[-1] not in _CATCHING_UP
+
+    def may_detour_to(self, node: Node) -> bool:
+        """Whether the node may serve another node's client. A third party could invent a result where correct nodes fail.
+        But where no trusted node serves, a node's error fails over as its death does. failover.lua has the same rule."""
+        if node.is_trusted:
+            return True
+        has_error = bool(self.referral.fault) or any(each.reason in _NODE_ERRORS for each in self.attempts)
+        return has_error and self._has_only_third_parties
+
+    @cached_property
+    def _has_only_third_parties(self) -> bool:
+        """Trusted nodes come first among the members, so even a large pool's list has one."""
+        balanced = [node for node in self.members.values() if node.has(Flag.BALANCED)]
+        return bool(balanced) and not any(node.is_trusted for node in balanced)
 
     def is_tried(self, server: str) -> bool:
         return any(each.server == server for each in self.attempts)

@@ -60,8 +60,8 @@ def has_discarded_response(attempts: Iterable[Attempt]) -> bool:
 
 
 def candidates(case: Case, *, may_return: bool = False, takes_third_party: bool = False) -> list[Node]:
-    """The untried nodes that load balancing may choose and that can serve the request, best first. A third party could
-    invent a result where correct nodes fail. With `may_return`, a node that was only behind counts as untried."""
+    """The untried nodes that load balancing may choose and that can serve the request, best first. With `may_return`, a
+    node that was only behind counts as untried."""
     nodes = _others(case, may_return=may_return, takes_third_party=takes_third_party)
     return sorted(
         (node for node in nodes if case.has_block(node.server)), key=lambda node: not node.has_floor
@@ -88,7 +88,7 @@ def _others(case: Case, *, may_return: bool, takes_third_party: bool = False) ->
         node
         for node in case.members.values()
         if node.has(Flag.BALANCED) and node.server != case.referral.server and case.offers_method(node.server)
-        if node.is_trusted or takes_third_party
+        if takes_third_party or case.may_detour_to(node)
         if not (case.has_failed(node.server) if may_return else case.is_tried(node.server))
     ]
 

@@ -31,13 +31,13 @@ def no_floor(case: Case) -> str:
 
 
 def usable_nodes(case: Case) -> list[Node]:
-    """The lane's nodes that may serve the request: the client's own and the trusted ones, unless it is pinned."""
+    """The lane's nodes that may serve the request: the client's own and those for a detour, unless it is pinned."""
     pinned = case.referral.pinned
     return [
         node
         for node in case.record.by_floor
         if node.is_reachable and node.is_up and node.server not in case.unindexed
-        if (node.server == pinned if pinned else node.is_trusted or _is_home(case, node))
+        if (node.server == pinned if pinned else case.may_detour_to(node) or _is_home(case, node))
     ]
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nodegate.common.model.call_stats import RetryReason
@@ -21,12 +21,14 @@ def lane_of(size: int, **fields: object) -> LaneDouble:
     return LaneDouble([SimulatedNode(f"n{index}") for index in range(size)], **fields)
 
 
-@given(st.sampled_from(FAULTS), st.integers(0, 6), st.lists(st.booleans(), max_size=8))
-async def test_a_fault_reaches_each_trusted_node_once_within_its_limits(
+@given(st.sampled_from(FAULTS), st.integers(0, 6), st.lists(st.booleans(), min_size=1, max_size=9))
+@example(RetryReason.MISSING, 3, [False, False, False])
+@example(RetryReason.MISSING, 3, [True, False, False])
+async def test_a_fault_reaches_each_trusted_node_once_within_its_limits_or_any_node_if_none_is_trusted(
     fault: RetryReason, retries: int, are_trusted: list[bool]
 ) -> None:
-    lane = lane_of(1 + len(are_trusted))
-    for node, is_trusted in zip(lane.nodes[1:], are_trusted, strict=True):
+    lane = lane_of(len(are_trusted))
+    for node, is_trusted in zip(lane.nodes, are_trusted, strict=True):
         node.is_trusted = is_trusted
     reached, tried = ["n0"], ""
     while True:
@@ -37,10 +39,9 @@ async def test_a_fault_reaches_each_trusted_node_once_within_its_limits(
             break
         reached.append(instruction.steered_to)
         tried = instruction.tried
-    assert (
-        len(set(reached)) == len(reached) == min(1 + sum(are_trusted), 1 + retries, faults.MAX_NODES[fault])
-    )
-    assert all(lane.node(name).is_trusted for name in reached)
+    eligible = {node.name for node in lane.nodes[1:] if node.is_trusted or not any(are_trusted)}
+    assert len(set(reached)) == len(reached) == min(1 + len(eligible), 1 + retries, faults.MAX_NODES[fault])
+    assert set(reached[1:]) <= eligible
 
 
 async def test_a_fault_is_retried_on_a_node_that_has_the_clients_block() -> None:

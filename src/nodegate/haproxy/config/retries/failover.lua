@@ -13,9 +13,21 @@ local failover = { RETRIED_STATUS = 502 } -- in every lane's `retry-on`
 
 do
   local TRANSPORT = { failed = true, broken = true } -- these say nothing about the call, so any node may get the next attempt
+  local CATCHING_UP = { behind = true, older = true }
 
   function failover.has_discarded_response(txn)
     return attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] end) > 0
+  end
+
+  -- Where no trusted node serves, a node's error fails over as its death does: see `Case.may_detour_to` in the relay.
+  -- `fault` is that of the present response, if it has one.
+  function failover.may_detour_to_third_party(txn, fault)
+    local errors = attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] and not CATCHING_UP[attempt.reason] end)
+    if not fault and errors == 0 then return false end
+    for _, server in ipairs(servers.balanced(txn.f:be_name())) do
+      if is_trusted(txn, server.id) then return false end
+    end
+    return true
   end
 
   function failover.is_repeatable(txn)
@@ -115,7 +127,7 @@ do
   -- HAProxy's own retries would alternate between two nodes, which may both be full.
   core.register_action("nodegate_held_back", { "tcp-res" }, function(txn)
     if not txn:get_var(Var.ARRIVAL) or txn:get_var(Var.PINNED) then return end
-    local server = failover.next_server(txn, not failover.has_discarded_response(txn))
+    local server = failover.next_server(txn, not failover.has_discarded_response(txn) or failover.may_detour_to_third_party(txn))
     if not server then return end
     servers.steer(txn, server.id)
     attempts.add(txn, txn.f:srv_name(), "failed")
@@ -126,6 +138,7 @@ do
   -- The client's own node is the first whose response was discarded for its content. A later third party was a stray itself.
   core.register_fetches("nodegate_is_stray", function(txn)
     if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.AHEAD) then return 0 end
+    if failover.may_detour_to_third_party(txn) then return 0 end
     for _, attempt in ipairs((attempts.of(txn))) do
       if not TRANSPORT[attempt.reason] then return attempt.server == txn.f:srv_name() and 0 or 1 end
     end

@@ -97,7 +97,7 @@ do
     end
     local is_miss = cause == "lookup" and not referral.is_usable and not referral.lacks_old_item
     local is_worth_retry = cause == "older" or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
-    local server = referral.can_retry and is_worth_retry and failover.next_server(txn, false)
+    local server = referral.can_retry and is_worth_retry and failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault))
     if server then
       local attempt = referral.server .. "=" .. (referral.fault or (is_miss and "behind" or "older"))
       local tried = (txn:get_var(Var.TRIED) or "") .. " " .. attempt
