@@ -37,6 +37,7 @@ from nodegate.core.views.registrations import (
 from nodegate.core.views.reload import ReloadDocument
 from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import endpoints_of, status_document
+from nodegate.core.views.trust import trust_notes
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.tables import Ban, Tables
 from nodegate.monitoring.alerting.bans import AuditedBans
@@ -298,6 +299,7 @@ class GatewayContext:
                 *self.reloader.notes(),
                 *self.client_notes(),
                 *self.access_notes(),
+                *trust_notes(self.snapshot().nodes, self.settings.cluster),
                 *self.haproxy_notes(),
                 *kind_file_notes(cluster),
             ),

@@ -127,7 +127,8 @@ class ClusterSettings(Section):
     shared."""
     forward_clients: bool = True
     """Pass a client that reaches several gateways to its [home gateway](concepts/home-gateways.md), so that its filters
-    work and its reads are monotonic; this needs `peers`."""
+    work and its reads are monotonic; this needs `peers`. Set it to false if `peers_ca` also issues certificates to other
+    machines."""
     share_alerts: bool = True
     """Deduplicate alerts: only one gateway sends an alert that several have, and silences apply to all. If false,
     each gateway sends its own."""

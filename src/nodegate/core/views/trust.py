@@ -1,0 +1,32 @@
+"""Notes on trust that is only implied, and that the operator should state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from nodegate.common.model import Intent, Node
+from nodegate.common.model.trust import OWNER_LABEL
+from nodegate.common.settings.sections import ClusterSettings
+from nodegate.core.health.formats import listed
+
+MAX_NAMED_NODES = 10
+
+
+def trust_notes(nodes: Iterable[Node], cluster: ClusterSettings) -> Iterator[str]:
+    if names := [node.id for node in nodes if _is_third_party_by_address(node)]:
+        yield (
+            "only a pinned address marks these nodes as third parties', which are not trusted: "
+            f"{listed(names, limit=MAX_NAMED_NODES)}; "
+            "state the ownership with `nodegate nodes set ID --ownership own`, or `third-party`"
+        )
+    if cluster.peers and cluster.peers_ca and "forward_clients" not in cluster.model_fields_set:
+        yield (
+            "any holder of a certificate from cluster.peers_ca can send requests in a client's name; "
+            "set cluster.forward_clients to true if only gateways have one, and otherwise to false"
+        )
+
+
+def _is_third_party_by_address(node: Node) -> bool:
+    """The registration page pins addresses too, but it labels its nodes with their owners."""
+    is_implied = node.ownership is None and OWNER_LABEL not in node.labels
+    return node.is_third_party and is_implied and node.intent is not Intent.REMOVE
