@@ -1,6 +1,6 @@
 """HAProxy and the relay each work with the other's release 0.4.0, which has other names for some headers.
 
-`python -m released.upgrade` does the same with the real release, under load."""
+`released/test_upgrade.py` does the same with the last release's real code, under load."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ from functools import partial
 import pytest
 
 from cloud import install
+from released.sources import last_release, sources_of
 from support.cluster.consulpackage import consul_binary
 from support.cluster.kubernetes import api_server_binary
 from support.dataplane.haproxies import haproxy
@@ -20,10 +21,14 @@ from support.hosts import hostimage, provisionbed
 from support.packages.conda import actionlint
 from support.packages.debianpackages import unpacked
 
-PROGRAMS = (
-    api_server_binary,
+CORE = (
+    partial(sources_of, last_release()),
     consul_binary,
     partial(haproxy, "debian-13"),
+)
+PROGRAMS = (
+    *CORE,
+    api_server_binary,
     partial(unpacked, "etcd-server", "trixie"),
     partial(unpacked, "etcd-client", "trixie"),
     actionlint,
@@ -36,7 +41,7 @@ SYSTEMS = (
     partial(hostimage.base, hostimage.NEXT),
     hostimage.base,
 )
-JOBS = {"extended": PROGRAMS, "system": (*SYSTEMS, *PROGRAMS)}
+JOBS = {"core": CORE, "extended": PROGRAMS, "system": (*SYSTEMS, *PROGRAMS)}
 
 
 def fetch(job: Callable[[], object]) -> None:

@@ -14,6 +14,8 @@ EXPECTED = (
     # CI runs as root.
     "root may read every file",
     "root may not log in on this machine",
+    # A shallow clone, or an archive of the sources.
+    "this checkout lacks the commit",
     # The test ran across midnight.
     "the quota has renewed",
 )

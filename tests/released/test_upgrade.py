@@ -1,25 +1,28 @@
-"""`python -m released.upgrade PROGRAM`: upgrades a gateway under load from the release whose `nodegate` is PROGRAM to this
-checkout. Exits with 1 if a request fails, or if the release does not start again after `nodegate down`.
+"""A gateway under load is upgraded from the last release to this checkout, and rolled back, while its HAProxy keeps running.
 
-It is no test, because it needs that release installed, and a relay's drain timeout would fail it on an overloaded machine.
+It runs alone, because a relay's drain timeout would fail it on an overloaded machine.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import sys
 from collections import Counter
 from collections.abc import Callable
 from itertools import count
-from typing import Any
+from typing import Any, Self
 
 import aiohttp
+import pytest
 
+from nodegate import __version__
 from nodegate.tools.lab.lab import Lab
+from released.sources import last_release, sources_of
 from support import until
 from support.dataplane.cache_rig import TOKEN, get_logs, rpc
-from support.gateway import Gateway
+from support.gateway import Gateway, ids
+
+pytestmark = pytest.mark.scenario
 
 POLICY = """
 kind = "evm"
@@ -28,8 +31,6 @@ trusted_proxies = ["127.0.0.0/8"]
 [methods.eth_sendRawTransaction]
 nodes = 2
 """
-
-PHASE_SECONDS = 8.0
 
 IDLE_SECONDS = 5.0
 """Between the requests of slow clients, whose connections keep an old worker running."""
@@ -60,15 +61,40 @@ def workloads(final: int) -> dict[str, Bodies]:
 
 
 class Clients:
-    """Counts `served` and `failed` requests by workload."""
+    """A busy and a slow client for each workload, and a subscriber. `final` is a finalized block."""
 
-    def __init__(self, url: str) -> None:
-        self.served: Counter[str] = Counter()
-        self.failed: Counter[str] = Counter()
+    def __init__(self, url: str, final: int) -> None:
         self._url = url
+        self._final = final
         self._addresses = (f"192.0.2.{number}" for number in count(1))
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._served: Counter[str] = Counter()
+        self._failures: list[str] = []
 
-    async def post(self, name: str, bodies: Bodies, pause: float) -> None:
+    async def __aenter__(self) -> Self:
+        for workload, bodies in workloads(self._final).items():
+            for name, pause in ((workload, 0.1), (f"slow {workload}", IDLE_SECONDS)):
+                self._tasks[name] = asyncio.create_task(self._post(name, bodies, pause))
+        self._tasks["subscription"] = asyncio.create_task(self._subscribe())
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        for task in self._tasks.values():
+            task.cancel()
+        await asyncio.wait(self._tasks.values())
+
+    async def until_all_are_served(self) -> None:
+        """Twice, so that one request of each client has begun after this call. No request may have failed so far."""
+        self._served.clear()
+
+        def is_done() -> bool:
+            assert not self._failures, "\n".join(self._failures[:10])
+            assert [task.exception() for task in self._tasks.values() if task.done()] == []
+            return all(self._served[name] >= 2 for name in self._tasks)
+
+        await until(is_done, what="every client is served")
+
+    async def _post(self, name: str, bodies: Bodies, pause: float) -> None:
         async with self._session() as session:
             for number in count():
                 body = bodies(number)
@@ -80,7 +106,7 @@ class Clients:
                     self._record(name, repr(error), ok=False)
                 await asyncio.sleep(pause)
 
-    async def subscribe(self) -> None:
+    async def _subscribe(self) -> None:
         """Reconnects whenever the relay asks for that."""
         async with self._session() as session:
             while True:
@@ -97,11 +123,9 @@ class Clients:
 
     def _record(self, name: str, text: str, *, ok: bool) -> None:
         if ok:
-            self.served[name] += 1
-            return
-        self.failed[name] += 1
-        if self.failed[name] <= 3:
-            print(f"  {name}: {text[:200]}")
+            self._served[name] += 1
+        else:
+            self._failures.append(f"{name}: {text[:200]}")
 
 
 def _has_results(text: str, body: Any) -> bool:
@@ -115,49 +139,23 @@ async def _finalized_block(url: str) -> int:
         return int((await response.json())["result"]["number"], 16)
 
 
-async def main(program: str) -> int:
-    released = (
-        "sh",
-        "-c",
-        'unset PYTHONPATH; shift 3; exec "$0" "$@"',
-        program,
-    )  # drops `python -m nodegate`
+async def test_no_request_fails_during_an_upgrade_and_a_rollback() -> None:
+    release = last_release()
+    released = ("env", f"PYTHONPATH={sources_of(release)}")
     async with Lab() as lab:
         nodes = await lab.start(3, "evm")
         async with Gateway(nodes, policy=POLICY, start=False) as gateway:
             gateway.prefix = released
             await gateway.start()
-
-            async def all_up() -> bool:
-                return all(row["status"] == "up" for row in (await gateway.nodes()).values())
-
-            await until(all_up, what="all nodes are up")
-            clients = Clients(gateway.url)
-            tasks = [
-                asyncio.create_task(clients.post(name, bodies, pause))
-                for name, bodies in workloads(await _finalized_block(nodes[0].url) - 20).items()
-                for pause in (0.1, IDLE_SECONDS)
-            ]
-            tasks.append(asyncio.create_task(clients.subscribe()))
-            for phase, prefix in (("release", None), ("upgrade", ("env",))):
-                if prefix is not None:
+            await gateway.until_serving(*ids(nodes))
+            master = gateway.haproxy_pids[0]
+            async with Clients(gateway.url, await _finalized_block(nodes[0].url) - 20) as clients:
+                await clients.until_all_are_served()
+                for prefix, version in ((("env",), __version__), (released, release.name)):
                     gateway.prefix = prefix
                     await gateway.restart()
-                await asyncio.sleep(PHASE_SECONDS)
-                print(f"{phase}: served {dict(clients.served)}, failed {dict(clients.failed)}", flush=True)
-                clients.served.clear()
-            crashed = [task.exception() for task in tasks if task.done()]
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
-            await gateway.down()
-            gateway.prefix = released
-            await gateway.start()
-            await gateway.until_serving(*(node.id for node in nodes))
-            await gateway.down()
-    assert not crashed, crashed
-    return 1 if clients.failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(asyncio.run(main(sys.argv[1])))
+                    assert (await gateway.status())["version"] == version
+                    await clients.until_all_are_served()
+                    await gateway.until_serving(*ids(nodes))
+                    await gateway.until_status(lambda status: status["state"] == "ok", "is ok")
+            assert gateway.haproxy_pids[0] == master

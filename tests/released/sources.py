@@ -1,0 +1,44 @@
+"""A release's code, from the repository's history. It is kept for all checkouts, and runs with this environment's libraries."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from released.records import releases_with, unpack
+from support.hosts.hostimage import CACHE
+from support.packages.checkout import ROOT
+from support.shared import locked
+
+
+def last_release() -> Path:
+    return releases_with("commit")[-1]
+
+
+def sources_of(release: Path) -> Path:
+    """The folder for PYTHONPATH, with the release's guard. Skips the test without that commit."""
+    commit = (release / "commit").read_text().strip()
+    checkout = CACHE / f"release-{commit}"
+    with locked(CACHE / "release.lock"):
+        if not checkout.exists():
+            draft = checkout.with_suffix(".new")
+            shutil.rmtree(draft, ignore_errors=True)
+            draft.mkdir()
+            _export(commit, draft)
+            subprocess.run([sys.executable, ROOT / "scripts/build_guard.py", draft], check=True)
+            subprocess.run([sys.executable, "-m", "compileall", "-q", draft / "src"], check=True)
+            draft.rename(checkout)
+    return checkout / "src"
+
+
+def _export(commit: str, folder: Path) -> None:
+    archive = folder / "src.tar"
+    command = ["git", "archive", "--output", archive, commit, "src"]
+    if subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode != 0:
+        pytest.skip(f"this checkout lacks the commit {commit}: run `git fetch --unshallow`")
+    unpack(archive, folder)
+    archive.unlink()
