@@ -1,5 +1,5 @@
 # Every target sets itself up in .venv; nothing outside this folder is needed but Python 3.11+, make and git.
-# Tests keep the systems of their Debian hosts and the programs of others for all checkouts, in ~/.cache/nodegate-tests.
+# All checkouts share the compiled guards in ~/.cache/nodegate, and the tests' programs and Debian hosts in ~/.cache/nodegate-tests.
 .DEFAULT_GOAL := help
 SHELL := /bin/bash
 VENV := .venv/bin
@@ -12,7 +12,7 @@ SOURCES := scripts/build_guard.py $(wildcard $(GUARD)/*.zig $(GUARD)/*/*.zig $(G
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo setup test test-extended test-consistency test-system test-all explore check docs bench dist fuzz image clean format
+.PHONY: help demo setup setup-core test test-core test-changed test-extended test-consistency test-system test-all explore check docs bench dist fuzz image clean format
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -26,17 +26,22 @@ help: ## show this list
 .venv/.ready-docs: $(INPUTS)
 	@scripts/setup docs
 
-.venv/.ready-dev: $(INPUTS) .venv/.ready-check .venv/.ready-docs
+.venv/.ready-core: $(INPUTS) .venv/.ready-check .venv/.ready-docs
+	@scripts/setup core
+
+.venv/.ready-dev: $(INPUTS) .venv/.ready-core
 	@scripts/setup dev
 
 .venv/.ready-system: $(INPUTS) .venv/.ready-dev
 	@scripts/setup system
 
-setup: .venv/.ready-dev $(LIBRARY) ## install what CI needs, including Debian packages
+setup-core: .venv/.ready-core $(LIBRARY)
+
+setup: .venv/.ready-dev $(LIBRARY) ## install what the extended suite needs, including Debian packages
 
 # The set-up has made it already, but where the sources have changed since.
 $(LIBRARY): $(SOURCES)
-	@.venv/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --editable .
+	@$(VENV)/python scripts/build_guard.py
 
 demo: .venv/.ready-run $(LIBRARY) ## five simulated nodes behind a gateway, and what happens to them
 	@$(VENV)/nodegate demo
@@ -46,16 +51,26 @@ demo: .venv/.ready-run $(LIBRARY) ## five simulated nodes behind a gateway, and 
 SEED := 1
 WORKERS := 4
 PYTEST = PYTHONDONTWRITEBYTECODE= PYTHONHASHSEED=$(SEED) $(VENV)/pytest -n $(WORKERS) --dist worksteal --randomly-seed=$(SEED)
+# These tests have time limits, so they run one at a time.
+CONSISTENCY := --suite consistency -n 0
 
 test: .venv/.ready-check $(LIBRARY) ## the quick suite: no root, no system packages
-	@$(PYTEST) --suite quick $(ARGS)
+	@$(PYTEST) --suite quick --max-examples 10 $(ARGS)
 
-test-extended: setup ## the gateway's other scenarios: clusters, browsers, client libraries
+test-core: setup-core ## the scenarios of CI, a short run of the checker, and an upgrade
+	@$(PYTEST) --core --suite extended $(ARGS)
+	@$(PYTEST) --core $(CONSISTENCY) $(ARGS)
+
+SINCE := HEAD
+test-changed: setup ## what the changes since SINCE=REV need; by default, the uncommitted ones
+	@$(PYTEST) --since '$(SINCE)' --suite quick --suite extended $(ARGS)
+	@$(PYTEST) --since '$(SINCE)' $(CONSISTENCY) $(ARGS)
+
+test-extended: setup ## all scenarios of the gateway, and the properties with all their examples
 	@$(PYTEST) --suite extended $(ARGS)
 
-test-consistency: WORKERS := 0
-test-consistency: setup ## the consistency checker under fault schedules; needs an idle machine
-	@$(PYTEST) --suite consistency $(ARGS)
+test-consistency: setup ## the consistency checker, and an upgrade under load; needs an idle machine
+	@$(PYTEST) $(CONSISTENCY) $(ARGS)
 
 test-system: .venv/.ready-system $(LIBRARY) ## whole systems: hosts, OpenStack, images, long outages, geth and CometBFT
 	@$(PYTEST) --suite system --strict-skips --durations=15 $(ARGS)

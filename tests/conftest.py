@@ -25,6 +25,7 @@ pytest_plugins = [
     "support.plugins.leaks",
     "support.plugins.seeds",
     "support.plugins.suites",
+    "support.plugins.selection",
 ]
 
 # Hypothesis caches its Unicode tables there, which take each process of a new checkout seconds to build.

@@ -6,8 +6,8 @@ on:
   pull_request:
   workflow_call:
     inputs:
-      system:
-        description: Also run the system tests
+      all:
+        description: Also run the suites that `.ci/run` leaves out
         type: boolean
         default: false
 
@@ -53,7 +53,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: ${{ fromJSON(inputs.system && '[".ci/run", "make test-system"]' || '[".ci/run"]') }}
+        command: >-
+          ${{ fromJSON(inputs.all
+          && '[".ci/run", "make test-extended", "make test-consistency", "make test-system"]'
+          || '[".ci/run"]') }}
     # These tests need Debian's packages and root. They create network namespaces and overlay mounts, which need
     # privileges and a /tmp outside the container's own overlay.
     container:
@@ -66,6 +69,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+          fetch-depth: 0  # the upgrade test takes the last release from the history
       # For Helm, the Kubernetes API server, actionlint and Go.
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
@@ -74,3 +78,5 @@ jobs:
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: ${{ matrix.command }}
+        env:
+          ARGS: --strict-skips

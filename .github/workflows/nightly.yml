@@ -12,4 +12,4 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
     with:
-      system: true
+      all: true

@@ -22,7 +22,7 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
     with:
-      system: true
+      all: true
 
   build:
     name: Build the release files

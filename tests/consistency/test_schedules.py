@@ -27,6 +27,7 @@ from consistency.report import (
 )
 from consistency.runner import Options, Result, run_seeds
 from consistency.targets import Nodegate
+from consistency.workload import Workload
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200)]
 
@@ -55,37 +56,58 @@ MAX_ERROR_SHARE_OF_A_SEED = 0.2
 EVM_SEEDS = (1, 2, 5, 7, 6, 9, 18, 24)
 """The last four have wrong data: a gap in old logs, wrong state, a lost log index, and a fork."""
 
+SEEDS_BY_WORKLOAD = {
+    RebasedWorkload: 108,
+    HornetWorkload: 109,
+    IriWorkload: 110,
+    BeaconWorkload: 111,
+    BitcoinWorkload: 112,
+    CometbftWorkload: 113,
+}
+
 LIMITS = Limits(ejection=math.inf)
 """The time until an ejection depends on the machine. `evm/test_rounds.py` asserts it in virtual time."""
 
 JOBS = 2
 
 
-@pytest.fixture(scope="module")
-def results() -> Sequence[Result]:
+def run_schedules(evm_seeds: Sequence[int], workloads: Sequence[type[Workload]]) -> list[Result]:
     evm = Options(workload=EvmWorkload, target=Nodegate, operations=4000, duration=28.0, limits=LIMITS)
-    cases = [(seed, evm) for seed in EVM_SEEDS]
-    for workload in (
-        RebasedWorkload,
-        HornetWorkload,
-        IriWorkload,
-        BeaconWorkload,
-        BitcoinWorkload,
-        CometbftWorkload,
-    ):
+    cases = [(seed, evm) for seed in evm_seeds]
+    for workload in workloads:
         faults = ["late-node", "lag"]
         if workload is BeaconWorkload:
             faults += ["empty-slots", "reorg"]
         options = Options(
             workload=workload, target=Nodegate, operations=1500, duration=10.0, faults=faults, limits=LIMITS
         )
-        cases.append((100 + len(cases), options))
+        cases.append((SEEDS_BY_WORKLOAD[workload], options))
     return list(run_seeds(cases, JOBS))
+
+
+@pytest.fixture(scope="module")
+def results() -> Sequence[Result]:
+    return run_schedules(EVM_SEEDS, list(SEEDS_BY_WORKLOAD))
 
 
 def test_every_count_is_within_its_bound(
     results: Sequence[Result], capsys: pytest.CaptureFixture[str]
 ) -> None:
+    check_bounds(results, capsys)
+
+
+def test_no_seed_passes_by_refusing_calls(results: Sequence[Result]) -> None:
+    check_error_shares(results)
+
+
+def test_a_short_run_is_within_the_bounds(capsys: pytest.CaptureFixture[str]) -> None:
+    """CI runs only this one."""
+    results = run_schedules((1, 9), (RebasedWorkload, HornetWorkload))
+    check_bounds(results, capsys)
+    check_error_shares(results)
+
+
+def check_bounds(results: Sequence[Result], capsys: pytest.CaptureFixture[str]) -> None:
     counts = count_findings(results)
     operations = counts.pop(OPERATIONS)
     lines = ["", *map(format_seed, results), f"{OPERATIONS:<50}{operations:>8,}"]
@@ -105,7 +127,7 @@ def test_every_count_is_within_its_bound(
     assert not exceeded, format_summary(results, examples=2)
 
 
-def test_no_seed_passes_by_refusing_calls(results: Sequence[Result]) -> None:
+def check_error_shares(results: Sequence[Result]) -> None:
     for result in results:
         assert result.errors.total() <= MAX_ERROR_SHARE_OF_A_SEED * result.operations, format_summary(
             [result]

@@ -38,7 +38,9 @@ ERRORS: list[tuple[object, int, int, str]] = [
 """A request, and the status, error code and first line of the message in its response."""
 
 
-@pytest.fixture(params=["simulated", pytest.param("litecoind", marks=needs_litecoind)])
+@pytest.fixture(
+    params=["simulated", pytest.param("litecoind", marks=[pytest.mark.extended, needs_litecoind])]
+)
 async def url(request: pytest.FixtureRequest) -> AsyncIterator[str]:
     if request.param == "simulated":
         async with calm_lab() as lab:

@@ -11,6 +11,7 @@ from functools import cache
 from importlib import metadata
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -21,6 +22,8 @@ RUNTIME = [
     *PROJECT["dependencies"],
     *(each for extra in PROJECT["optional-dependencies"].values() for each in extra),
 ]
+DIRECT = [*RUNTIME, *(each for group in PYPROJECT["dependency-groups"].values() for each in group)]
+PINS = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
 
 
 @cache
@@ -54,15 +57,16 @@ def test_every_imported_package_is_declared() -> None:
     assert {name for name in packages if not names(providers.get(name, [name])) & declared} == set()
 
 
-def test_the_constraints_pin_each_requirement_once_and_nothing_else() -> None:
-    lines = (ROOT / "constraints.txt").read_text().splitlines()
-    pins = [line for line in lines if not line.startswith("#")]
-    assert len(names(pins)) == len(pins)
-    direct = [*RUNTIME, *(each for group in PYPROJECT["dependency-groups"].values() for each in group)]
-    assert names(direct) - names(pins) - {"ziglang"} == set()  # pyproject.toml pins ziglang itself
+def test_the_constraints_pin_each_requirement_once() -> None:
+    assert len(names(PINS)) == len(PINS)
+    assert names(DIRECT) - names(PINS) - {"ziglang"} == set()  # pyproject.toml pins ziglang itself
+
+
+@pytest.mark.extended  # only the installed site generator tells what it requires
+def test_the_constraints_pin_nothing_else() -> None:
     # Whatever the platform and the extras: the pins serve all of them.
     indirect = [each for installed in metadata.distributions() for each in installed.requires or ()]
-    assert names(pins) - names([*direct, *indirect]) == set()
+    assert names(PINS) - names([*DIRECT, *indirect]) == set()
 
 
 def is_private(name: str) -> bool:

@@ -111,6 +111,14 @@ def test_an_exploring_run_has_more_examples_and_its_seed_decides_them(pytester: 
     assert generated_values(pytester, "--explore=3") != first
 
 
+@pytest.mark.parametrize(("limit", "examples"), [(10, 10), (100, 30)])
+def test_a_limit_reduces_a_propertys_examples_and_never_adds_any(
+    pytester: pytest.Pytester, limit: int, examples: int
+) -> None:
+    pytester.makepyfile(test_random=PROPERTY)
+    assert len(generated_values(pytester, f"--max-examples={limit}")) == examples + 1
+
+
 def test_a_leaked_socket_fails_the_test_that_leaked_it(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_sockets=LEAK)
     result = pytester.runpytest_subprocess("-p", "support.plugins.leaks", "-W", "error::ResourceWarning")

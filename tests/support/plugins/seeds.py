@@ -1,10 +1,12 @@
 """A pytest plug-in: every run uses the same order, seeds and Hypothesis examples, unless `--explore` is given.
 
 pytest-randomly derives the order and the global `random` state from `--randomly-seed`. An exploring run draws a new seed, gives it
-to Hypothesis too, and multiplies each property's examples.
+to Hypothesis too, and multiplies each property's examples. `--max-examples` limits them instead.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 import pytest
 from hypothesis import HealthCheck, core, is_hypothesis_test, settings
@@ -21,6 +23,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="FACTOR",
         help="run only the randomised tests, with a new seed and FACTOR times the examples",
     )
+    parser.addoption("--max-examples", type=int, metavar="N", help="generate at most N examples per property")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -58,14 +61,18 @@ def seed(request: pytest.FixtureRequest) -> int:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    factor = config.getoption("explore")
-    if not factor:
-        return
     properties = [item for item in items if is_hypothesis_test(item.obj)]
+    if factor := config.getoption("explore"):
+        _change_examples(properties, lambda usual: usual * factor)
+        items[:] = [item for item in items if item in properties or "seed" in item.fixturenames]
+    elif limit := config.getoption("max_examples"):
+        _change_examples(properties, lambda usual: min(usual, limit))
+
+
+def _change_examples(properties: list[pytest.Item], number: Callable[[int], int]) -> None:
     for owner, attribute in {_settings_location(item) for item in properties}:
         usual = getattr(owner, attribute)
-        setattr(owner, attribute, settings(usual, max_examples=usual.max_examples * factor))
-    items[:] = [item for item in items if item in properties or "seed" in item.fixturenames]
+        setattr(owner, attribute, settings(usual, max_examples=number(usual.max_examples)))
 
 
 def _settings_location(item: pytest.Function) -> tuple[object, str]:

@@ -1,9 +1,12 @@
-"""A pytest plug-in: `--suite` selects the tests of one `make` target. Each test is in exactly one suite.
+"""A pytest plug-in: `--suite` selects the tests of one `make` target.
 
-- quick: needs no root, no system packages and no npm packages.
-- extended: the gateway's other scenarios.
-- consistency: the checker's fault schedules, whose time limits need an otherwise idle machine.
+- quick: the unit tests and a few scenarios. They need no root, no system packages and no npm packages.
+- extended: the gateway's other scenarios, and tests with the mark `extended`. It repeats the quick suite's properties with all
+  their examples.
+- consistency: the checker's fault schedules and the upgrade under load, whose time limits need an otherwise idle machine.
 - system: tests with the mark `system`, in whichever file.
+
+`selection.py` narrows a suite further.
 """
 
 from __future__ import annotations
@@ -12,17 +15,22 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
+from hypothesis import is_hypothesis_test
 
 TESTS = Path(__file__).parents[2]
 SUITES = ("quick", "extended", "consistency", "system")
 
 QUICK_SCENARIOS = (
-    "api_keys", "backfills", "beacon", "cache", "cache_evidence", "dataplane", "key_mask", "overload", "policy_batches", "policy_enforcement", "policy_kinds",
-    "persistent_cache", "policy_restricted", "proxies", "ready", "relay_passes", "status", "upgrade",
-)  # fmt: skip
-"""The scenarios of the quick suite, all with real HAProxy. Other scenarios are extended."""
+    "scenarios/firewall/test_policy_kinds.py",
+    "scenarios/keys/test_api_keys.py",
+    "scenarios/monitoring/test_status.py",
+    "scenarios/operations/test_ready.py",
+    "scenarios/validators/test_beacon.py",
+)
+"""They show that a real HAProxy, the guard, the relay and the daemon work together on this machine."""
 
 EXTENDED = (
+    "scenarios/*",
     # Consul, from Debian.
     "contract/test_*consul*.py", "released/test_released.py", "unit/nodes/consul/*", "unit/nodes/registry/consul/*",
     # The Kubernetes API server, from conda-forge.
@@ -31,34 +39,57 @@ EXTENDED = (
     "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
     "unit/test_chart.py", "guard/test_lua_lint.py",
     "consistency/test_anvil.py",  # anvil, from npm
-    "released/test_json_types.py", "released/test_transient.py",  # whole gateways
+    "released/test_community.py", "released/test_json_types.py", "released/test_transient.py",  # whole gateways
 )  # fmt: skip
-"""Patterns of the other files that are extended, relative to `tests`."""
+"""Patterns of the files that are extended, relative to `tests`."""
+
+CONSISTENCY = (
+    "consistency/test_schedules.py",
+    "consistency/volunteers/test_seeds.py",
+    "released/test_upgrade.py",
+)
 
 
-def suite_of(file: str) -> str:
-    """The suite of a file's tests without the mark `system`. The path is relative to `tests`."""
-    if file in {"consistency/test_schedules.py", "consistency/volunteers/test_seeds.py"}:
+def suite_of_file(file: str) -> str:
+    """The suite of a file's tests that have no mark of another one. The path is relative to `tests`."""
+    if file in CONSISTENCY:
         return "consistency"
-    if file.startswith("scenarios/"):
-        is_quick = file.rpartition("/test_")[2].removesuffix(".py") in QUICK_SCENARIOS
-    else:
-        is_quick = not any(fnmatch(file, pattern) for pattern in EXTENDED)
-    return "quick" if is_quick else "extended"
+    if file not in QUICK_SCENARIOS and any(fnmatch(file, pattern) for pattern in EXTENDED):
+        return "extended"
+    return "quick"
+
+
+def _suites_of(item: pytest.Function) -> set[str]:
+    for suite in ("system", "extended"):
+        if item.get_closest_marker(suite):
+            return {suite}
+    suite = suite_of_file(item.path.relative_to(TESTS).as_posix())
+    if suite == "quick" and is_hypothesis_test(item.obj):
+        return {"quick", "extended"}
+    return {suite}
+
+
+def _may_have_tests(file: str, suite: str) -> bool:
+    """Importing a test module takes time in every worker."""
+    usual = suite_of_file(file)
+    return suite in {usual, "system"} or (usual, suite) == ("quick", "extended")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--suite", choices=SUITES, help="only the tests of this suite")
+    parser.addoption(
+        "--suite", choices=SUITES, action="append", help="only the tests of this suite; may be repeated"
+    )
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    suite = config.getoption("suite")
-    if suite in {None, "system"} or not collection_path.match("test_*.py"):
+    suites = config.getoption("suite")
+    if not suites or not collection_path.match("test_*.py"):
         return None
-    return suite_of(collection_path.relative_to(TESTS).as_posix()) != suite or None
+    file = collection_path.relative_to(TESTS).as_posix()
+    return not any(_may_have_tests(file, suite) for suite in suites) or None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if suite := config.getoption("suite"):
-        items[:] = [item for item in items if bool(item.get_closest_marker("system")) == (suite == "system")]
+    if suites := config.getoption("suite"):
+        items[:] = [item for item in items if not _suites_of(item).isdisjoint(suites)]

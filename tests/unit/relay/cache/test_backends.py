@@ -36,7 +36,7 @@ def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(valkey, "TIMEOUT", 30.0)
 
 
-@pytest.fixture(params=["embedded", "server"])
+@pytest.fixture(params=["embedded", pytest.param("server", marks=pytest.mark.extended)])
 def opened(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Opener]:
     """Opens the same storage as often as it is called."""
     with ExitStack() as stack:
@@ -280,6 +280,7 @@ print(sum(len(backend.get([str(number)], 1)[0].value) for number in range(520)))
 # ---- The shared backend
 
 
+@pytest.mark.extended
 def test_a_server_that_hangs_or_dies_is_reported_without_its_password(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -298,6 +299,7 @@ def test_a_server_that_hangs_or_dies_is_reported_without_its_password(
             until_sync(fails, what="a read fails")
 
 
+@pytest.mark.extended
 def test_the_cache_takes_half_of_a_servers_memory_and_survives_the_loss_of_any_key() -> None:
     with (
         cache_server("--maxmemory", "8mb") as (url, _),
@@ -333,6 +335,7 @@ RESTRICTED_USERS = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("options", RESTRICTED_USERS.values(), ids=RESTRICTED_USERS.keys())
 def test_every_operation_works_for_a_user_who_cannot_run_info(options: tuple[str, ...]) -> None:
     with (
@@ -349,6 +352,7 @@ def test_every_operation_works_for_a_user_who_cannot_run_info(options: tuple[str
         assert backend.usage().limit == MIB
 
 
+@pytest.mark.extended
 def test_the_cache_stays_within_a_maxmemory_that_it_cannot_read_and_keeps_storing() -> None:
     options = ("--maxmemory", "8mb", *RESTRICTED_USERS["without dangerous commands"])
     with (
@@ -363,6 +367,7 @@ def test_the_cache_stays_within_a_maxmemory_that_it_cannot_read_and_keeps_storin
         assert 3 * MIB < backend.usage().sizes["main", "m"].bytes < 8 * MIB
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("serves_stale_data", ["yes", "no"])
 def test_after_a_failover_behind_one_address_the_next_operation_reaches_the_new_primary(
     serves_stale_data: str,

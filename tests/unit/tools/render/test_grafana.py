@@ -60,6 +60,7 @@ def test_the_provider_names_the_directory_where_the_dashboards_belong() -> None:
     assert files["dashboards/nodegate.json"].install.startswith(provider["options"]["path"] + "/")
 
 
+@pytest.mark.extended
 @pytest.mark.npm
 @pytest.mark.skipif(
     not (TSC.exists() and SCHEMA.is_dir()), reason="npm packages typescript and @grafana/schema are missing"

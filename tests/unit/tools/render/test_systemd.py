@@ -34,6 +34,7 @@ def analyze(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["systemd-analyze", *arguments], capture_output=True, text=True, check=False)
 
 
+@pytest.mark.extended
 @needs_analyze
 @pytest.mark.parametrize("host", [HOST, replace(HOST, low_ports=True, own_haproxy=False, maxconn=100_000)])
 def test_systemd_takes_both_units(host: Host, tmp_path: Path) -> None:
@@ -45,6 +46,7 @@ def test_systemd_takes_both_units(host: Host, tmp_path: Path) -> None:
     assert (result.returncode, about) == (0, [])
 
 
+@pytest.mark.extended
 @needs_analyze
 def test_a_unit_that_is_none_would_be_noticed(tmp_path: Path) -> None:
     unit = units(HOST, tmp_path)["nodegate.service"]
@@ -52,6 +54,7 @@ def test_a_unit_that_is_none_would_be_noticed(tmp_path: Path) -> None:
     assert "nodegate.service:28: Failed to parse" in analyze("verify", "--man=no", unit).stderr
 
 
+@pytest.mark.extended
 @needs_analyze
 @pytest.mark.parametrize("name", ["nodegate.service", "nodegate-haproxy.service"])
 def test_both_are_shut_in(name: str, tmp_path: Path) -> None:

@@ -120,11 +120,13 @@ def written(source: FleetFile, folder: Path) -> dict[str, Any]:
     return dict(json.loads((folder / "out").read_text()))
 
 
-def test_the_files_that_the_role_writes_are_accepted_by_their_programs(
-    source: FleetFile, tmp_path: Path
-) -> None:
+def texts_of(wanted: dict[str, Any]) -> dict[str, str]:
+    return {item["path"]: item["content"] for item in (*wanted["files"], *wanted["guarded"])}
+
+
+def test_the_files_that_the_role_writes_have_the_fleets_values(source: FleetFile, tmp_path: Path) -> None:
     wanted = written(source, tmp_path)
-    texts = {item["path"]: item["content"] for item in (*wanted["files"], *wanted["guarded"])}
+    texts = texts_of(wanted)
 
     firewall = texts["/etc/nftables.conf"]
     assert "policy drop" in firewall
@@ -138,13 +140,22 @@ def test_the_files_that_the_role_writes_are_accepted_by_their_programs(
     assert {item["path"]: item["mode"] for item in wanted["files"]}["/etc/consul.d/gossip.hcl"] == "0600"
     assert wanted["units"][-1]["name"] == "nodehost-consul.service"
 
-    if shutil.which("nft") is not None and os.geteuid() == 0:
-        done = subprocess.run(
-            ["nft", "-c", "-f", "-"], input=firewall, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == 0, done.stderr
-    if shutil.which("systemd-analyze") is not None:
-        _systemd_finds_units_shut_in(texts, tmp_path)
+
+@pytest.mark.extended
+@pytest.mark.skipif(
+    not (os.geteuid() == 0 and shutil.which("nft") and shutil.which("systemd-analyze")),
+    reason="needs root, nft and systemd-analyze",
+)
+def test_the_files_that_the_role_writes_are_accepted_by_their_programs(
+    source: FleetFile, tmp_path: Path
+) -> None:
+    texts = texts_of(written(source, tmp_path))
+    firewall = texts["/etc/nftables.conf"]
+    done = subprocess.run(
+        ["nft", "-c", "-f", "-"], input=firewall, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    _systemd_finds_units_shut_in(texts, tmp_path)
 
 
 def _systemd_finds_units_shut_in(texts: dict[str, str], folder: Path) -> None:
