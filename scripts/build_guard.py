@@ -133,7 +133,7 @@ def _store(library: Path, cached: Path) -> None:
         path.unlink()
 
 
-if __name__ == "__main__":
+if __name__ == "__main__" and sys.platform == "linux":
     # The argument is another checkout, such as that of a release.
     checkout = Path(sys.argv[1]) if len(sys.argv) > 1 else Path(__file__).parent.parent
     build(checkout / SOURCES, platform.machine(), checkout / SOURCES)
