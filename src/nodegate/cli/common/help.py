@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from enum import Enum, EnumType
+from enum import Enum
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
@@ -40,7 +40,7 @@ def value_types(command: Any) -> dict[str, Any]:
 def _value_type(hint: Any) -> Any:
     """`int` for `list[int] | None`."""
     while get_origin(hint) in {list, Union, UnionType}:
-        hint = next(each for each in get_args(hint) if each is not NoneType)
+        (hint,) = set(get_args(hint)) - {NoneType}
     return hint
 
 
@@ -48,8 +48,8 @@ def choices_of(value_type: Any) -> list[str]:
     """The words that a parameter of this type accepts; empty unless it is an enum or a literal."""
     if get_origin(value_type) is Literal:
         return [str(each) for each in get_args(value_type)]
-    if isinstance(value_type, EnumType):
-        return [str(_plain(each)) for each in value_type.__members__.values()]
+    if isinstance(value_type, type) and issubclass(value_type, Enum):
+        return [str(each.value) for each in value_type]
     return []
 
 
