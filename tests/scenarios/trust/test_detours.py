@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
+from typing import Any
 
 import pytest
 
-from nodegate.common.model import ChangeKind, Server, ServerState
+from nodegate.common.model import ChangeKind, Heights, Server, ServerState
 from support import until
 from support.dataplane.dataplane_support import Request, drained, http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, responding, rpc, rpc_pool
@@ -94,6 +97,40 @@ async def test_an_error_fails_over_to_a_third_party_only_while_no_trusted_node_s
         assert pool.reached == [1, 0, 1]
 
 
+@pytest.mark.parametrize("form", ["single", "batch", "late in a batch"])
+async def test_an_error_that_correct_nodes_return_never_fails_over_to_a_third_party(form: str) -> None:
+    """They lack old state, and future blocks."""
+    head = 5000
+
+    def respond(request: Request, *, has_state: bool) -> bytes:
+        def response(call: dict[str, Any]) -> dict[str, Any]:
+            if call["id"] == "first":
+                return {"jsonrpc": "2.0", "id": "first", "result": "0x" + "1" * padding}
+            return {"jsonrpc": "2.0", "id": call["id"], **({"result": "0x1"} if has_state else MISSING)}
+
+        calls = json.loads(request.body)
+        return http(encoded(list(map(response, calls)) if isinstance(calls, list) else response(calls)))
+
+    async def is_served(block: int) -> bool:
+        call = rpc("eth_getProof", ADDRESS, [], hex(block))
+        batch = [rpc("eth_getProof", ADDRESS, [], "latest") | {"id": "first"}, call]
+        document = (await pool.rig.ask(encoded(call if form == "single" else batch), by=client)).json
+        return "result" in (document if form == "single" else document[1])
+
+    padding = 200_000 if form == "late in a batch" else 1
+    async with rpc_pool() as pool:
+        await pool.rig.set_owners(node0="alice", node1="bob", node2="eve")
+        await pool.rig.driver.set_heights({"main": Heights(head=head)})
+        client = await client_of(pool, 0)
+        pool.reset(*(partial(respond, has_state=has_state) for has_state in (False, True, True)))
+        assert [await is_served(block) for block in (head, head - 100, head - 1000, head + 50)] == [
+            True,
+            True,
+            False,
+            False,
+        ]
+
+
 def servers_of(pool: RpcPool, node: str) -> list[Server]:
     return [server for server in pool.rig.wanted.values() if server.name == node]
 
@@ -111,16 +148,19 @@ async def test_a_not_found_never_fails_over_to_a_third_party() -> None:
 async def test_a_third_party_gets_no_client_by_failing_a_retry_that_was_meant_for_a_dead_node(
     own: int,
 ) -> None:
-    async with rpc_pool(size=6) as pool:
+    async with rpc_pool(size=5) as pool:
         await pool.rig.set_owners(**{node.name: node.name for node in pool.nodes[:2]})
         client = await client_of(pool, own)
-        pool.nodes[2].answer = responding(MISSING)  # one trusted node goes on serving
-        for trusted in pool.nodes[3:]:
+        for trusted in pool.nodes[2:]:
             await trusted.stop()
         failures = [responding(MISSING)]
         pool.nodes[own].answer = responding(MISSING)
         pool.nodes[1 - own].answer = lambda request: failures.pop()(request) if failures else FALSE(request)
-        assert "error" in (await pool.rig.ask(encoded(BALANCE), by=client)).json
+        response = await pool.rig.ask(encoded(BALANCE), by=client)
+        # HAProxy seldom finds all three dead that soon. The error may then fail over to any node.
+        servers = (await pool.rig.driver.running()).routing.servers
+        has_trusted = any(servers["pool_main", node.name].is_up for node in pool.nodes[2:])
+        assert "error" in response.json or not has_trusted
 
 
 async def test_a_writer_returns_to_its_own_node_once_the_trusted_one_with_its_transaction_has_died() -> None:

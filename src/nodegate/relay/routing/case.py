@@ -20,6 +20,7 @@ from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import CLIENT, SERVER
 from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
 from nodegate.relay.requests.executor import inflated
+from nodegate.relay.routing.expected_errors import is_lack_expected
 from nodegate.relay.routing.ports import Gateway, NodeRequest, Response
 from nodegate.relay.routing.probes import block_requests, evidence_in
 from nodegate.relay.routing.record import Node, Record, parse_record
@@ -47,6 +48,8 @@ MAX_REMEMBERED = 4096
 _CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
 
 _NODE_ERRORS = frozenset(RetryReason) - _CATCHING_UP - {RetryReason.FAILED, RetryReason.BROKEN}
+
+_LACKING = frozenset({RetryReason.MISSING, RetryReason.PRUNED})
 
 
 class Unavailable(Exception):
@@ -134,11 +137,17 @@ class Case:
 
     def may_detour_to(self, node: Node) -> bool:
         """Whether the node may serve another node's client. A third party could invent a result where correct nodes fail.
-        But where no trusted node serves, a node's error fails over as its death does. failover.lua has the same rule."""
+        But where no trusted node serves, an unexpected error fails over as a node's death does."""
         if node.is_trusted:
             return True
-        has_error = bool(self.referral.fault) or any(each.reason in _NODE_ERRORS for each in self.attempts)
-        return has_error and self._has_only_third_parties
+        errors = _NODE_ERRORS.intersection((self.referral.fault, *(each.reason for each in self.attempts)))
+        if not errors or not self._has_only_third_parties:
+            return False
+        return errors.isdisjoint(_LACKING) or not self._is_lack_expected
+
+    @cached_property
+    def _is_lack_expected(self) -> bool:
+        return is_lack_expected(self.referral, self.decision, self.gateway)
 
     @cached_property
     def _has_only_third_parties(self) -> bool:

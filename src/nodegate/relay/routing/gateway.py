@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 
+from nodegate.common.model import Heights
 from nodegate.common.model.call_stats import CallOutcome
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.trust import Trust
@@ -116,9 +117,9 @@ class HaproxyGateway:
         guard = self._guards.for_pool(pool)
         return guard.classify(status, body) if guard else Classification(outcome=CallOutcome.OK)
 
-    def calls_in(self, referral: Referral) -> Sequence[BatchCall]:
+    def calls_in(self, referral: Referral, heights: Heights | None = None) -> Sequence[BatchCall]:
         guard = self._guards.for_pool(referral.pool)
-        heights = parse_heights(referral.heights)
+        heights = heights or parse_heights(referral.heights)
         return guard.validate_calls((), referral.body or b"", heights=heights) if guard else ()
 
     def policy_of(self, pool: str) -> str:

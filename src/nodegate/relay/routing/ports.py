@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from nodegate.common.model import Heights
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.attempts import Advice
@@ -62,8 +63,8 @@ class Gateway(Protocol):
 
     def classify(self, pool: str, status: int, body: bytes) -> Classification: ...
 
-    def calls_in(self, referral: Referral) -> Sequence[BatchCall]:
-        """The calls of the referred request, each with its own decision."""
+    def calls_in(self, referral: Referral, heights: Heights | None = None) -> Sequence[BatchCall]:
+        """The calls of the referred request, each with its own decision for these `heights`; by default the pool's."""
 
     def policy_of(self, pool: str) -> str: ...
 

@@ -1,0 +1,33 @@
+"""Recognises the requests for which correct nodes lack the data. A third party could invent a result for those."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from nodegate.common.model import Heights, Retention
+from nodegate.haproxy.contract.decision import ANY_BLOCK, Decision
+from nodegate.haproxy.contract.referrals import Referral
+from nodegate.relay.requests.sender import parse_heights
+from nodegate.relay.routing.ports import Gateway
+
+RECENT_STATE = 120
+"""Blocks whose state every correct node has. Geth keeps 128, and may be ahead of its pool."""
+
+
+def is_lack_expected(referral: Referral, decision: Decision, gateway: Gateway) -> bool:
+    """True if the request names a block after the pool's head, or old state that no node is confirmed to have. Old state
+    is not recognised in a request that is too large for a referral."""
+    heights = parse_heights(referral.heights)
+    if heights.head is None or decision.allowed is None:
+        return False
+    if heights.head < decision.allowed.newest_block < ANY_BLOCK:
+        return True
+
+    def lanes(assumed: Heights) -> list[str]:
+        return [call.decision.call.lane for call in gateway.calls_in(referral, assumed)]
+
+    # The guard knows each method's block. It gives a call for old state another lane if only some nodes have that.
+    only_recent = Retention(
+        old=max(heights.head - RECENT_STATE, heights.state.old), first=heights.state.first
+    )
+    return lanes(replace(heights, state=only_recent)) != lanes(heights)
