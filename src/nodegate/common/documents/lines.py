@@ -134,7 +134,8 @@ def explain_json_error(error: json.JSONDecodeError) -> str:
     before = error.doc[: error.pos].rstrip()
     if rest.startswith(("//", "/*", "#")):
         return "JSON has no comments: remove this one"
-    if rest.startswith(("]", "}")) and before.endswith(","):
+    is_at_comma = re.match(r",\s*[\]}]", rest)  # as since Python 3.13; older versions point at the bracket
+    if is_at_comma or (rest.startswith(("]", "}")) and before.endswith(",")):
         return "there is a comma after the last element: remove it"
     if rest.startswith("'"):
         return "write double quotes, not single ones"

@@ -252,7 +252,7 @@ class SqliteBackend:
             if self._nowait is None:
                 inode = self._connections[threading.get_ident()][1]
                 uri = f"{self._path.absolute().as_uri()}?mode=rw"
-                db = sqlite3.connect(uri, 0, isolation_level=None, check_same_thread=False, uri=True)
+                db = sqlite3.connect(uri, timeout=0, isolation_level=None, check_same_thread=False, uri=True)
                 db.set_progress_handler(
                     lambda: time.monotonic() > self._nowait_deadline, _PROGRESS_INSTRUCTIONS
                 )
@@ -302,7 +302,7 @@ class SqliteBackend:
         prepare_directory(self._path.parent)
         if self._inode() is None:
             self._discard()  # the journal of a deleted database must not be applied to the new one
-        db = sqlite3.connect(self._path, LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
+        db = sqlite3.connect(self._path, timeout=LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
         self._connections[thread] = db, self._inode() or 0
         if not _leave_wal_mode(db):
             self._threads_in_wal_mode.add(thread)

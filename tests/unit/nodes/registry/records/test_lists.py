@@ -94,7 +94,7 @@ def test_a_server_of_haproxy_needs_no_brackets(place: str) -> None:
     ("text", "words"),
     [
         (f'["{A}", // ours\n]', "f.json:1: not valid JSON: JSON has no comments"),
-        (f'["{A}",\n]', "f.json:2: not valid JSON: there is a comma after the last element"),
+        (f'["{A}",\n]', "f.json:[12]: not valid JSON: there is a comma after the last element"),
     ],
 )
 def test_json_errors_that_editors_tolerate_are_named(text: str, words: str) -> None:
