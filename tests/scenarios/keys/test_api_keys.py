@@ -245,6 +245,9 @@ async def test_revocation_expiry_and_rotation_close_only_the_websockets_of_that_
                 assert (await messages[name]).type in {aiohttp.WSMsgType.CLOSE, aiohttp.WSMsgType.CLOSED}
         assert not messages["graced"].done()
         messages["graced"].cancel()
+        await asyncio.wait(messages.values())
+        for socket in sockets.values():
+            await socket.close()
         urls["new"] = f"{gateway.url}/{graced['secret']}"
         assert {name: await outcome(session, url) for name, url in urls.items()} == {
             "revoked": "key-revoked",

@@ -15,6 +15,7 @@ from nodegate.cli.provision import _progress, _summary
 from nodegate.tools.host.provision.events import HostOutcome, HostReport
 from support import free_port
 from support.manual import Page
+from support.packages import needs_program
 
 pytest.importorskip("ansible", reason="needs ansible-core: see scripts/setup")
 DOCUMENT = '[ssh]\nuser = "ops"\nport = {}\nfirst_port = {}\n[[hosts]]\nname = "a"\naddress = "127.0.0.1"\n'
@@ -34,6 +35,7 @@ def test_an_unknown_key_is_named_with_file_and_line(
     assert capsys.readouterr().err == f"nodegate: {file}:8: firewal: unknown key; did you mean 'firewall'?\n"
 
 
+@needs_program("ssh")
 def test_a_host_that_is_not_in_the_document_is_named(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -41,6 +43,7 @@ def test_a_host_that_is_not_in_the_document_is_named(
     assert "has no host b; it has a" in capsys.readouterr().err
 
 
+@needs_program("ssh")
 def test_an_unreachable_host_ends_with_its_own_exit_code(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -50,6 +53,7 @@ def test_an_unreachable_host_ends_with_its_own_exit_code(
     assert "SSH does not respond" in output
 
 
+@needs_program("ssh")
 def test_a_port_with_a_service_other_than_ssh_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -14,12 +14,13 @@ import pytest
 from nodegate.common.errors import BadDocument
 from nodegate.common.settings import GatewaySettings
 from nodegate.tools.render.systemd import Host, render_systemd
+from support.packages import needs_program
 
 HOST = Host(program=shutil.which("true") or "/bin/true")
 EXPOSURE = 2.0
 """systemd's measure, 0 to 10: most services of a distribution have 9, 2 is "OK"."""
 
-needs_analyze = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs systemd-analyze")
+needs_analyze = needs_program("systemd-analyze")
 
 
 def units(host: Host, folder: Path) -> dict[str, Path]:
@@ -34,7 +35,6 @@ def analyze(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["systemd-analyze", *arguments], capture_output=True, text=True, check=False)
 
 
-@pytest.mark.extended
 @needs_analyze
 @pytest.mark.parametrize("host", [HOST, replace(HOST, low_ports=True, own_haproxy=False, maxconn=100_000)])
 def test_systemd_takes_both_units(host: Host, tmp_path: Path) -> None:
@@ -46,7 +46,6 @@ def test_systemd_takes_both_units(host: Host, tmp_path: Path) -> None:
     assert (result.returncode, about) == (0, [])
 
 
-@pytest.mark.extended
 @needs_analyze
 def test_a_unit_that_is_none_would_be_noticed(tmp_path: Path) -> None:
     unit = units(HOST, tmp_path)["nodegate.service"]
@@ -54,7 +53,6 @@ def test_a_unit_that_is_none_would_be_noticed(tmp_path: Path) -> None:
     assert "nodegate.service:28: Failed to parse" in analyze("verify", "--man=no", unit).stderr
 
 
-@pytest.mark.extended
 @needs_analyze
 @pytest.mark.parametrize("name", ["nodegate.service", "nodegate-haproxy.service"])
 def test_both_are_shut_in(name: str, tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from nodegate.tools.host.doctor.facts import Expect
 from nodegate.tools.host.doctor.gather.base import Unknown, gather
 from nodegate.tools.host.doctor.gather.main import GATHERERS
 from nodegate.tools.host.doctor.hosts import Host, address_of, offered_methods, run_script, script
+from support.packages import needs_program
 
 
 def test_the_script_runs_without_nodegate_and_returns_each_fact_or_why_it_is_unknown() -> None:
@@ -64,11 +65,13 @@ def test_nothing_that_is_sent_writes_to_the_host() -> None:
     ]
 
 
+@needs_program("ssh")
 async def test_a_host_that_is_not_there_is_named_with_the_reason() -> None:
     with pytest.raises(Unavailable, match=r"^192\.0\.2\.1: (SSH failed|no response)"):
         await run_script(Host(name="192.0.2.1", options=("-o", "ProxyCommand=false")), "")
 
 
+@needs_program("ssh")
 def test_an_option_of_the_operators_counts_more_than_our_own() -> None:
     command = Host(name="192.0.2.1", options=("-o", "ConnectTimeout=45")).ssh("-F", "none", "-G")
     options_text = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout

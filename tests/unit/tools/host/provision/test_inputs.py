@@ -16,6 +16,7 @@ from nodegate.tools.host.provision.reading import FleetFile, read_fleet
 from nodegate.tools.host.provision.variables import host_variables
 from support.certificates import Authority
 from support.hosts.hostprogram import unfilled_jar
+from support.packages import needs_program
 
 BASE = """\
 [ssh]
@@ -54,6 +55,7 @@ def test_every_missing_file_is_named_at_its_key(tmp_path: Path) -> None:
     }
 
 
+@needs_program("ssh")
 def test_invalid_address_lines_and_private_keys_are_refused(tmp_path: Path) -> None:
     for command in (("-f", "id"), ("-f", "ops.pub")):
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", *command], cwd=tmp_path, check=True)
@@ -65,6 +67,7 @@ def test_invalid_address_lines_and_private_keys_are_refused(tmp_path: Path) -> N
     assert found == [("ops.pub", 1), ("tor.txt", 2), ("tor.txt", 3)]
 
 
+@needs_program("ssh")
 def test_a_key_with_options_and_an_html_page_instead_of_a_jar_are_errors(tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id"], cwd=tmp_path, check=True)
     (tmp_path / "ops.pub").write_text(f'# mine\nfrom="192.0.2.7" {(tmp_path / "id.pub").read_text()}')
@@ -91,6 +94,7 @@ def test_settings_that_the_node_could_not_read_are_errors(tmp_path: Path, text: 
     assert words in str(caught.value)
 
 
+@needs_program("ssh")
 def test_the_own_key_is_found_and_so_are_tor_exits_of_both_families(tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id"], cwd=tmp_path, check=True)
     (tmp_path / "ops.pub").write_text((tmp_path / "id.pub").read_text())
@@ -102,6 +106,7 @@ def test_the_own_key_is_found_and_so_are_tor_exits_of_both_families(tmp_path: Pa
     assert (inputs.tor4, inputs.tor6) == (("203.0.113.1", "203.0.113.2"), ("2001:db8::1",))
 
 
+@needs_program("ssh")
 def test_inputs_are_read_however_they_were_saved(tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id"], cwd=tmp_path, check=True)
     (tmp_path / "ops.pub").write_text((tmp_path / "id.pub").read_text(), "utf-16")
@@ -114,6 +119,7 @@ def test_inputs_are_read_however_they_were_saved(tmp_path: Path) -> None:
     assert read_inputs(write(tmp_path), tmp_path).tor4 == ("203.0.113.1",)
 
 
+@needs_program("ssh")
 def test_a_private_key_that_ssh_could_not_read_is_an_error(tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id"], cwd=tmp_path, check=True)
     key = tmp_path / "id"
@@ -124,6 +130,7 @@ def test_a_private_key_that_ssh_could_not_read_is_an_error(tmp_path: Path) -> No
             own_key(key)
 
 
+@needs_program("ssh")
 def test_a_key_with_a_passphrase_is_taken_as_ssh_takes_it(tmp_path: Path) -> None:
     subprocess.run(
         ["ssh-keygen", "-q", "-t", "ed25519", "-N", "secret", "-f", "id"], cwd=tmp_path, check=True

@@ -16,6 +16,7 @@ from nodegate.tools.host.provision.document import Fleet
 from nodegate.tools.host.provision.login import SshLogin, find_logins, remember_port
 from nodegate.tools.host.provision.reading import read_fleet
 from support import TEST_TIMEOUT, free_port
+from support.packages import needs_program
 
 FLEET = """\
 [ssh]
@@ -29,6 +30,7 @@ address = "192.0.2.1"
 
 
 @pytest.mark.parametrize("end", ["", "\n"])
+@needs_program("ssh")
 def test_a_hosts_key_is_known_for_its_new_port_and_no_other_entry_is_lost(tmp_path: Path, end: str) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id"], cwd=tmp_path, check=True)
     key = " ".join((tmp_path / "id.pub").read_text().split()[:2])

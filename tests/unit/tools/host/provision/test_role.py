@@ -19,6 +19,7 @@ from nodegate.tools.host.provision.reading import FleetFile, read_fleet
 from nodegate.tools.host.provision.run import ROLE, Options, provision
 from nodegate.tools.host.provision.variables import host_variables
 from support.hosts.hostprogram import unfilled_jar
+from support.packages import needs_program
 
 pytest.importorskip("ansible", reason="needs ansible-core: see scripts/setup")
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHv5R9AJkPn4yjO1cP9qvZGM3Pv1dWmxYQ0c8aFv9cQK ops@desk\n"
@@ -141,11 +142,9 @@ def test_the_files_that_the_role_writes_have_the_fleets_values(source: FleetFile
     assert wanted["units"][-1]["name"] == "nodehost-consul.service"
 
 
-@pytest.mark.extended
-@pytest.mark.skipif(
-    not (os.geteuid() == 0 and shutil.which("nft") and shutil.which("systemd-analyze")),
-    reason="needs root, nft and systemd-analyze",
-)
+@needs_program("nft")
+@needs_program("systemd-analyze")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for nft")
 def test_the_files_that_the_role_writes_are_accepted_by_their_programs(
     source: FleetFile, tmp_path: Path
 ) -> None:
@@ -207,6 +206,7 @@ def test_the_role_has_built_in_modules_only() -> None:
             assert all(module.startswith("ansible.builtin.") for module in modules), (path.name, modules)
 
 
+@needs_program("ssh")
 def test_an_unreachable_host_is_reported_with_both_ports(
     source: FleetFile, tmp_path: Path, unused_ports: list[int]
 ) -> None:

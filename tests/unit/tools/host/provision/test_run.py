@@ -19,6 +19,7 @@ from nodegate.tools.host.provision.events import HostOutcome, HostReport
 from nodegate.tools.host.provision.reading import FleetFile, read_fleet
 from nodegate.tools.host.provision.run import Options, provision
 from support import free_port
+from support.packages import needs_program
 
 PLAYBOOK = """\
 #!{python}
@@ -126,6 +127,7 @@ def test_the_report_follows_ansibles_events_and_ansible_gets_the_options(
     assert (host["ansible_user"], host["ansible_port"], host["ansible_become"]) == ("ops", stage.port, True)
 
 
+@needs_program("ssh")
 def test_ansible_gets_no_options_that_were_not_requested(stage: Stage) -> None:
     stage.plays(ops=[END])
     (report,) = provision(stage.document('host_keys = "strict"'), Options())
@@ -135,6 +137,7 @@ def test_ansible_gets_no_options_that_were_not_requested(stage: Stage) -> None:
     assert "-o StrictHostKeyChecking=yes" in invocation["config"]
 
 
+@needs_program("ssh")
 def test_a_bare_host_is_entered_by_the_first_user_and_is_going_to_move(stage: Stage) -> None:
     stage.plays(root=[END])
     ssh = f'port = {free_port()}\nfirst_port = {stage.port}\nfirst_user = "root"'
@@ -143,6 +146,7 @@ def test_a_bare_host_is_entered_by_the_first_user_and_is_going_to_move(stage: St
     assert "ansible_become: false" in stage.invocations()[0]["inventory"]
 
 
+@needs_program("ssh")
 def test_a_hardened_host_that_does_not_know_the_administrator_is_tried_by_the_first_user(
     stage: Stage,
 ) -> None:
