@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).parents[2]
@@ -67,6 +68,13 @@ def test_the_constraints_pin_nothing_else() -> None:
     # Whatever the platform and the extras: the pins serve all of them.
     indirect = [each for installed in metadata.distributions() for each in installed.requires or ()]
     assert names(PINS) - names([*DIRECT, *indirect]) == set()
+
+
+@pytest.mark.extended  # with the site generator
+def test_the_pinned_versions_install_on_the_python_of_debian_12() -> None:
+    pinned = (each for each in metadata.distributions() if canonicalize_name(each.name) in names(PINS))
+    ranges = {each.name: SpecifierSet(each.metadata.get("Requires-Python") or "") for each in pinned}
+    assert [name for name, pythons in ranges.items() if "3.11.2" not in pythons] == []
 
 
 def is_private(name: str) -> bool:
