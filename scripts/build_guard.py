@@ -106,7 +106,15 @@ def _compile(sources: Path, options: list[str], output: Path) -> None:
     started = time.monotonic()
     with tempfile.TemporaryDirectory() as cache:
         caches = ("--cache-dir", cache, "--global-cache-dir", cache)
-        command = [sys.executable, "-m", "ziglang", *options, f"-femit-bin={output.absolute()}", *caches]
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            "ziglang",
+            *options,
+            f"-femit-bin={output.absolute()}",
+            *caches,
+        ]
         subprocess.run(command, cwd=sources, check=True)
     print(f"· compiled the guard in {time.monotonic() - started:.0f} seconds", file=sys.stderr)
 
