@@ -18,6 +18,7 @@ async def test_a_pool_and_its_member_open_whole(release: Path) -> None:
             unpack(release / f"community-{name}.tar.xz", gateway.state)
         await both.start()
         assert lost(read_json(release / "community.json"), await both.remembered()) == []
+        assert any("not trusted: pinned;" in note for note in (await both.pool.status())["notes"])
 
         await both.pool.intend("liar", "serve")
         await both.pool.until_node("liar", lambda row: not row["suspended"], "is no longer suspended")
