@@ -128,7 +128,9 @@ do
     if not (logs_method or is_repeat or txn:get_var(Var.REQUIRED) or match(txn:get_var(Var.FLOOR) or "", "^ask")) then return end
     if is_repeat then attempts.log(txn) end
     local referral = { cause = "undecided", logs_method = logs_method }
-    if logs_method or (is_repeat and has_third_parties(txn) and not txn:get_var(Var.UNBUFFERED)) then referral.body = txn.f:req_body() end
+    -- Whether a third party may get a repeat depends on the request's calls.
+    local may_reach_third_party = is_repeat and has_third_parties(txn) and not txn:get_var(Var.UNBUFFERED)
+    if logs_method or may_reach_third_party then referral.body = txn.f:req_body() end
     local instruction = referrals.refer(txn, lane, referral) or select_without_relay(txn, logs_method)
     referrals.take_variables(txn, instruction)
     if instruction.refusal then txn:set_var(Var.UNAVAILABLE, (referrals.error_body(txn, instruction.refusal))) end
