@@ -48,6 +48,12 @@ class FaultName(StrEnum):
     SILENT = "silent", "some of its neighbours stop sending (IRI)", "neighbours"
     UNHEALTHY = "unhealthy", "reports itself unhealthy (HORNET)"
     PRUNED = "pruned", "has pruned old blocks (Bitcoin, CometBFT, HORNET, IOTA Rebased)", "milestones"
+    RESTORED = (
+        "restored",
+        "has no data and no index entries from before its snapshot (IOTA Rebased)",
+        "milestones",
+    )
+    NO_INDEXES = "no-indexes", "has no indexes, and so no balances and no queries (IOTA Rebased)"
     UNPLUGGED = "unplugged", "has lost its plug-ins (HORNET)"
     FORK = "fork", "replaces its last two blocks and continues on its own chain, at the others' height"
     NO_LOGS = "no-logs", "has lost its index: returns no logs and no receipts (EVM)"
@@ -55,7 +61,7 @@ class FaultName(StrEnum):
     FALSE_FINALITY = "false-finality", "calls its latest block finalized (EVM, beacon)"
     LATE = "late", "gets each block late without knowing it, and cuts log ranges off at its head", "seconds"
     ABSURD = "absurd", "returns receipts with an absurd block number (EVM)"
-    PRUNED_STATE = "pruned-state", "has only recent state (EVM) or objects (IOTA gRPC)", "milestones"
+    PRUNED_STATE = "pruned-state", "has only recent state (EVM) or objects (IOTA Rebased)", "milestones"
     WRITE_ONLY = "write-only", "serves nothing but transactions, like a sequencer (EVM)"
     NO_BLOBS = "no-blobs", "stores too few data columns to serve blobs (beacon)"
     NO_BUILDER = "no-builder", "rejects builder registrations (beacon)"

@@ -8,11 +8,25 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from nodegate.tools.lab.rebased_ledger import Coin, Effects, Executed
-from nodegate.tools.lab.rebased_transaction import Document, Transaction, length_prefixed
+from nodegate.tools.lab.rebased_transaction import (
+    SYSTEM_PACKAGE,
+    Document,
+    Transaction,
+    digest_of,
+    length_prefixed,
+)
 
 COIN: Final = "0x2::iota::IOTA"
 OBJECT: Final = f"0x2::coin::Coin<{COIN}>"
+STAKE: Final = "0x3::staking_pool::StakedIota"
+STAKING_EVENT: Final = "0x3::validator::StakingRequestEvent"
+CLOCK: Final = f"0x{6:064x}"
+NOBODY: Final = f"0x{0:064x}"
 _REBATE: Final = "980400"
+
+
+def type_of(coin: Coin) -> str:
+    return STAKE if coin.validator else OBJECT
 
 
 def coin_document(coin: Coin) -> Document:
@@ -28,17 +42,21 @@ def coin_document(coin: Coin) -> Document:
 
 def object_document(coin: Coin, options: Mapping[str, Any]) -> Document:
     shown: Mapping[str, Any] = {
-        "showType": {"type": OBJECT},
+        "showType": {"type": type_of(coin)},
         "showOwner": {"owner": {"AddressOwner": coin.owner}},
         "showPreviousTransaction": {"previousTransaction": coin.transaction},
         "showStorageRebate": {"storageRebate": _REBATE},
         "showContent": {
             "content": {
                 "dataType": "moveObject",
-                "type": OBJECT,
-                "fields": {"balance": str(coin.balance), "id": {"id": coin.id}},
+                "type": type_of(coin),
+                "fields": {
+                    "principal" if coin.validator else "balance": str(coin.balance),
+                    "id": {"id": coin.id},
+                },
             }
         },
+        "showDisplay": {"display": {"data": None, "error": None}},
     }
     document = {"objectId": coin.id, "version": str(coin.version), "digest": coin.ref.digest}
     for option, fields in shown.items():
@@ -58,12 +76,76 @@ def transaction_document(executed: Executed, options: Mapping[str, Any], epoch: 
     if options.get("showEffects") is True:
         document["effects"] = effects(transaction, outcome, epoch)
     if options.get("showEvents") is True:
-        document["events"] = []
+        document["events"] = events(transaction, outcome, epoch)
     if options.get("showObjectChanges") is True:
         document["objectChanges"] = object_changes(transaction, outcome)
     if options.get("showBalanceChanges") is True:
         document["balanceChanges"] = balance_changes(outcome)
     return document
+
+
+def system_transaction_document(
+    digest: str, checkpoint: int, options: Mapping[str, Any], epoch: int
+) -> Document:
+    """The transaction with which each checkpoint begins. It sets the clock, and costs nothing."""
+    clock = clock_reference(checkpoint + 1)
+    shared = {"Shared": {"initial_shared_version": 1}}
+    kind = {"kind": "ConsensusCommitPrologueV1" if checkpoint else "Genesis"}
+    change = {"type": "mutated", "sender": NOBODY, "owner": shared, "objectType": "0x2::clock::Clock"}
+    shown: Mapping[str, Document] = {
+        "showInput": {
+            "transaction": {"data": {"messageVersion": "v1", "transaction": kind, "sender": NOBODY}}
+        },
+        "showEffects": {
+            "effects": {
+                "messageVersion": "v1",
+                "status": {"status": "success"},
+                "executedEpoch": str(epoch),
+                "gasUsed": gas(),
+                "transactionDigest": digest,
+                "mutated": [{"owner": shared, "reference": clock}],
+            }
+        },
+        "showEvents": {"events": []},
+        "showObjectChanges": {"objectChanges": [change | clock | {"version": str(checkpoint + 1)}]},
+        "showBalanceChanges": {"balanceChanges": []},
+    }
+    document: Document = {"digest": digest}
+    for option, fields in shown.items():
+        if options.get(option) is True:
+            document |= fields
+    return document
+
+
+def clock_reference(version: int) -> Document:
+    return {
+        "objectId": CLOCK,
+        "version": version,
+        "digest": digest_of("Object", f"{CLOCK}/{version}".encode()),
+    }
+
+
+def events(transaction: Transaction, outcome: Effects, epoch: int) -> list[Document]:
+    """Only staking emits any."""
+    stakes = (coin for coin in _changed(outcome)[0] if coin.validator)
+    return [
+        {
+            "id": {"txDigest": transaction.digest, "eventSeq": str(index)},
+            "packageId": SYSTEM_PACKAGE,
+            "transactionModule": "iota_system",
+            "sender": transaction.sender,
+            "type": STAKING_EVENT,
+            "parsedJson": {
+                "amount": str(stake.balance),
+                "epoch": str(epoch),
+                "pool_id": stake.validator,
+                "staker_address": transaction.sender,
+                "validator_address": stake.validator,
+            },
+            "bcs": "",
+        }
+        for index, stake in enumerate(stakes)
+    ]
 
 
 def effects(transaction: Transaction, outcome: Effects, epoch: int) -> Document:
@@ -104,7 +186,7 @@ def object_changes(transaction: Transaction, outcome: Effects) -> list[Document]
     created, mutated, deleted = _changed(outcome)
 
     def change(kind: str, coin: Coin, **more: Any) -> Document:
-        about = {"objectType": OBJECT, "objectId": coin.id, "version": str(coin.version)}
+        about = {"objectType": type_of(coin), "objectId": coin.id, "version": str(coin.version)}
         return {"type": kind, "sender": transaction.sender, **about, **more}
 
     def ownership(coin: Coin) -> Document:
@@ -122,10 +204,9 @@ def object_changes(transaction: Transaction, outcome: Effects) -> list[Document]
 
 def balance_changes(outcome: Effects) -> list[Document]:
     changes: Counter[str | None] = Counter()
-    for coin in outcome.after.values():
-        changes[coin.owner] += coin.balance
-    for coin in outcome.before.values():
-        changes[coin.owner] -= coin.balance
+    for coins, sign in ((outcome.after, 1), (outcome.before, -1)):
+        for coin in coins.values():
+            changes[coin.owner] += 0 if coin.validator else sign * coin.balance
     return [
         {"owner": {"AddressOwner": owner}, "coinType": COIN, "amount": str(amount)}
         for owner, amount in changes.items()

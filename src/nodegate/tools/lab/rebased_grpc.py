@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant
 from nodegate.nodes.kinds.protobuf import field, fields, number, repeated
-from nodegate.tools.lab.rebased import CHECKPOINTS_PER_EPOCH, RebasedNode
+from nodegate.tools.lab.rebased import RebasedNode
+from nodegate.tools.lab.rebased_calls import CHECKPOINTS_PER_EPOCH
 
 SERVER: Final = "iota-node/1.35.2-lab"
 PACKAGE: Final = "/iota.grpc.v1."

@@ -1,7 +1,7 @@
 """The ledger shared by a lab's IOTA Rebased nodes: checkpoints, coins and transaction execution. Pure.
 
 As on the real network, the executing node knows a transaction immediately, and the others learn of it with its
-checkpoint. Signatures are not checked.
+checkpoint.
 """
 
 from __future__ import annotations
@@ -10,12 +10,21 @@ import hashlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Any, Final
 
 from nodegate.common.errors import Refused
 from nodegate.common.model import Instant
 from nodegate.tools.lab.chain import Chain
-from nodegate.tools.lab.rebased_transaction import Document, ObjectRef, Transaction, digest_of
+from nodegate.tools.lab.rebased_transaction import (
+    Document,
+    Input,
+    ObjectRef,
+    Transaction,
+    base58,
+    digest_of,
+    from_base58,
+)
 
 GENESIS_COINS: Final = 5
 GENESIS_BALANCE: Final = 10_000_000_000
@@ -24,6 +33,8 @@ RETAINED_TRANSACTIONS: Final = 20_000
 RETAINED_ADDRESSES: Final = 20_000
 GAS_PRICE: Final = 1_000
 """The network's minimum price, in nanos per computation unit."""
+_NUMBER_BYTES: Final = 6
+_STAKE_ARGUMENTS: Final = 3
 _COMPUTATION_UNITS: Final = 1_000
 _STORAGE_NANOS: Final = 980_400
 """Nanos to store a coin; rebated when it is rewritten or deleted."""
@@ -31,18 +42,25 @@ _STORAGE_NANOS: Final = 980_400
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Coin:
-    """One version of a coin, written by `transaction`. A deleted coin has no `owner`."""
+    """One version of a coin, written by `transaction`. A deleted coin has no `owner`, and a stake has a `validator`."""
 
     id: str
     version: int
     balance: int
     owner: str | None
     transaction: str
+    validator: str | None = None
 
     @property
     def ref(self) -> ObjectRef:
-        text = f"{self.id}/{self.version}/{self.balance}/{self.owner}/{self.transaction}"
-        return ObjectRef(id=self.id, version=self.version, digest=digest_of("Object", text.encode()))
+        return _reference(self)
+
+
+@lru_cache(maxsize=4096)
+def _reference(coin: Coin) -> ObjectRef:
+    """A page of transactions names each coin several times."""
+    text = f"{coin.id}/{coin.version}/{coin.balance}/{coin.owner}/{coin.transaction}"
+    return ObjectRef(id=coin.id, version=coin.version, digest=digest_of("Object", text.encode()))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +90,8 @@ class Executed:
 
 Seen = Callable[[Executed], bool]
 """True if a node knows of the transaction."""
+
+Find = Callable[[ObjectRef], Coin]
 
 
 class Ledger(Chain):
@@ -103,6 +123,26 @@ class Ledger(Chain):
         first = bisect_left(self._order, checkpoint, key=lambda done: done.checkpoint)
         return [done.transaction.digest for done in self._order[first : self._index_after(checkpoint)]]
 
+    def until(self, checkpoint: int) -> list[Executed]:
+        """The retained transactions up to this checkpoint, oldest first."""
+        return self._order[: self._index_after(checkpoint)]
+
+    def system_digest(self, checkpoint: int) -> str:
+        """The digest of the transaction with which a checkpoint begins. It ends with the checkpoint's number."""
+        if checkpoint == 0:
+            return self.genesis
+        start = hashlib.blake2b(f"{self.seed}/{checkpoint}".encode(), digest_size=32 - _NUMBER_BYTES).digest()
+        return base58(start + checkpoint.to_bytes(_NUMBER_BYTES))
+
+    def system_checkpoint(self, digest: str) -> int | None:
+        """The inverse of `system_digest`, for a valid digest."""
+        number = 0 if digest == self.genesis else int.from_bytes(from_base58(digest)[-_NUMBER_BYTES:])
+        return number if self.system_digest(number) == digest else None
+
+    def versions(self, coin_id: str, seen: Seen) -> list[Coin]:
+        """Those that a node has seen, oldest first."""
+        return [each for each in self._versions.get(coin_id, ()) if self._is_seen(each, seen)]
+
     def total(self, checkpoint: int) -> int:
         return checkpoint + 1 + self._pruned_count + self._index_after(checkpoint)
 
@@ -117,6 +157,10 @@ class Ledger(Chain):
         )
 
     def coins(self, owner: str, seen: Seen) -> list[Coin]:
+        return [coin for coin in self.objects(owner, seen) if coin.validator is None]
+
+    def objects(self, owner: str, seen: Seen) -> list[Coin]:
+        """Coins and stakes."""
         found = (self.coin(coin_id, seen) for coin_id in list(self._coins_of(owner)))
         return [coin for coin in found if coin is not None and coin.owner == owner]
 
@@ -152,30 +196,36 @@ class Ledger(Chain):
 _MOCK_GAS_COIN: Final = Coin(id="0x" + "0" * 64, version=1, balance=10**18, owner=None, transaction="1" * 32)
 
 
-def validate_inputs(transaction: Transaction, ledger: Ledger) -> dict[str, Coin]:
-    """Validate a transaction and return its input coins by id. Raises Refused with the real node's message."""
+def validate_inputs(transaction: Transaction, ledger: Ledger, find: Find | None = None) -> dict[str, Coin]:
+    """Validate a transaction and return its input coins by id. They must be the newest versions, unless a dry run's `find`
+    returns them. Raises Refused with the real node's message."""
     if transaction.price < GAS_PRICE:
         raise Refused(f"Gas price {transaction.price} under reference gas price (RGP) {GAS_PRICE}")
     owners = {ref: transaction.sender for ref in transaction.inputs if isinstance(ref, ObjectRef)}
     owners |= dict.fromkeys(transaction.payment, transaction.payer)
-    coins = {ref.id: _available(ref, owner, ledger) for ref, owner in owners.items()}
+    coins = {ref.id: find(ref) if find else _newest(ref, ledger) for ref in owners}
+    for ref, owner in owners.items():
+        if coins[ref.id].owner != owner:
+            raise Refused(
+                f"Object {ref.id} is owned by account address {coins[ref.id].owner}, but signer is {owner}"
+            )
     held = sum(coins[ref.id].balance for ref in transaction.payment)
     if transaction.payment and held < transaction.budget:
         raise Refused(f"Balance of gas object {held} is lower than the needed amount: {transaction.budget}")
     return coins
 
 
-def _available(ref: ObjectRef, owner: str, ledger: Ledger) -> Coin:
+def _newest(ref: ObjectRef, ledger: Ledger) -> Coin:
     coin = ledger.coin(ref.id)
-    if coin is None or coin.owner is None:
-        raise Refused(f"Could not find the referenced object {ref.id} at version {ref.version}")
+    if coin is None or coin.owner is None or coin.version < ref.version:
+        raise Refused(
+            f"Could not find the referenced object {ref.id} at version Some(SequenceNumber({ref.version}))"
+        )
     if coin.ref != ref:
         raise Refused(
             f"Object ID {ref.id} Version {ref.version} Digest {ref.digest} is not available for consumption, "
             f"current version: {coin.version}"
         )
-    if coin.owner != owner:
-        raise Refused(f"Object {ref.id} is owned by account address {coin.owner}, but signer is {owner}")
     return coin
 
 
@@ -210,6 +260,7 @@ def execute(transaction: Transaction, coins: Mapping[str, Coin]) -> Effects:
             balance=balance,
             owner=work.owners[coin_id],
             transaction=transaction.digest,
+            validator=work.validators.get(coin_id),
         )
         for coin_id, balance in work.balances.items()
     }
@@ -235,6 +286,7 @@ class _Execution:
         self.balances = {coin_id: coin.balance for coin_id, coin in coins.items()}
         self.owners: dict[str, str | None] = {coin_id: coin.owner for coin_id, coin in coins.items()}
         """The owner of each coin: "" until it has one, None once deleted."""
+        self.validators = {coin_id: coin.validator for coin_id, coin in coins.items() if coin.validator}
         for ref in transaction.payment[1:]:
             self._merge(ref.id, gas_coin)
         self.balances[gas_coin] -= transaction.budget
@@ -268,6 +320,9 @@ class _Execution:
                 self.owners[coin_id] = recipient
                 self._consumed.add(coin_id)
             return ()
+        if kind == "MoveCall":
+            self._stake(parts["arguments"])
+            return ()
         coin = self._coin(parts[0])
         if kind == "MergeCoins":
             for argument in parts[1]:
@@ -275,6 +330,15 @@ class _Execution:
             return ()
         amounts = (int.from_bytes(self._pure(argument, 8), "little") for argument in parts[1])
         return tuple(self._split(coin, amount) for amount in amounts)
+
+    def _stake(self, arguments: Any) -> None:
+        if len(arguments) != _STAKE_ARGUMENTS:
+            raise Refused("ArityMismatch")
+        coin = self._coin(arguments[1])
+        stake = self._split(coin, 0)
+        self._merge(coin, stake)
+        self.owners[stake] = self._transaction.sender
+        self.validators[stake] = "0x" + self._pure(arguments[2], 32).hex()
 
     def _merge(self, source: str, target: str) -> None:
         if source in (target, self._gas_coin):
@@ -296,7 +360,7 @@ class _Execution:
 
     def _coin(self, argument: Any) -> str:
         """Resolve an argument to a coin. Raises Refused if it is not a coin or was already consumed."""
-        found: str | bytes | ObjectRef = self._gas_coin
+        found: str | Input = self._gas_coin
         try:
             match argument:
                 case {"Input": position}:
@@ -308,7 +372,7 @@ class _Execution:
         except IndexError as error:
             raise Refused("CommandArgumentError { arg_idx: 0, kind: IndexOutOfBounds }") from error
         coin_id = found.id if isinstance(found, ObjectRef) else found
-        if isinstance(coin_id, bytes) or coin_id in self._consumed:
+        if not isinstance(coin_id, str) or coin_id in self._consumed:
             raise Refused("CommandArgumentError { arg_idx: 0, kind: InvalidValueUsage }")
         return coin_id
 

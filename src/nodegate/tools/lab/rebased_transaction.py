@@ -1,6 +1,6 @@
 """IOTA Rebased transactions: decoding from BCS, and their JSON form. Pure.
 
-Only commands that move coins are supported: a lab has no Move packages to call.
+Only commands that move or stake coins are supported: a lab has no other Move code.
 """
 
 from __future__ import annotations
@@ -8,11 +8,13 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 from nodegate.common.errors import Malformed
 
 MAX_TRANSACTION_BYTES: Final = 131_072
+SYSTEM_PACKAGE: Final = f"0x{3:064x}"
 _ID_BYTES: Final = 32
 _BASE58: Final = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
@@ -25,6 +27,7 @@ def digest_of(kind: str, raw: bytes) -> str:
     return base58(hashlib.blake2b(f"{kind}::".encode() + raw, digest_size=_ID_BYTES).digest())
 
 
+@lru_cache(maxsize=4096)
 def base58(raw: bytes) -> str:
     """Encode in base58, with a 1 for each leading zero byte."""
     number = int.from_bytes(raw)
@@ -63,12 +66,22 @@ class ObjectRef:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SharedObject:
+    id: str
+    initial_version: int
+    is_mutable: bool
+
+
+Input = bytes | ObjectRef | SharedObject
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Transaction:
     """One transaction; without a `payment` it can only be dry-run. Amounts are in nanos."""
 
     digest: str
     sender: str
-    inputs: tuple[bytes | ObjectRef, ...]
+    inputs: tuple[Input, ...]
     commands: tuple[Document, ...]
     payment: tuple[ObjectRef, ...]
     payer: str
@@ -108,7 +121,7 @@ def decode(raw: bytes) -> Transaction:
     price = reader.number(8)
     budget = reader.number(8)
     if reader.variant("TransactionExpiration", ("None", "Epoch")) == "Epoch":
-        reader.number(8)  # a lab's epochs are too long for one to end
+        reader.number(8)  # a lab's transactions do not expire
     reader.end()
     return Transaction(
         digest=digest_of("TransactionData", raw),
@@ -172,10 +185,13 @@ def _ref(reader: Reader) -> ObjectRef:
     return ObjectRef(id=object_id, version=version, digest=base58(reader.take(reader.length())))
 
 
-def _input(reader: Reader) -> bytes | ObjectRef:
+def _input(reader: Reader) -> Input:
     if reader.variant("CallArg", ("Pure", "Object")) == "Pure":
         return reader.take(reader.length())
-    reader.variant("ObjectArg", ("ImmOrOwnedObject",))
+    if reader.variant("ObjectArg", ("ImmOrOwnedObject", "SharedObject")) == "SharedObject":
+        return SharedObject(
+            id=reader.address(), initial_version=reader.number(8), is_mutable=bool(reader.number(1))
+        )
     return _ref(reader)
 
 
@@ -191,19 +207,38 @@ def _argument(reader: Reader) -> Document | str:
 
 
 def _command(reader: Reader) -> Document:
-    """Read a TransferObjects, SplitCoins or MergeCoins command in its JSON form."""
+    """Read a command in its JSON form."""
     kind = reader.variant("Command", ("MoveCall", "TransferObjects", "SplitCoins", "MergeCoins"))
     if kind == "MoveCall":
-        raise Malformed("this simulated node has no Move packages to call")
+        return {kind: _move_call(reader)}
     if kind == "TransferObjects":
         return {kind: (reader.many(_argument), _argument(reader))}
     return {kind: (_argument(reader), reader.many(_argument))}
 
 
-def _input_document(value: bytes | ObjectRef) -> Document:
+def _move_call(reader: Reader) -> Document:
+    function = (reader.address(), reader.take(reader.length()), reader.take(reader.length()))
+    if function != (SYSTEM_PACKAGE, b"iota_system", b"request_add_stake") or reader.length():
+        raise Malformed("this simulated node has no Move packages to call, apart from request_add_stake")
+    return {
+        "package": SYSTEM_PACKAGE,
+        "module": "iota_system",
+        "function": "request_add_stake",
+        "arguments": reader.many(_argument),
+    }
+
+
+def _input_document(value: Input) -> Document:
+    if isinstance(value, SharedObject):
+        shown = {
+            "objectId": value.id,
+            "initialSharedVersion": str(value.initial_version),
+            "mutable": value.is_mutable,
+        }
+        return {"type": "object", "objectType": "sharedObject", **shown}
     if isinstance(value, ObjectRef):
-        shown = value.document() | {"version": str(value.version)}
-        return {"type": "object", "objectType": "immOrOwnedObject", **shown}
+        owned = value.document() | {"version": str(value.version)}
+        return {"type": "object", "objectType": "immOrOwnedObject", **owned}
     if len(value) == _ID_BYTES:
         return {"type": "pure", "valueType": "address", "value": "0x" + value.hex()}
     if len(value) == 8:

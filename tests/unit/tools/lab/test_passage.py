@@ -43,7 +43,7 @@ async def test_a_plug_in_is_served_under_the_nodes_own_address() -> None:
                 assert (await answer.json())["routes"] == ["core/v2", "indexer/v1", "poi/v1", "gone/v1"]
             await lab.fault(node.id, "unplugged")
             async with session.get(f"{node.url}/api/poi/v1") as answer:
-                assert answer.status in {401, 404}
+                assert answer.status in {400, 404}
             assert node.requests["poi/v1"] == 2
 
 

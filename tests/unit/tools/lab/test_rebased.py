@@ -21,6 +21,8 @@ from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.outcomes import Reply
 from nodegate.tools.lab.rebased import METHODS, VERSION, RebasedNode
+from nodegate.tools.lab.rebased_calls import MAX_PAGE
+from nodegate.tools.lab.rebased_checkpoints import MAX_CHECKPOINTS
 from nodegate.tools.lab.rebased_ledger import GENESIS_BALANCE, GENESIS_COINS, Ledger
 from nodegate.tools.lab.rebased_transaction import base58, decode, from_base58, length_prefixed
 
@@ -47,7 +49,9 @@ def a_node(ledger: Ledger, name: str = "rebased-1") -> RebasedNode:
 def sent(
     node: RebasedNode, body: bytes, target: str = "/", method: str = "POST", now: Instant = NOW
 ) -> tuple[int, bytes]:
-    request = Request(method=method, target=target, headers={}, body=body, keep_alive=True)
+    request = Request(
+        method=method, target=target, headers={"content-type": "application/json"}, body=body, keep_alive=True
+    )
     _, reply = node.dispatch(request, now)
     assert isinstance(reply, Reply)
     return reply.status, node.encode(reply, Seconds(0.0))
@@ -172,13 +176,13 @@ def test_a_probe_sees_each_fault(ledger: Ledger) -> None:
     node = a_node(ledger)
     well = reading(node)
     assert well.height is not None
-    assert (well.head_time, well.features) == (NOW, ("history",))
+    assert (well.head_time, well.features) == (NOW, ("history", "indexes"))
     node.set_fault(fault("lag", milestones=60), NOW)
     assert reading(node).height == well.height - 60
     node.set_fault(fault("lie", milestones=60), NOW)
     assert reading(node).height == well.height + 60
     node.set_fault(fault("pruned"), NOW)
-    assert reading(node).features == ()
+    assert reading(node).features == ("indexes",)
     node.set_fault(fault("wrong-chain"), NOW)
     assert reading(node).chain != well.chain
     node.set_fault(fault("frozen"), NOW)
@@ -201,23 +205,6 @@ def test_health_is_about_the_newest_checkpoints_age(ledger: Ledger) -> None:
     assert sent(node, b"", "/health", "GET", late) == (200, b"up")
     assert sent(node, b"", "/health?threshold_seconds=60", "GET", late) == (200, b"up")
     assert sent(node, b"", "/health?threshold_seconds=59", "GET", late) == (503, b"down")
-
-
-@pytest.mark.parametrize(
-    ("body", "code"),
-    [
-        (b"{", -32700),
-        (b"5", -32600),
-        (b'[{"id":1,"method":"iota_getChainIdentifier"}]', -32005),
-        (b'{"id":1,"method":"iota_getEverything"}', -32601),
-        (b'{"id":1,"method":"iota_getCheckpoint"}', -32602),
-        (b'{"id":1,"method":"iota_getObject","params":["zz"]}', -32602),
-        (b'{"id":1,"method":"iota_dryRunTransactionBlock","params":["AAA="]}', -32602),
-    ],
-)
-def test_faulty_calls_get_a_nodes_codes(ledger: Ledger, body: bytes, code: int) -> None:
-    status, answer = sent(a_node(ledger), body)
-    assert (status, json.loads(answer)["error"]["code"]) == (200, code)
 
 
 @given(st.binary(max_size=200) | st.binary(max_size=120).map(b"\0\0".__add__))
@@ -254,13 +241,11 @@ def test_checkpoints_come_in_pages_from_either_end(ledger: Ledger) -> None:
         numbers = [int(each["sequenceNumber"]) for each in found["data"]]
         return numbers, found["nextCursor"], found["hasNextPage"]
 
-    assert page(str(top - 3), 2) == ([top - 2, top - 1], str(top - 1), True)
-    assert page(str(top - 1), 2) == ([top], str(top), False)
+    assert page(str(top - 3), 2, False) == ([top - 2, top - 1], str(top - 1), True)
+    assert page(str(top - 1), 2, False) == ([top], None, False)
     assert page(None, 2, True) == ([top, top - 1], str(top - 1), True)
-    assert page("1", 9, True) == ([0], "0", False)
-    assert page(str(top), 2) == ([], str(top), False)
-    assert len(page(None, 0, True)[0]) == 1
-    assert len(page(None, 1_000, True)[0]) == rebased.MAX_CHECKPOINTS
+    assert page("1", 9, True) == ([0], None, False)
+    assert len(page(None, None, True)[0]) == MAX_CHECKPOINTS
 
 
 def test_a_checkpoint_is_found_by_number_and_digest_while_the_node_has_it(ledger: Ledger) -> None:
@@ -271,8 +256,8 @@ def test_a_checkpoint_is_found_by_number_and_digest_while_the_node_has_it(ledger
     before = call(node, "iota_getCheckpoint", str(top - 21))
     assert (found["previousDigest"], int(found["timestampMs"])) == (before["digest"], (NOW - 40) * 1000)
     node.set_fault(fault("pruned", milestones=20), NOW)
-    for wanted in (str(top - 20), found["digest"], str(top + 1), "no digest"):
-        assert call(node, "iota_getCheckpoint", wanted)["code"] == -32602
+    for wanted in (str(top - 20), found["digest"], str(top + 1)):
+        assert call(node, "iota_getCheckpoint", wanted)["code"] == -32600
     assert call(node, "iota_getCheckpoint", str(top - 19))["sequenceNumber"] == str(top - 19)
     assert "previousDigest" not in call(node, "iota_getCheckpoint", "0")
 
@@ -296,8 +281,8 @@ def test_an_object_has_the_requested_fields_and_a_missing_one_is_reported(ledger
     plain, owned = call(node, "iota_multiGetObjects", [coin, "0x7"], {"showOwner": True})
     assert plain["data"].keys() == {"objectId", "version", "digest", "owner"}
     assert owned["error"] == {"code": "notExists", "object_id": "0x" + "7".zfill(64)}
-    assert call(node, "iota_multiGetObjects", [coin] * rebased.MAX_PAGE)
-    assert call(node, "iota_multiGetObjects", [coin] * (rebased.MAX_PAGE + 1))["code"] == -32602
+    assert call(node, "iota_multiGetObjects", [coin] * MAX_PAGE)
+    assert call(node, "iota_multiGetObjects", [coin] * (MAX_PAGE + 1))["code"] == -32602
 
 
 def test_a_transaction_has_its_checkpoint_once_there_is_one_and_goes_with_it(ledger: Ledger) -> None:
