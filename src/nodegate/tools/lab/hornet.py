@@ -127,19 +127,23 @@ class HornetNode(LoopbackServer):
             f"known{unit}s": new * 2,
             f"received{unit}s": new * 3,
             f"received{unit}Requests": new // 10,
+            "receivedMilestoneRequests": 1,
             "receivedHeartbeats": int(now - peer.since),
             f"sent{unit}s": sent,
             f"sent{unit}Requests": sent // 10,
+            "sentMilestoneRequests": 1,
             "sentHeartbeats": int(now - peer.since),
             "droppedPackets": 0,
         }
+        heights = dict.fromkeys(("solidMilestoneIndex", "prunedMilestoneIndex", "latestMilestoneIndex"), 0)
+        heartbeat = heights | {"connectedPeers": 1, "syncedPeers": 0}
         return {
             "id": peer.id,
             "multiAddresses": [peer.address.rpartition("/p2p/")[0]],
-            "alias": peer.alias,
+            **({"alias": peer.alias} if peer.alias else {}),
             "relation": peer.relation,
             "connected": True,
-            "gossip": {"heartbeat": None, "metrics": metrics},
+            "gossip": {"heartbeat": heartbeat, "metrics": metrics},
         }
 
 

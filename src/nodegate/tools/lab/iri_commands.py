@@ -82,7 +82,9 @@ def _neighbor(node: IriNode, uri: str, now: Instant) -> Document:
         "numberOfNewTransactions": seen * share,
         "numberOfInvalidTransactions": 0,
         "numberOfStaleTransactions": seen // 100,
-        "numberOfSentTransactions": (node.tangle.height(now) - node.joined.get(uri, 0)) * 6,
+        "numberOfSentTransactions": (node.tangle.height(now) - node.joined.get(uri, 0)) * 6
+        if _resolves(uri)
+        else 0,
         "numberOfDroppedSentPackets": 0,
         "connectionType": scheme,
         "connected": _resolves(uri),
@@ -218,7 +220,9 @@ def _check_consistency(node: IriNode, params: Params, now: Instant) -> Document:
     require_synced(node, now)
     for tail in tails:
         stored = node.tangle.get(tail)
-        if stored is None or not node.tangle.is_solid(tail):
+        if stored is None:
+            raise Rejected(error(f"Invalid transaction, missing: {tail}"))
+        if not node.tangle.is_solid(tail):
             return {"state": False, "info": f"tails are not solid (missing a referenced tx): {tail}"}
         if stored.current_index != 0:
             raise Rejected(error(f"Invalid transaction, not a tail: {tail}"))

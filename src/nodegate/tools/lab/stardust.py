@@ -136,10 +136,7 @@ class StardustNode(ChainNode):
             if plugin in self.plugins and f"{path}/".startswith(f"/api/{plugin}/"):
                 return plugin, Forwarded(url)
         if _PUBLIC_URI.search(uri) is None and not self._is_own_token(request):
-            exposed = _PROTECTED_URI.search(uri) is not None
-            if exposed:
-                return name, error(401, "missing or malformed jwt")
-            return name, error(403, "Forbidden")
+            return name, _refusal(request, is_protected=_PROTECTED_URI.search(uri) is not None)
         for route, match in found:
             if route.method == request.method:
                 try:
@@ -158,6 +155,14 @@ class StardustNode(ChainNode):
 
 def error(status: int, message: str) -> Reply:
     return Reply(status=status, document={"error": {"code": str(status), "message": message}})
+
+
+def _refusal(request: Request, *, is_protected: bool) -> Reply:
+    if not is_protected:
+        return error(403, "Forbidden")
+    if request.headers.get("authorization", "").startswith("Bearer "):
+        return error(401, "invalid or expired jwt")
+    return error(400, "missing or malformed jwt, error: code=400, message=missing or malformed jwt")
 
 
 def peer_id_of(name: str) -> str:

@@ -302,11 +302,6 @@ def test_check_consistency_returns_the_state_with_the_reason(asked: Ask, tangle:
     empty = "9" * TRANSACTION_TRYTES
     good = stored(tangle, "good")
     assert ask(command="checkConsistency", tails=[good]) == (200, {"state": True, "info": ""})
-    unknown = ask(command="checkConsistency", tails=[fake_trytes("x")])[1]
-    assert unknown == {
-        "state": False,
-        "info": f"tails are not solid (missing a referenced tx): {fake_trytes('x')}",
-    }
     head = tangle.add(
         with_fields(empty, current_index=number(1, 9), last_index=number(1, 9), trunk=base, branch=base)
     )

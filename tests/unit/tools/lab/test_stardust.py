@@ -135,7 +135,7 @@ def test_an_invalid_block_is_refused(node: StardustNode, body: bytes, kind: str,
 
 
 def test_public_routes_are_matched_by_the_end_of_the_uri_as_on_the_real_node(node: StardustNode) -> None:
-    assert asked(node, "/api/core/v2/peers")[0] == 401
+    assert asked(node, "/api/core/v2/peers")[0] == 400
     assert asked(node, "/api/core/v2/peers?/health")[0] == 200
     assert asked(node, "/elsewhere")[0] == 403
     assert asked(node, "/api/core/v2/info", method="DELETE")[0] == 405
