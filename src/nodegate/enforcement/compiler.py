@@ -120,6 +120,9 @@ def _history_lane(policy: Policy, others: Mapping[str, LaneConfig]) -> LaneConfi
         feature=LONGEST_HISTORY if reports_history else None,
         stateless=not reports_history,
         historic=(),
+        partial=(),
+        paged=(),
+        oldest_first=(),
         methods=(),
         retry_statuses=(),
         transactions=(),
@@ -134,6 +137,7 @@ def _methods_with_unlisted(policy: Policy) -> Iterator[tuple[str, Method]]:
 
 def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
     first = next(iter(methods.values()))
+    partial = {name: method.partial for name, method in methods.items() if method.history and method.partial}
     return LaneConfig(
         concurrency=policy.lane_concurrency(first),
         queue_timeout=policy.classes.get(first.class_, ClassLimits()).queue_timeout,
@@ -144,6 +148,13 @@ def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
         feature_only=first.feature_only,
         methods=() if UNLISTED in methods else tuple(methods),
         historic=tuple(name for name, method in methods.items() if method.history),
+        partial=tuple(partial),
+        paged=tuple(name for name, each in partial.items() if each.cursor),
+        oldest_first=tuple(
+            (name, method.oldest_first)
+            for name, method in methods.items()
+            if method.history and method.oldest_first
+        ),
         transactions=tuple(name for name, method in methods.items() if method.is_resendable),
         streams=any(_may_stream(policy, name) for name in methods),
     )

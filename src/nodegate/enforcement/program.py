@@ -13,6 +13,8 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.controls import reserved_methods
@@ -34,9 +36,11 @@ from nodegate.core.policy.values import (
     BlockRequest,
     ItemRule,
     Method,
+    Partial,
     Policy,
 )
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES, MAX_TRANSACTIONS
+from nodegate.haproxy.contract.result_rules import Argument, FillRule, ResultRules
 from nodegate.haproxy.contract.url_calls import Encoding
 
 SMALL_BODY_BYTES = 6144
@@ -237,6 +241,7 @@ _COPIED_FIELDS = {
     "transaction_hash",
     "transaction_lookup",
     "null_is_missing",
+    "compare_heads",
 }
 """Fields of a method that the guard gets unchanged."""
 
@@ -267,6 +272,8 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "lookup": method.is_lookup,
         "lookup_ids": [argument(path) for path in method.lookup_ids],
         "not_found": [_hex(text) for text in method.not_found] or None,
+        "held_if": None if method.held_if is None else [argument(path) for path in method.held_if],
+        "takes_names": method.takes_names,
         "rates": [
             limit or 0 for rate in (method.rate, method.rate_overall) for limit in (rate.per_10s, rate.per_1m)
         ],
@@ -298,11 +305,47 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         }
     if policy.head.url_calls:
         part["url_arguments"] = url_arguments(method)  # for the relay
+    if method.partial or method.fill or method.compare_heads:
+        part["result_rules"] = msgspec.json.encode(result_rules(method)).hex()  # for the relay
     if method.subscription:
         part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}  # for the relay
     if method.path is not None:
         part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
     return part
+
+
+def result_rules(method: Method) -> ResultRules:
+    def argument(path: str | None) -> Argument:
+        if path is None:
+            return ()
+        first, *rest = path.split(".")
+        return (method.spellings(path) or (first,), *((name,) for name in rest))
+
+    gaps = method.partial or Partial()
+    fill = None
+    if method.fill is not None:
+        fill = FillRule(
+            method=method.fill.method,
+            id=method.fill.id,
+            options=argument(method.fill.options),
+            fields=dict(method.fill.fields),
+        )
+    return ResultRules(
+        compare_heads=method.compare_heads,
+        history=method.history,
+        is_partial=method.partial is not None or fill is not None,
+        options=tuple(map(argument, gaps.options)),
+        new_texts=method.not_found,
+        old_texts=gaps.texts,
+        index_texts=gaps.index_texts,
+        cursor=argument(gaps.cursor),
+        cursor_is_height=gaps.cursor_is_height,
+        height_field=method.height or "",
+        descending=argument(gaps.descending),
+        last_page=gaps.last_page or "",
+        is_current=gaps.current,
+        fill=fill,
+    )
 
 
 def url_arguments(method: Method) -> dict[str, Encoding]:

@@ -67,6 +67,12 @@ class LaneConfig:
     feature_only: bool = False
     history: str | None = None
     historic: tuple[str, ...] = ()
+    partial: tuple[str, ...] = ()
+    """Those of them whose results may have gaps that only the relay sees."""
+    paged: tuple[str, ...] = ()
+    """Those of these that return a page of a list."""
+    oldest_first: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """Methods, each with the words in a body that send the request to the least-pruned nodes."""
     methods: tuple[str, ...] = ()
     retry_statuses: tuple[tuple[str, tuple[int, ...]], ...] = ()
     """Methods, each with the HTTP statuses after which it is retried on the other nodes."""

@@ -21,6 +21,7 @@ class ErrorClass(StrEnum):
     PRUNED = "pruned"
     UNSUPPORTED = "unsupported"
     INTERNAL = "internal"
+    UNAVAILABLE = "unavailable"
     RANGE_LIMIT = "range-limit"
     RESULT_LIMIT = "result-limit"
     RATE_LIMIT = "rate-limit"

@@ -299,6 +299,19 @@ def _routing(policy: Policy) -> Iterable[RawFinding]:
             yield _error(key, "cannot be combined with nodes or history, which send the call to any node")
 
 
+def _incomplete_results(policy: Policy) -> Iterable[RawFinding]:
+    for name, method in policy.methods.items():
+        for setting in ("compare_heads", "partial", "fill"):
+            if getattr(method, setting) and policy.form != "jsonrpc":
+                yield _error(("methods", name, setting), "needs the form jsonrpc")
+        if method.oldest_first and policy.form != "rest":
+            yield _error(("methods", name, "oldest_first"), "needs the form rest")
+        if method.compare_heads and policy.monotonic is None:
+            yield _warning(("methods", name, "compare_heads"), "has no effect without the table monotonic")
+        if method.fill is not None and method.fill.method not in policy.methods:
+            yield _warning(("methods", name, "fill", "method"), "names no method, so nothing is fetched")
+
+
 def _related_methods(policy: Policy) -> Iterable[RawFinding]:
     for name, method in _open_methods(policy):
         key: KeyPath = ("methods", name)
@@ -414,6 +427,7 @@ _RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _cached,
     _chain,
     _routing,
+    _incomplete_results,
     _related_methods,
     _transports,
     _headers,

@@ -46,6 +46,8 @@ def _without_failover(method: Mapping[str, Any], overrides: Mapping[str, Any]) -
         method = merge(method, {UNSET: ["retry_statuses"]})
     if overrides.get("feature_only") is True and "path" in method:
         method = merge(method, {UNSET: ["nodes"]})
+    if overrides.get("feature_only") is True and "path" not in method:
+        method = merge(method, {UNSET: ["history"]})
     return method
 
 

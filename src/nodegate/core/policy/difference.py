@@ -13,7 +13,7 @@ from pydantic import BaseModel
 from nodegate.core.policy.controls import control_of
 from nodegate.core.policy.error_table import ErrorRule
 from nodegate.core.policy.reasons import describe_arg
-from nodegate.core.policy.values import ApiKey, Method, Policy, Price, Rate
+from nodegate.core.policy.values import ApiKey, Fill, Method, Partial, Policy, Price, Rate
 
 
 class Effect(StrEnum):
@@ -221,6 +221,10 @@ def _leaves(data: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     return leaves
 
 
+def _format_table(table: Partial | Fill | None) -> str:
+    return "no" if table is None else table.model_dump_json(exclude_defaults=True)
+
+
 def _format_value(value: Any) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
@@ -299,6 +303,14 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("lookup", lambda method: ", ".join(method.lookup_ids) or _format_value(method.is_lookup), None),
     ("texts for not found", lambda method: ", ".join(method.not_found) or "none", None),
     ("retried on the least-pruned nodes", lambda method: _format_value(method.history), None),
+    ("retried on the highest node", lambda method: _format_value(method.compare_heads), None),
+    ("gaps in the result", lambda method: _format_table(method.partial), None),
+    (
+        "starts at the least-pruned nodes with",
+        lambda method: ", ".join(method.oldest_first) or "nothing",
+        None,
+    ),
+    ("missing fields are fetched", lambda method: _format_table(method.fill), None),
     ("retried after the statuses", lambda method: ", ".join(map(str, method.retry_statuses)) or "none", None),
     ("only to nodes that offer", lambda method: method.feature or "anything", None),
     ("never to other nodes", lambda method: _format_value(method.feature_only), None),

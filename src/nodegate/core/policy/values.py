@@ -229,6 +229,44 @@ def _parse_price(value: Any) -> Any:
     return value
 
 
+class Partial(Section):
+    """For a method whose result may lack parts without an error, anywhere in its text. The relay reads the whole
+    response, and asks [nodes that have more](concepts/failover.md#results-with-gaps). Texts are written as in the
+    method's `not_found`, which it looks for too. JSON-RPC over HTTP only."""
+
+    options: tuple[ArgPath, ...] = ()
+    """Arguments of which one must be `true` for the result to have such parts. If empty, every result may have them."""
+    texts: tuple[Text, ...] = ()
+    """Texts which show that the node has pruned a part."""
+    index_texts: tuple[Text, ...] = ()
+    """Texts that may be right, or may come from an index that begins too late."""
+    cursor: ArgPath | None = None
+    """The result is a page of a list, and this argument names the item before it. A page that may begin before a
+    node's data starts at the least-pruned nodes."""
+    cursor_is_height: bool = False
+    """The list is of blocks. Otherwise it comes from the node's indexes, and the cursor is an id."""
+    descending: ArgPath | None = None
+    """Argument that is `true` if the page lists newer items first."""
+    last_page: Text | None = None
+    """Text of a list's last page. A descending one may end only because the node's data does."""
+    current: bool = False
+    """The result changes with new blocks, so a node with more history must first have the client's newest one."""
+
+
+class Fill(Section):
+    """For a `resend` method. A node that knows the transaction already may omit parts of its result, which the relay then
+    [fetches](concepts/failover.md#transactions)."""
+
+    method: MethodName
+    """The method that returns the transaction. Its arguments are the id and the client's options."""
+    id: FieldName
+    """Field of the result that holds the transaction's id."""
+    options: ArgPath
+    """Argument that holds the client's options."""
+    fields: Mapping[FieldName, FieldName] = Field(min_length=1)
+    """The field of the result that each of these options asks for."""
+
+
 Quorum = Annotated[int, Field(ge=1, le=5)]
 
 
@@ -271,6 +309,7 @@ class Method(Section):
     node already has the transaction. If unset, it gets the node's error."""
     transaction_lookup: MethodName | None = None
     """The method that finds a transaction by that hash. It decides if the next node's error is `maybe-known`."""
+    fill: Fill | None = None
     null_is_missing: Literal["always", "known-block"] | None = None
     """A `null` result means that the node lacks the data, so the call is retried: `always`, or only for a `known-block`,
     which is given by number and is not beyond the pool's head. JSON-RPC only."""
@@ -361,8 +400,15 @@ class Method(Section):
     not_found: tuple[Text, ...] = ()
     """For a `lookup`, texts that also mean "not found" when they occur in the response, such as `'"notExists"'`. One `*`
     may stand for the rest of a JSON string."""
+    compare_heads: bool = False
+    """After a "not found", ask the nodes for their heads, and retry on the highest. Set it if other responses show this
+    method's ids without a height, so that the gateway cannot know which node is ahead."""
     history: bool = False
     """When a node responds with "not found", retry on the least-pruned nodes before returning the result."""
+    partial: Partial | None = None
+    oldest_first: tuple[FieldName, ...] = ()
+    """With `history`: a request whose body has one of these words starts at the least-pruned nodes. Use it for the names
+    of lists in a query language. REST only."""
     retry_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = ()
     """HTTP statuses, such as `[400, 404]`, after which an idempotent call is retried on other nodes. Those below 500
     do not count against the first node, which may simply lack the data."""
@@ -404,6 +450,21 @@ class Method(Section):
         """`path` for a call with positional arguments."""
         first, dot, rest = path.partition(".")
         return next(iter(self.spellings(path)), first) + dot + rest
+
+    @property
+    def takes_names(self) -> bool:
+        """False if arguments that are given by name would escape all of its rules."""
+        return bool(self.params) or not self.args or not all(path[0].isdigit() for path in self.args)
+
+    @property
+    def held_if(self) -> tuple[str, ...] | None:
+        """The arguments of which one must be `true` for the relay to read the whole response; empty if it always does,
+        and None if it has no reason to."""
+        if self.fill is not None:
+            return tuple(f"{self.fill.options}.{option}" for option in self.fill.fields)
+        if self.partial is None:
+            return None
+        return () if self.partial.cursor else self.partial.options
 
     @property
     def is_lookup(self) -> bool:

@@ -105,6 +105,8 @@ class Referral(RecordText, frozen=True, kw_only=True):
     # The lane.
     retries: int
     is_sticky: bool = False
+    is_paid: bool = False
+    """Some of the pool's calls have a price."""
     max_reply_bytes: int
     """Of a response that replaces the present one."""
 
@@ -129,6 +131,7 @@ class Referral(RecordText, frozen=True, kw_only=True):
     required: bool = False
     history_lane: str = ""
     has_executor: bool = False
+    may_hide_gap: bool = False
     referred: bool = False
 
     # Its attempts so far.
@@ -162,7 +165,12 @@ class Referral(RecordText, frozen=True, kw_only=True):
     """A `Grade` of `guard/failover/sightings.zig` for each lookup."""
     is_usable: bool = False
     """Another response may replace this one only if it is better."""
+    may_be_old: bool = False
+    """Something is missing that no client has sent through this gateway lately."""
     lacks_old_item: bool = False
+    """The same, for a lookup that has left the lane of the least-pruned nodes."""
+    needs_heads: bool = False
+    """The method has `compare_heads`, and the pool's nodes may be asked for them."""
 
     # From the policy.
     form: str = ""

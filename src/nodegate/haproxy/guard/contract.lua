@@ -103,6 +103,7 @@ local Var = {
   RESENT_TO = "txn.resent_to",
   UNAVAILABLE = "txn.unavailable",
   HISTORIC = "txn.historic",
+  MAY_HIDE_GAP = "txn.may_hide_gap",
   ISSUER = "txn.issuer",
   BY_GUARD = "txn.by_guard",
   STATUS = "txn.status",

@@ -236,7 +236,7 @@ fn outcomeOf(class: Class) Outcome {
         .pruned => .pruned,
         .unsupported => .unsupported,
         .internal => .internal,
-        .plan => .refused,
+        .plan, .unavailable => .refused,
         .client, .timeout, .@"not-found", .known, .@"maybe-known" => .client,
         .@"range-limit", .@"result-limit", .@"rate-limit" => .client,
     };

@@ -13,6 +13,7 @@ pub const Class = enum {
     pruned,
     unsupported,
     internal,
+    unavailable,
     @"range-limit",
     @"result-limit",
     @"rate-limit",

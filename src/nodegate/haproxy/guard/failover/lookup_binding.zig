@@ -67,6 +67,8 @@ const ResponseReader = struct {
     has_usable_results: bool = false,
     /// See `sightings.Response.lacksOldItem`. It is set only with `grades`.
     lacks_old_item: bool = false,
+    /// Something is missing that a node may have which is not known to be ahead.
+    needs_heads: bool = false,
     /// Gets the grade of each lookup once the response is read, if the caller needs them.
     grades: ?[]sightings.Grade = null,
 
@@ -98,6 +100,8 @@ const ResponseReader = struct {
         // Read-your-writes: only the client's own node is sure to count its transactions in a pending nonce.
         const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
         if (!may_be_behind or reads_pending) return &.{};
+        const compares_heads = if (self.context.method()) |method| method.compare_heads else false;
+        self.needs_heads = compares_heads and !is_paid and response.pool.nodes().len > 1;
         self.has_usable_results = response.hasUsableResults();
         return response.alternatives(&server_ids);
     }
@@ -192,7 +196,7 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
     };
     const ids = reader.alternatives() orelse return 0;
     haproxy.setString(sample, "retry"); // also ends the wait
-    return @intFromBool(ids.len > 0);
+    return @intFromBool(ids.len > 0 or reader.needs_heads);
 }
 
 fn isDiverted(sample: *Sample) bool {
@@ -212,8 +216,8 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
 }
 
 /// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL, IS_DIVERTED): the server ids to retry
-/// on, best first and separated by spaces; `has_usable_results`; the `Grade` of each lookup; and `lacks_old_item`. Nil
-/// if more of the body is needed.
+/// on, best first and separated by spaces; `has_usable_results`; the `Grade` of each lookup; `lacks_old_item`; and
+/// `needs_heads`. Nil if more of the body is needed.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
     context.is_diverted = api.toBoolean(lua, 8);
@@ -234,6 +238,7 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     pushed += api.pushBoolean(lua, reader.has_usable_results);
     pushed += api.pushString(lua, std.mem.sliceAsBytes(grades[0..request.count]));
     pushed += api.pushBoolean(lua, reader.lacks_old_item);
+    pushed += api.pushBoolean(lua, reader.needs_heads);
     return pushed;
 }
 

@@ -77,7 +77,7 @@ pub const Context = struct {
     is_diverted: bool = false,
 
     /// The request's method; of a batch, the most dangerous one.
-    fn method(self: Context) ?*const policies.Method {
+    pub fn method(self: Context) ?*const policies.Method {
         const key = decisions.extract(self.decision, .key);
         const slash = find(key, 0, '/') orelse return null;
         return self.policy.by_name.get(key[slash + 1 ..]);
@@ -200,7 +200,9 @@ fn stringsIn(document: Document, value: *const Value) []const Value {
 fn argumentAt(document: Document, arguments: *const Value, path: policies.Path) ?*const Value {
     var value = arguments;
     for (path.parts) |part| switch (value.kind) {
-        .object => value = document.field(value, part.name) orelse return null,
+        .object => value = document.field(value, part.name) orelse for (part.synonyms) |name| {
+            if (document.field(value, name)) |found| break found;
+        } else return null,
         .array => {
             const index = part.index orelse return null;
             if (index >= value.count) return null;

@@ -85,6 +85,12 @@ pub const Method = struct {
     lookup_ids: []const Path,
     /// Texts that mean "not found" within a result.
     not_found: ?[]const []const u8,
+    /// A miss is referred to the relay even if no node is known to be ahead.
+    compare_heads: bool,
+    /// The relay reads the whole response if one of these arguments is true, or if the list is empty.
+    held_if: ?[]const Path,
+    /// Its arguments may be given by name, where the policy allows that.
+    takes_names: bool,
     null_is_missing: ?enum { always, @"known-block" },
     /// A signed transaction that may be sent to a second node; see `failover/transactions.zig`.
     resend: bool,
@@ -342,6 +348,9 @@ const Reader = struct {
         .search_height = null,
         .bare_hash = null,
         .hash_lookup = false,
+        .compare_heads = false,
+        .held_if = null,
+        .takes_names = true,
         .variant = null,
         .is_variant = false,
         .encoded_slash = false,

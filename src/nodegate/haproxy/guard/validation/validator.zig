@@ -75,6 +75,8 @@ pub const Call = struct {
     route: Route = .node,
     /// The persistent cache may have its result.
     finalized: bool = false,
+    /// Its result may have gaps that only the relay can see.
+    may_have_gaps: bool = false,
     /// Number of nodes that must agree on its response.
     quorum: i64 = 1,
 
@@ -98,8 +100,9 @@ pub const Totals = struct {
     may_be_large: bool = false,
     count: i64 = 0,
 
-    /// True for a read whose response often exceeds HAProxy's buffer.
+    /// True if the relay is to see the whole response: it may have gaps, or often exceeds HAProxy's buffer.
     fn isHeld(self: *const Totals) bool {
+        if (self.count == 1 and self.lead.?.may_have_gaps) return true;
         if (!self.may_be_large or !self.idempotent) return false;
         if (self.all_cached) return self.count > max_polling_calls;
         const method = self.lead.?.method;
@@ -581,7 +584,7 @@ pub const Validator = struct {
         if (params) |found| switch (found.kind) {
             .null => params = null,
             .array => {},
-            .object => if (!self.policy.named) return self.refuse("rpc-params", ""),
+            .object => if (!self.policy.named or !method.takes_names) return self.refuse("rpc-params", ""),
             else => return self.refuse("rpc-params", ""),
         };
         if (method.variant != null) method = try self.variantOf(method, params);
@@ -595,9 +598,19 @@ pub const Validator = struct {
                 try blocks.namesOtherBlock(self, method, params) or
                 self.isUnadmittedStateRead(method, params),
             .finalized = !is_notification and quorum == 1 and try finalized.isCall(self, method, params),
+            .may_have_gaps = method.held_if != null and try self.isAnyTrue(method.held_if.?, params),
             .blocks = try blocks.blocksNeeded(self, method, params),
             .route = try self.routeOf(method, params, quorum, is_notification),
         };
+    }
+
+    /// Also true without any path.
+    noinline fn isAnyTrue(self: *Validator, paths: []const Path, params: ?*const Value) Error!bool {
+        for (paths) |path| {
+            const value = try self.lookup(params, path) orelse continue;
+            if (value.kind == .true) return true;
+        }
+        return paths.len == 0;
     }
 
     inline fn quorumOfKey(self: *const Validator, method: *const Method) i64 {
