@@ -22,7 +22,7 @@ async function answer(request, behind) {
       const number = id?.sequenceNumber ?? newest(behind)
       return number < oldest(behind) ? null : checkpoint(number)
     },
-    availableRange: () => ({ first: checkpoint(oldest(behind)), last: checkpoint(newest(behind)) }),
+    checkpoints: () => ({ nodes: [checkpoint(oldest(behind))] }),
   }
   return JSON.stringify(await graphql({ schema, source: query, rootValue, variableValues: variables }))
 }

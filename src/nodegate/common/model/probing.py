@@ -10,6 +10,12 @@ from enum import StrEnum
 from nodegate.common.model.node_errors import CodedError
 from nodegate.common.model.times import Instant, Seconds
 
+HISTORY_FEATURE = "history"
+"""Of a node that has, or can fetch, what others have pruned."""
+
+INDEXES_FEATURE = "indexes"
+"""Of a node that can find things by their owner or sender, in kinds whose nodes may lack that."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
@@ -87,7 +93,8 @@ class Reading:
     is the head age in seconds at which the node is deprioritised, unless a criterion overrides it. The indexes of
     transactions and logs start at `first_indexed`, old versions of objects (IOTA) at `first_object`. A node that takes
     `transactions_only` reports nothing but, perhaps, its chain. `hashes` are those of the block at `height` and of
-    its parent, if the probe has them anyway.
+    its parent, if the probe has them anyway. With `may_have_more`, further probes will narrow down where its history begins.
+    `kept_blocks` is its number of blocks when `first_block` was found, if that is some probes ago.
     """
 
     height: int | None = None
@@ -115,6 +122,8 @@ class Reading:
     epoch: int | None = None
     rested: Seconds | None = None
     hashes: tuple[str, ...] = ()
+    may_have_more: bool = False
+    kept_blocks: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

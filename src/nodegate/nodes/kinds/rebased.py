@@ -4,7 +4,7 @@ Only the latest checkpoint is required: it gives height and time, and shows that
 `iota_getCheckpoints` because `iota_getLatestCheckpointSequenceNumber` needs a second request for the time. If the node
 lacks that method, `rpc.discover` may list it under another name.
 
-Options: `history` (default true) checks whether the node still has the first checkpoints; `version` (default false)
+Options: `history` (default true) finds how far back its data goes (`rebased_history`); `version` (default false)
 gets the software version from `rpc.discover`, whose response is about 400 kB."""
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Answer, Criteria, Instant, Node, Reading, Scalar, Seconds, Traffic
+from nodegate.common.model import Criteria, Instant, Node, Reading, Seconds, Traffic
 from nodegate.common.ports import Conventions
+from nodegate.nodes.kinds import rebased_history
 from nodegate.nodes.kinds.adapter import (
     Conversation,
     KindAdapter,
@@ -28,19 +29,13 @@ from nodegate.nodes.kinds.adapter import (
 from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, describe_value, optional_quantity
-from nodegate.nodes.kinds.jsonrpc import Call, Reply, parse_single, single
-
-HISTORY: Final = "history"
-"""The feature of a node that has, or can fetch, what others have pruned."""
+from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
+from nodegate.nodes.kinds.rebased_history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
 
 CHAIN_CHECK_PROBES: Final = 8
 """A known chain identifier is checked again in one of this many probes."""
 
-_AVAILABLE: Final = "x-iota-oldest-available-checkpoint"
-"""The header in which newer nodes report the oldest checkpoint with the requested data."""
-
 _KNOWN_CHAIN = "known_chain"
-_KNOWN_HISTORY = "known_history"
 _KNOWN_METHOD = "known_method"
 """Learned options; never part of a node's record."""
 
@@ -53,7 +48,6 @@ CLOSED: Final = "the HAProxy of the official setup does so to an address with mo
 
 _NEWEST: Final = Call(method="iota_getCheckpoints", params=(None, 1, True))
 _CHAIN: Final = Call(method="iota_getChainIdentifier")
-_OLDEST: Final = Call(method="iota_getCheckpoint", params=("1",))  # pruning leaves checkpoint 0
 _DISCOVER: Final = Call(method="rpc.discover")
 _CHECKPOINTS_METHOD: Final = re.compile(r"iotax?_getCheckpoints(?:V[0-9]{1,3})?")
 
@@ -97,32 +91,33 @@ class Rebased(KindAdapter):
         height = _number(checkpoint, "sequenceNumber")  # executed; the node reports no known tip
         wanted = {
             _CHAIN: _KNOWN_CHAIN not in options or height % CHAIN_CHECK_PROBES == 0,
-            _OLDEST: _KNOWN_HISTORY not in options and is_on(node, "history", default=True),
             _DISCOVER: is_on(node, "version", default=False) and document is None,
         }
         calls = [call for call, is_wanted in wanted.items() if is_wanted]
         required = () if _KNOWN_CHAIN in options else (_CHAIN,)
         responses = yield tuple(replace(single(call), optional=call not in required) for call in calls)
-        replies = dict(zip(calls, map(parse_single, calls, responses), strict=True))
-        results = {call: reply.result for call, reply in replies.items()}
+        results = {call: parse_single(call, each).result for call, each in zip(calls, responses, strict=True)}
         chain = _text(results.get(_CHAIN)) or options.get(_KNOWN_CHAIN)
-        features = _features(node, replies.get(_OLDEST))
+        time = _number(checkpoint, "timestampMs") / 1000
+        learned = yield from rebased_history.probe(
+            options,
+            height,
+            int(time),
+            interval=PROVIDER_RECHECK_SECONDS if node.is_provider else RECHECK_SECONDS,
+            history=is_on(node, "history", default=True),
+        )
         reading = Reading(
             height=height,
             chain=None if chain is None else str(chain),
             version=_version(results.get(_DISCOVER, document)),
-            head_time=Instant(_number(checkpoint, "timestampMs") / 1000),
-            features=features,
-            pruned=_pruned(response, features),
+            head_time=Instant(time),
             epoch=optional_quantity(checkpoint.get("epoch")),
         )
-        learned: dict[str, Scalar] = {}
+        reading = rebased_history.with_history(reading, learned)
         if newest.method != _NEWEST.method:
             learned[_KNOWN_METHOD] = newest.method
         if reading.chain is not None:
             learned[_KNOWN_CHAIN] = reading.chain
-        if features is not None:
-            learned[_KNOWN_HISTORY] = HISTORY in features
         if learned.items() <= options.items():
             return ProbeResult(reading)
         return ProbeResult(reading, learned)
@@ -167,29 +162,3 @@ def _text(value: Any) -> str | None:
 def _version(document: Any) -> str | None:
     """The version in an OpenRPC document, which is that of the node's software."""
     return _text(dig(document, "info", "version"))
-
-
-def _pruned(newest: Answer, features: tuple[str, ...] | None) -> int | None:
-    """The checkpoint up to which the node is certainly pruned; None if unknown."""
-    if features is not None and HISTORY in features:
-        return 0
-    if (oldest := optional_quantity(newest.headers.get(_AVAILABLE))) is not None:
-        return max(0, oldest - 1)
-    if features is None:
-        return None
-    return 1  # only checkpoint 1 was probed
-
-
-def _features(node: Node, oldest: Reply | None) -> tuple[str, ...] | None:
-    """Derive the features from the reply, or from learned options. Only some errors mean that the checkpoint is pruned."""
-    if oldest is None:
-        found = node.options.get(_KNOWN_HISTORY)
-    elif oldest.error is None or oldest.error.startswith("error -32602 "):
-        found = isinstance(oldest.result, dict)
-    else:
-        found = None
-    if found is None:
-        return None
-    if not found:
-        return ()
-    return (HISTORY,)

@@ -16,7 +16,8 @@ from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.rebased import PEERS
 
-_QUERY: Final = "{chainIdentifier checkpoint{sequenceNumber timestamp epoch{epochId}} availableRange{first{sequenceNumber}}}"
+_QUERY: Final = "{chainIdentifier checkpoint{sequenceNumber timestamp epoch{epochId}} checkpoints(first:1){nodes{sequenceNumber}}}"
+"""Not `availableRange`, which is the short window of consistent reads, however much the indexer keeps."""
 
 
 class RebasedGraphql(KindAdapter):
@@ -41,14 +42,15 @@ class RebasedGraphql(KindAdapter):
         (response,) = yield (Question(headers={"Content-Type": "application/json"}, body=body),)
         data = _data(response)
         checkpoint = fields.part(data, "checkpoint")
-        first = dig(data, "availableRange", "first")
+        oldest = dig(data, "checkpoints", "nodes")
+        first = oldest[0] if isinstance(oldest, list) and oldest else None
         epoch = checkpoint.get("epoch")
         reading = Reading(
             height=fields.integer(checkpoint, "sequenceNumber"),
             head_time=_time(fields.text(checkpoint, "timestamp")),
             chain=fields.optional_string(data, "chainIdentifier"),
             epoch=fields.optional_integer(epoch, "epochId") if isinstance(epoch, dict) else None,
-            pruned=fields.integer(first, "sequenceNumber") - 1 if isinstance(first, dict) else None,
+            pruned=max(0, fields.integer(first, "sequenceNumber") - 1) if isinstance(first, dict) else None,
         )
         return ProbeResult(reading)
 

@@ -23,7 +23,7 @@ from nodegate.common.ports import Adapter, Clock, Learner
 from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.nodes import KEY
 from nodegate.core.planner.upstream import without_key
-from nodegate.nodes.kinds import conventions_of
+from nodegate.nodes.kinds import adapter_of, conventions_of
 from nodegate.nodes.kinds.adapter import NO_RESPONSE, Conversation, Result
 from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.kinds.probe_errors import is_throttled
@@ -34,6 +34,26 @@ from nodegate.nodes.probe.target import Target
 MAX_REQUESTS = 32
 
 Learn = Callable[[Mapping[str, Scalar]], None]
+
+
+async def with_exact_history(
+    first: Observation, node: Node, settings: ProbeSettings, clock: Clock
+) -> Observation:
+    """The `first` observation of a node, with the history that further probes find in what is left of half the timeout."""
+    reading = first.outcome
+    options: dict[str, Scalar] = {}
+    end = first.at - first.duration + settings.timeout / 2
+    while isinstance(reading, Reading) and reading.may_have_more and (left := end - clock.now()) > 0:
+        before = dict(options)
+        learner = replace(node, options={**options, **node.options})
+        limits = settings.model_copy(update={"timeout": left})
+        later = (
+            await probe_once(adapter_of(node.kind), learner, limits, clock, learn=options.update)
+        ).outcome
+        if not isinstance(later, Reading) or later.first_object is None or options == before:
+            break
+        reading = replace(later, height=reading.height, head_time=reading.head_time)
+    return replace(first, outcome=reading)
 
 
 async def probe_once(

@@ -32,7 +32,9 @@ UNKNOWN = {"error": {"code": -32601, "message": "Method not found"}}
 
 
 def a_node(**options: str | int | float | bool) -> Node:
-    return Node(id="n", url="http://192.0.2.1:9000", kind="rebased", options=options)
+    """One whose history is not due, which `test_rebased_history.py` covers."""
+    settled = {"history": False, "known_at": BORN}
+    return Node(id="n", url="http://192.0.2.1:9000", kind="rebased", options=settled | options)
 
 
 def an_answer(members: Any, *, status: int = 200, partial: bool = False) -> Answer:
@@ -55,52 +57,39 @@ def asked(node: Node, *answers: Answer) -> list[tuple[str, list[Any]]]:
 
 def test_the_newest_checkpoint_is_requested_first_and_the_rest_only_if_the_node_responds() -> None:
     assert asked(a_node()) == [("iota_getCheckpoints", [None, 1, True])]
-    rest = [("iota_getChainIdentifier", []), ("iota_getCheckpoint", ["1"])]
+    rest = [("iota_getChainIdentifier", [])]
     assert asked(a_node(), newest()) == rest
     assert asked(a_node(version=True), newest()) == [*rest, ("rpc.discover", [])]
-    assert asked(a_node(history=False), newest()) == rest[:1]
-    assert asked(a_node(), newest(), result("6364aad5"), result(CHECKPOINT)) == []
+    assert asked(a_node(), newest(), result("6364aad5")) == []
     assert asked(a_node(), an_answer({"error": {"code": -32050, "message": "try again"}})) == []
 
 
 def test_all_responses_combine_into_a_reading() -> None:
     document = {"openrpc": "1.2.6", "info": {"title": "IOTA JSON-RPC", "version": "1.15.1"}, "methods": []}
-    answers = (newest(), result("6364aad5"), result(CHECKPOINT), result(document))
+    answers = (newest(), result("6364aad5"), result(document))
     assert rebased.read(a_node(version=True), answers) == Reading(
         height=90210345,
         chain="6364aad5",
         version="1.15.1",
         head_time=Instant(BORN + 0.25),
-        features=("history",),
         epoch=612,
-        pruned=0,
     )
 
 
 @pytest.mark.parametrize("odd", [UNKNOWN, {"result": None}, {"result": 7}, {"result": {"info": []}}, "no"])
 def test_only_the_newest_checkpoint_is_needed(odd: Any) -> None:
-    answers = (newest(), *[an_answer(odd)] * 3)
+    answers = (newest(), *[an_answer(odd)] * 2)
     reading = rebased.read(a_node(version=True), answers)
     assert (reading.height, reading.chain, reading.version) == (90210345, None, None)
 
 
 def test_the_chain_id_is_required_only_until_it_is_known() -> None:
     questions = rebased.ask(a_node(version=True), (newest(),))
-    assert [question.optional for question in questions] == [False, True, True]
-    known = a_node(known_chain="6364aad5", known_history=True)
+    assert [question.optional for question in questions] == [False, True]
+    known = a_node(known_chain="6364aad5")
     due = newest(sequenceNumber="90210344")
     assert [question.optional for question in rebased.ask(known, (due,))] == [True]
     assert rebased.read(known, (due, an_answer({}, status=0))).chain == "6364aad5"
-
-
-def test_a_pruned_node_has_no_history() -> None:
-    missing = an_answer({"error": {"code": -32602, "message": "Verified checkpoint not found"}})
-    pruned = rebased.read(a_node(), (newest(), result("6364aad5"), missing))
-    assert (pruned.features, pruned.pruned) == ((), 1)
-    with_oldest = replace(newest(), headers={"x-iota-oldest-available-checkpoint": "501"})
-    assert rebased.read(a_node(), (with_oldest, result("6364aad5"), missing)).pruned == 500
-    unknown = rebased.read(a_node(history=False), (newest(), result("6364aad5")))
-    assert (unknown.features, unknown.pruned) == (None, None)
 
 
 def test_a_node_without_the_first_method_is_queried_for_its_method_list() -> None:
@@ -115,7 +104,7 @@ def test_a_node_without_the_first_method_is_queried_for_its_method_list() -> Non
 
 
 def test_values_that_rarely_change_are_queried_only_occasionally() -> None:
-    answers = (newest(), result("6364aad5"), result(CHECKPOINT))
+    answers = (newest(), result("6364aad5"))
     node = a_node(**rebased.learned(a_node(), answers))
     assert asked(node, newest()) == []
     assert rebased.read(node, answers[:1]) == rebased.read(a_node(), answers)
@@ -124,15 +113,8 @@ def test_values_that_rarely_change_are_queried_only_occasionally() -> None:
     assert rebased.learned(node, (due, result("6364aad5"))) == {}
     assert rebased.learned(node, (due, result("4c78adac"))) == {
         "known_chain": "4c78adac",
-        "known_history": True,
+        "known_at": BORN,
     }
-
-
-def test_a_rate_limit_error_does_not_mean_pruned_history() -> None:
-    busy = an_answer({"error": {"code": -32050, "message": "Too many requests"}})
-    answers = (newest(), result("6364aad5"), busy)
-    assert rebased.read(a_node(), answers).features is None
-    assert rebased.learned(a_node(), answers) == {"known_chain": "6364aad5"}
 
 
 def test_numbers_may_be_numbers_and_a_page_may_hold_one_checkpoint_more() -> None:
@@ -175,7 +157,7 @@ def test_a_node_whose_newest_checkpoint_is_old_is_down(age: int, rules: list[str
 
 @pytest.mark.parametrize(("name", "value"), [("history", "yes"), ("version", 1), ("batch", True)])
 def test_a_wrong_option_is_named(name: str, value: str | int) -> None:
-    (fault,) = rebased.faults(a_node(**{name: value}))
+    (fault,) = rebased.faults(replace(a_node(), options={name: value}))
     assert fault.startswith(f"{name}: ")
 
 
@@ -209,7 +191,7 @@ def test_any_responses_are_a_reading_or_malformed(said: list[Any]) -> None:
 def test_a_node_that_has_the_method_under_another_name_is_probed_by_that_name() -> None:
     unknown = an_answer(UNKNOWN)
     listed = result({"methods": [{"name": "iotax_getCheckpoints"}], "info": {"version": "2"}})
-    answers = (unknown, listed, newest(), result("6364aad5"), result(CHECKPOINT))
+    answers = (unknown, listed, newest(), result("6364aad5"))
     assert (rebased.read(a_node(), answers).height, rebased.read(a_node(), answers).version) == (
         90210345,
         "2",

@@ -7,10 +7,13 @@ from typing import Any
 
 import pytest
 
+from nodegate.common.documents import parse
 from nodegate.core.policy.check import check
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.enforcement.dry_run import DryRunResult, GuardRequest, validate_request
+from nodegate.enforcement.program import program_parts
 from nodegate.haproxy.contract.decision import Outcome
+from nodegate.haproxy.guard.library import Guard
 from nodegate.nodes.kinds.policies import idempotent_methods, load_policy
 
 LOADED = load_policy("rebased")
@@ -44,7 +47,7 @@ def test_the_policy_has_no_findings() -> None:
     assert check(LOADED) == ()
 
 
-def test_a_success_must_not_look_like_a_failure() -> None:
+def test_without_a_policy_only_reads_are_repeated() -> None:
     methods = idempotent_methods("rebased")
     assert "iota_executeTransactionBlock" not in methods
     assert {"iota_getObject", "iotax_queryEvents", "rpc.discover"} <= methods
@@ -120,6 +123,31 @@ def test_no_batch_reaches_a_node(count: int) -> None:
 
 
 def test_a_gateway_needs_fewer_connections_to_a_node_than_the_official_proxy_gives_it() -> None:
-    lanes = [lane.concurrency for lane in compile_policy(LOADED.policy).lanes.values()]
+    """A full node refuses the methods of indexers at once, so their lane keeps no connection busy."""
+    lanes = [
+        lane.concurrency for lane in compile_policy(LOADED.policy).lanes.values() if lane.feature != "indexer"
+    ]
     assert None not in lanes
     assert sum(filter(None, lanes)) < 64
+
+
+def test_rules_and_prices_apply_to_named_arguments_too() -> None:
+    named = {"jsonrpc": "2.0", "id": 1, "method": "iota_multiGetObjects"}
+    guard = Guard("rebased", program_parts(LOADED.policy))
+    for name in ("object_ids", "objectIds"):
+        body = named | {"params": {name: ["0x1"] * 50, "options": {"showDisplay": True}}}
+        assert guard.validate_body(json.dumps(body).encode()).call.cost == 202
+        body["params"][name].append("0x2")
+        assert guard.validate_body(json.dumps(body).encode()).refusal.rule == "arg-value"
+
+
+def test_names_do_not_evade_an_operators_rules_for_positions() -> None:
+    text = '[methods.unsafe_pay]\nunknown_args = "allow"\nargs = { 1 = { max_items = 1 } }\n'
+    guard = Guard("rebased", program_parts(load_policy("rebased", parse(text, file="own.toml")).policy))
+    body = {"jsonrpc": "2.0", "id": 1, "method": "unsafe_pay", "params": {"input_coins": [1, 2]}}
+    assert guard.validate_body(json.dumps(body).encode()).refusal.rule == "rpc-params"
+
+
+def test_an_operators_feature_only_outranks_the_shipped_history() -> None:
+    text = '[methods.iotax_queryEvents]\nfeature = "indexer"\nfeature_only = true\n'
+    assert check(load_policy("rebased", parse(text, file="own.toml"))) == ()

@@ -30,7 +30,7 @@ DATA = {
         "timestamp": "2026-05-28T20:26:40.250Z",
         "epoch": {"epochId": 612},
     },
-    "availableRange": {"first": {"sequenceNumber": 80000000}},
+    "checkpoints": {"nodes": [{"sequenceNumber": 80000000}]},
 }
 GRAPHQL = Node(id="n", url="http://192.0.2.1:8000", kind="rebased-graphql")
 

@@ -1,0 +1,217 @@
+"""What an IOTA Rebased node has: its oldest checkpoint, object versions and index entry, and whether it is an indexer.
+
+Its JSON-RPC reports none of these, so they are found by bisection. A search continues over several probes, and its bounds are
+learned options. Nodes prune all the time, so the bounds are checked again regularly. All calls are optional."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from nodegate.common.model import HISTORY_FEATURE, INDEXES_FEATURE, Reading, Scalar
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
+from nodegate.nodes.kinds.probe_errors import classify
+
+INDEXER_FEATURE: Final = "indexer"
+
+RECHECK_SECONDS: Final = 30
+PROVIDER_RECHECK_SECONDS: Final = 3600
+"""By the chain's clock."""
+
+MAX_STEPS: Final = 5
+"""Of each search in one probe, whose calls are limited in number and share one timeout."""
+
+_USUAL_PROGRESS: Final = 1024
+"""Checkpoints that a node prunes between two checks, at most."""
+
+_CHECKED_AT = "known_at"
+_CHECKED_HEAD = "known_head"
+_HAS_INDEXES = "known_indexes"
+_IS_INDEXER = "known_indexer"
+_FIRST_INDEXED = "known_first_indexed"
+_CHECKPOINTS = ("known_lacking_checkpoint", "known_present_checkpoint")
+_OBJECTS = ("known_lacking_objects", "known_present_objects")
+LEARNED: Final = (
+    _CHECKED_AT,
+    _CHECKED_HEAD,
+    _HAS_INDEXES,
+    _IS_INDEXER,
+    _FIRST_INDEXED,
+    *_CHECKPOINTS,
+    *_OBJECTS,
+)
+"""Learned options; never part of a node's record."""
+
+_FIRST_TRANSACTION: Final = Call(method="iotax_queryTransactionBlocks", params=({}, None, 1, False))
+_EPOCHS: Final = Call(method="iotax_getEpochs", params=(None, 1, True))
+
+_LACKING: Final = frozenset({ErrorClass.NOT_FOUND, ErrorClass.PRUNED})
+
+Options = dict[str, Scalar]
+Test = Callable[[int], Conversation[bool | None]]
+"""Whether the node has the data of a checkpoint; None if its response does not tell."""
+
+
+class Bounds(NamedTuple):
+    """The node lacks the data of the checkpoint `lacking`, and has that of `present`. Pruning leaves checkpoint 0, so
+    that one stands for "none"."""
+
+    lacking: int = 0
+    present: int = 1
+
+    @property
+    def first(self) -> int:
+        """The checkpoint from which on the node is known to have everything."""
+        return self.present if self.lacking else 0
+
+    @property
+    def is_exact(self) -> bool:
+        return self.present - self.lacking <= 1
+
+
+class _Outcome(NamedTuple):
+    result: Any
+    error: ErrorClass | None
+
+
+def probe(
+    known: Mapping[str, Scalar], head: int, time: int, *, interval: int, history: bool
+) -> Conversation[Options]:
+    """The learned options after a probe of a node whose newest checkpoint is `head`, made at `time`. Without `history`,
+    only its features are probed."""
+    found: Options = {name: known[name] for name in LEARNED if name in known}
+    is_due = not 0 <= time - int(found.get(_CHECKED_AT, -interval)) < interval
+    if is_due:
+        found[_CHECKED_AT] = time
+    if history:
+        is_unknown = _bounds(found, _CHECKPOINTS) is None
+        if is_due or is_unknown:
+            found[_CHECKED_HEAD] = head
+        found |= yield from _search(_has_checkpoint, _CHECKPOINTS, found, head, is_due=is_due or is_unknown)
+        found |= yield from _search(_has_objects, _OBJECTS, found, head, is_due=is_due)
+    if is_due:
+        found |= yield from _indexes(history=history)
+        epochs = yield from _ask(_EPOCHS)
+        if epochs.result is not None or epochs.error is ErrorClass.UNSUPPORTED:
+            found[_IS_INDEXER] = epochs.result is not None
+    return found
+
+
+def with_history(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
+    """The reading with what these options say. While a search goes on, the node may have more."""
+    checkpoints = _bounds(known, _CHECKPOINTS)
+    objects = _bounds(known, _OBJECTS)
+    offers = {
+        HISTORY_FEATURE: None if checkpoints is None else not checkpoints.first,
+        INDEXES_FEATURE: known.get(_HAS_INDEXES),
+        INDEXER_FEATURE: known.get(_IS_INDEXER),
+    }
+    is_known = any(each is not None for each in offers.values())
+    first_indexed = int(known.get(_FIRST_INDEXED, -1)) if known.get(_HAS_INDEXES) else -1
+    return replace(
+        reading,
+        features=tuple(name for name, is_offered in offers.items() if is_offered) if is_known else None,
+        pruned=None if checkpoints is None else checkpoints.lacking,
+        first_block=None if checkpoints is None else checkpoints.first,
+        kept_blocks=int(known[_CHECKED_HEAD]) - checkpoints.first
+        if checkpoints and checkpoints.first
+        else None,
+        first_object=None if objects is None else objects.first,
+        first_indexed=None if first_indexed < 0 else first_indexed,
+        may_have_more=any(each is not None and not each.is_exact for each in (checkpoints, objects)),
+    )
+
+
+def _bounds(known: Mapping[str, Scalar], names: tuple[str, str]) -> Bounds | None:
+    return Bounds(*(int(known[name]) for name in names)) if names[0] in known else None
+
+
+def _search(
+    has: Test, names: tuple[str, str], options: Options, head: int, *, is_due: bool
+) -> Conversation[Options]:
+    """The options `names` with narrower bounds, or with the same if the node's responses tell nothing."""
+    bounds = known = _bounds(options, names)
+    if is_due and (known is None or known.is_exact) and head > 0:
+        bounds = (yield from _checked(has, known or Bounds(), head)) or known
+    for _ in range(MAX_STEPS):
+        if bounds is None or bounds.is_exact:
+            break
+        middle = (bounds.lacking + bounds.present) // 2
+        if (is_present := (yield from has(middle))) is None:
+            break
+        bounds = bounds._replace(present=middle) if is_present else bounds._replace(lacking=middle)
+    return dict(zip(names, bounds, strict=True)) if bounds else {}
+
+
+def _checked(has: Test, bounds: Bounds, head: int) -> Conversation[Bounds | None]:
+    """Bounds that hold now: the node may have pruned more, or have been given more history."""
+    present = min(bounds.present, head)
+    if (is_present := (yield from has(present))) is None:
+        return None
+    if not is_present:
+        # Most nodes have pruned only a little since, so that is tried first.
+        nearby = present + _USUAL_PROGRESS
+        is_near = bounds.lacking and nearby < head and (yield from has(nearby))
+        return Bounds(present, nearby if is_near else max(head, present + 1))
+    if bounds.lacking and (yield from has(present - 1)):
+        return Bounds() if (yield from has(1)) else Bounds(1, present - 1)
+    return Bounds(present - 1, present)
+
+
+def _has_checkpoint(number: int) -> Conversation[bool | None]:
+    return _is_found((yield from _checkpoint(number)))
+
+
+def _has_objects(number: int) -> Conversation[bool | None]:
+    """A transaction's balance changes need the versions of its inputs. Each checkpoint begins with one for the clock."""
+    checkpoint = yield from _checkpoint(number)
+    if (digest := _first(dig(checkpoint.result, "transactions"))) is None:
+        return _is_found(checkpoint) and None
+    call = Call(method="iota_getTransactionBlock", params=(digest, {"showBalanceChanges": True}))
+    transaction = yield from _ask(call)
+    return _is_found(transaction) and "balanceChanges" in transaction.result
+
+
+def _indexes(*, history: bool) -> Conversation[Options]:
+    """A node that was restored from a snapshot has indexed nothing before that. If it has pruned its first entry's
+    transaction, the index is only known to reach back as far as its checkpoints."""
+    page = yield from _ask(_FIRST_TRANSACTION)
+    if page.result is None:
+        return {_HAS_INDEXES: False} if page.error is ErrorClass.UNSUPPORTED else {}
+    digest = dig(_first(dig(page.result, "data")), "digest")
+    if not history or not isinstance(digest, str):
+        return {_HAS_INDEXES: True}
+    transaction = yield from _ask(Call(method="iota_getTransactionBlock", params=(digest,)))
+    if _is_found(transaction) is None:
+        return {_HAS_INDEXES: True}
+    first = optional_quantity(dig(transaction.result, "checkpoint"))
+    return {_HAS_INDEXES: True, _FIRST_INDEXED: -1 if first is None else first}
+
+
+def _checkpoint(number: int) -> Conversation[_Outcome]:
+    return _ask(Call(method="iota_getCheckpoint", params=(str(number),)))
+
+
+def _ask(call: Call) -> Conversation[_Outcome]:
+    (response,) = yield (replace(single(call), optional=True),)
+    reply = parse_single(call, response)
+    if reply.error is None and isinstance(reply.result, dict):
+        return _Outcome(reply.result, None)
+    return _Outcome(
+        None, classify("rebased", response.status, response.body).error_class if response.body else None
+    )
+
+
+def _is_found(outcome: _Outcome) -> bool | None:
+    if outcome.result is not None:
+        return True
+    return False if outcome.error in _LACKING else None
+
+
+def _first(items: Any) -> Any:
+    return items[0] if isinstance(items, list) and items else None
