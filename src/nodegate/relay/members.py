@@ -1,4 +1,4 @@
-"""What the daemon publishes for the relay about pools of third parties or providers: their nodes, and whom to trust."""
+"""What the daemon publishes for the relay about a pool's nodes: whom to trust, and which have more than others."""
 
 from __future__ import annotations
 
@@ -7,17 +7,20 @@ from pathlib import Path
 
 import msgspec
 
+from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.trust import Trust
 
 
 class Members(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. `servers` has HAProxy's name for each node in service, by id, and `backups` are those of them on standby.
-    The default has no third parties. `spares_calls`: only providers serve it, so each call has a price."""
+    The default has no third parties. `spares_calls`: only providers serve it, so each call has a price.
+    `holdings` are by HAProxy's name, and empty while all nodes have the same."""
 
     trust: Trust = msgspec.field(default_factory=Trust)
     servers: dict[str, str] = {}
     backups: frozenset[str] = frozenset()
     spares_calls: bool = False
+    holdings: dict[str, Holdings] = {}
 
     def node_of(self, server: str) -> str:
         """The id of the node that has this name in HAProxy; "" if it is not in service."""

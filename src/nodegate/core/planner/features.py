@@ -41,12 +41,10 @@ from nodegate.common.model.lanes import (
 from nodegate.common.model.runtime_maps import ISSUERS, issuer_key
 from nodegate.common.model.validators import VALIDATORS_FEATURE
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.holdings import PRUNING_TOLERANCE_HEIGHTS, readings_of_pools, with_unequal_starts
 from nodegate.core.planner.methods import nodes_for_lane
 from nodegate.core.planner.third_parties import within_share
 from nodegate.core.planner.validators import validator_nodes
-
-PRUNING_TOLERANCE_HEIGHTS = 20
-"""Pruning heights this close count as equal: nodes with the same settings prune at different moments."""
 
 MAX_LEAD_BLOCKS = 8
 """Blocks that a node may be ahead of the quorum height, having pruned accordingly."""
@@ -144,6 +142,9 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
             receipts=past[RECEIPTS_LANE],
             final=_finalized_height(heads[pool], [facts.observations.get(node.id) for node in pool_nodes]),
         )
+    for pool, readings in readings_of_pools(facts, lanes, outcome).items():
+        if pool in heads and pool not in known:
+            heights[pool] = with_unequal_starts(heights[pool], readings.values())
     for pool, own in heights.items():
         if (agreed := facts.health.pools[pool].consensus.finalized) is not None:
             heights[pool] = replace(own, final=agreed.height)
@@ -279,25 +280,27 @@ def _feature_lane(
     return least_pruned or frozenset(node.id for node in found)
 
 
-def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) -> frozenset[str]:
+def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) -> frozenset[str]:
     """The least-pruned of the trusted nodes that serve; empty if all have the same history, so that no retry is needed."""
     begins: dict[str, int] = {}
     objects: dict[str, int] = {}
+    members = {node.id for node in nodes if (lane, node.id) in facts.running.servers}
+    third_parties = {node.id for node in nodes if node.is_third_party}
     lost: set[str] = set()
-    third_parties: set[str] = set()
+    has_unread = False
     for node in nodes:
-        if node.is_third_party:
-            third_parties.add(node.id)
         observation = facts.observations.get(node.id)
+        server = facts.running.servers.get((backend_name(node.pool), node.id))
+        is_up = server is not None and server.is_up
         if observation is None or not isinstance(observation.outcome, Reading):
-            if (lane, node.id) in facts.running.servers:
-                lost.add(node.id)
-        elif observation.outcome.pruned is not None:
-            server = facts.running.servers.get((backend_name(node.pool), node.id))
-            if server is not None and server.is_up:
-                begins[node.id] = observation.outcome.pruned
-                objects[node.id] = observation.outcome.first_object or 0
-    lost -= third_parties
+            lost.add(node.id)
+            has_unread = has_unread or (is_up and node.id not in members)
+        elif observation.outcome.pruned is not None and is_up:
+            begins[node.id] = observation.outcome.pruned
+            objects[node.id] = observation.outcome.first_object or 0
+        elif observation.outcome.pruned is not None and _is_meant_to_serve(node):
+            lost.add(node.id)  # HAProxy may bring it back without the daemon
+    lost = (lost & members) - third_parties
     trusted = {name: first for name, first in begins.items() if name not in third_parties}
     longest = _least({name: objects[name] for name in _least(trusted)})
     # Compared with the best trusted node, a third party needs no retries unless it has less.
@@ -306,6 +309,8 @@ def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) ->
     first_object = min((objects[name] for name in longest), default=0)
     if len(_least({name: max(objects[name], first_object) for name in level})) < len(begins):
         return frozenset(lost | longest)
+    if has_unread:  # a node that has not been probed may still have less than the members
+        lost |= longest & members
     return frozenset(lost)
 
 

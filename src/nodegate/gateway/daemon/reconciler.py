@@ -339,7 +339,7 @@ class Reconciler:
         facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))
         plan = plan_changes(facts, static_config)
         outcome = applied(running.routing, plan.changes)
-        await self.members.publish(facts, outcome)
+        await self.members.publish(facts, outcome, static_config.lanes)
         refused = await driver.apply(plan, outcome, static_config)
         await driver.set_trust({name: view.trust for name, view in facts.health.pools.items()}, outcome)
         websockets = await driver.streams.run(outcome, facts.health, static_config, facts.now)

@@ -1,4 +1,4 @@
-"""Publishes the pools of third parties or providers for the relay (`nodegate.relay.members`)."""
+"""Publishes what the relay needs to know about nodes (`nodegate.relay.members`)."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ import msgspec
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Node, Routing, by_pool
-from nodegate.common.model.lanes import backend_name
+from nodegate.common.model.lanes import Lanes, backend_name
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.holdings import holdings_of_pools
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.relay.members import Members
 
 
-def members_of(facts: ReconcileFacts, routing: Routing) -> dict[str, Members]:
+def members_of(facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> dict[str, Members]:
     with_providers = {node.pool for node in facts.inventory.nodes if node.is_provider}
     candidates = by_pool(node for node in facts.inventory.nodes if node.pool in with_providers)
     pools = {
@@ -37,6 +38,11 @@ def members_of(facts: ReconcileFacts, routing: Routing) -> dict[str, Members]:
                 servers={each.name: server_name(each) for each in serving},
                 backups=frozenset(each.name for each in serving if each.backup),
             )
+    for pool, holdings in holdings_of_pools(facts, lanes, routing).items():
+        by_server = {
+            server_name(routing.servers[backend_name(pool), node]): own for node, own in holdings.items()
+        }
+        pools[pool] = msgspec.structs.replace(pools.get(pool, Members()), holdings=by_server)
     return pools
 
 
@@ -56,9 +62,9 @@ class MembersPublisher:
         self._published: dict[str, Members] | None = None
         self.faults: tuple[str, ...] = ()
 
-    async def publish(self, facts: ReconcileFacts, routing: Routing) -> None:
+    async def publish(self, facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> None:
         """Call this before HAProxy gets the `routing`, so that the relay never takes a new node for a trusted one."""
-        pools = members_of(facts, routing)
+        pools = members_of(facts, routing, lanes)
         if pools == self._published:
             return
         try:

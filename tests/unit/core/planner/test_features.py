@@ -59,7 +59,8 @@ def test_an_unresponsive_node_keeps_its_lane_membership() -> None:
 
 
 def test_only_nodes_with_a_notably_longer_history_get_retries() -> None:
-    def asked(**pruned: int | None) -> set[str]:
+    def asked(members: str | None = None, **pruned: int | None) -> set[str]:
+        """By default, the lane's members so far are the nodes whose probe has failed."""
         nodes = [Node(id=name, url="http://192.0.2.1", kind="hornet") for name in pruned]
         answers = {
             name: Observation(
@@ -72,13 +73,14 @@ def test_only_nodes_with_a_notably_longer_history_get_retries() -> None:
         }
         lane = "pool_main:history"
         history = LaneConfig(concurrency=None, queue_timeout=None, feature=LONGEST_HISTORY)
+        in_lane = [name for name, upto in pruned.items() if upto is None] if members is None else members
         servers = [
             Server(
                 backend=backend, name=name, address="192.0.2.1", port=80, weight=1, state=ServerState.READY
             )
-            for name, upto in pruned.items()
+            for name in pruned
             if name != "away"
-            for backend in ("pool_main", *([lane] if upto is None else []))
+            for backend in ("pool_main", *([lane] if name in in_lane else []))
         ]
         running = Routing(config_hash="s", servers={(each.backend, each.name): each for each in servers})
         return set(
@@ -93,6 +95,8 @@ def test_only_nodes_with_a_notably_longer_history_get_retries() -> None:
     assert asked(a=900) == set()
     assert asked(a=900, b=905, away=1) == set()  # that one serves nothing
     assert asked(a=900, b=905, c=None) == {"c"}
+    assert asked("a", a=1, b=None) == {"a"}  # such as after a restart of the daemon
+    assert asked("", a=1, b=None) == set()
 
 
 def test_a_feature_that_no_node_has_is_routed_to_all_nodes() -> None:
