@@ -13,6 +13,7 @@ from typing import Any, cast
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE
@@ -277,3 +278,30 @@ def test_all_rules_have_valid_patterns_and_fields() -> None:
         for rule in kind.rules:
             assert rule.match("") is None
             assert rule.fields in {"", *kind.fields}
+
+
+def iota_page(first: int, shift: int = 0, *, is_last: bool) -> dict[str, Any]:
+    """Three checkpoints, each with the transaction of the one that is `shift` later."""
+    numbers = range(first, first + 3)
+    data = [{"digest": f"c{n}", "sequenceNumber": str(n), "transactions": [f"t{n + shift}"]} for n in numbers]
+    return {"data": data, "hasNextPage": not is_last}
+
+
+@pytest.mark.parametrize("params", [["0", 3, False], {"cursor": "0", "limit": 3, "descendingOrder": False}])
+@pytest.mark.parametrize(
+    ("claimed", "witnessed", "outcome"),
+    [
+        (iota_page(10, 1, is_last=True), iota_page(10, is_last=False), "confirmed"),
+        (iota_page(10, is_last=False), iota_page(10, 1, is_last=True), "confirmed"),
+        (iota_page(10, 1, is_last=False), iota_page(10, is_last=False), "lie"),
+        (iota_page(9990, 1, is_last=True), iota_page(9990, is_last=True), "lie"),
+    ],
+    ids=["pruned suspect", "pruned witness", "full page", "newest page"],
+)
+async def test_only_an_old_last_page_of_checkpoints_may_list_the_transactions_of_others(
+    params: Any, claimed: Any, witnessed: Any, outcome: str
+) -> None:
+    pool = Pool("rebased", own=lambda *_: witnessed)
+    pool.state = replace(pool.state, nodes=dict.fromkeys(pool.nodes, Coverage(last_final=10_000)))
+    pool.findings()
+    assert await pool.outcome(("iota_getCheckpoints", params), claimed) == outcome

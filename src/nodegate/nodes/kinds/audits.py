@@ -47,6 +47,16 @@ class Marker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     delete: str
 
 
+class Page(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The result is a page of blocks, which an honest node fills with other blocks' contents if it has pruned one of them.
+    Such a page is always the last."""
+
+    height: str
+    """The field with an item's height."""
+    continues: str
+    """The field that is true if more pages follow."""
+
+
 class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     calls: tuple[str, ...]
     """Patterns for a REST path, or for a method and its arguments as compact JSON with sorted keys. The group `height` is
@@ -64,6 +74,7 @@ class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     unknown: str | None = None
     """A pattern for the strings that stand for missing data."""
     reads_state: bool = False
+    page: Page | None = None
     sources: tuple[Source, ...] = ()
     """They are tried in turn for an item that the witness has not returned."""
 

@@ -18,6 +18,9 @@ from nodegate.relay.cache.evidence import Query
 PRUNING_MARGIN = 32
 """Blocks that a node may have pruned since it was probed."""
 
+UNPRUNED_BLOCKS = 100
+"""The newest blocks, which a node keeps unless it is known to have pruned them."""
+
 _ZERO = "0x0*"
 _IDENTIFIER = re.compile(r"\w{1,100}", re.ASCII)
 
@@ -88,9 +91,13 @@ class Check:
             return False
         if self._height is not None and not self._rule.anchor and not self._is_final(self._height):
             return False
+        if self._may_be_shifted(self._claim.result):
+            return False
         return any(map(self._is_claim, self._items(self._claim.result)))
 
     def against(self, result: Any, choice: float) -> Examination:
+        if self._may_be_shifted(result):
+            return None
         items = self._items(self._claim.result)
         others = self._items(result)
         if self._rule.is_set:
@@ -177,6 +184,20 @@ class Check:
             return [result]
         items = dig(result, self._rule.items)
         return items if isinstance(items, list) else []
+
+    def _may_be_shifted(self, result: Any) -> bool:
+        """See `Page`. A node may have pruned much since it was probed, but not its newest blocks."""
+        page = self._rule.page
+        if page is None or dig(result, page.continues) is True:
+            return False
+        lowest = min(
+            (optional_quantity(dig(item, page.height)) or 0 for item in self._items(result)), default=0
+        )
+        return not all(
+            lowest
+            > max(each.last_final - UNPRUNED_BLOCKS, each.pruned + PRUNING_MARGIN if each.pruned else 0)
+            for each in self._coverages
+        )
 
     def _anchor(self, item: Any) -> list[Any] | None:
         """None for a pending item, which has no block hash or one of zeros."""
