@@ -8,7 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
+
 from nodegate.haproxy.contract.paths import POOL_KEY
+from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.haproxy.guard.library import Guard
 
 
@@ -29,6 +32,7 @@ class Guards:
         self._guards: dict[str, tuple[str, Guard]] = {}
         self._url_arguments: dict[str, dict[str, Mapping[str, str]]] = {}  # by policy and method
         self._subscriptions: dict[str, dict[str, Declaration]] = {}  # likewise
+        self._result_rules: dict[str, dict[str, ResultRules]] = {}  # likewise
 
     def for_policy(self, policy: str) -> Guard:
         """The guard for the named policy. Raises OSError, InvalidPolicy, and KeyError if there is no such policy."""
@@ -43,6 +47,11 @@ class Guards:
             self._url_arguments[policy] = _method_values(parts, "url_arguments")
             declared = _method_values(parts, "subscription")
             self._subscriptions[policy] = {name: Declaration(**keys) for name, keys in declared.items()}
+            rules = _method_values(parts, "result_rules")
+            self._result_rules[policy] = {
+                name: msgspec.json.decode(bytes.fromhex(text), type=ResultRules)
+                for name, text in rules.items()
+            }
         return guard
 
     def url_arguments(self, policy: str, method: str) -> Mapping[str, str]:
@@ -55,6 +64,12 @@ class Guards:
         if self.for_pool(pool) is None:
             return {}
         return self._subscriptions[self._entries[POOL_KEY + pool]]
+
+    def result_rules(self, pool: str) -> Mapping[str, ResultRules]:
+        """By method; none where `for_pool` has no guard."""
+        if self.for_pool(pool) is None:
+            return {}
+        return self._result_rules[self._entries[POOL_KEY + pool]]
 
     def for_pool(self, pool: str) -> Guard | None:
         """The guard for a pool's policy; None if it has none, or the map is missing or of an earlier release."""

@@ -111,6 +111,8 @@ async def test_graphql_and_grpc_have_pools_with_health_of_their_own(new_certific
                     await gateway.until_out(services[2].id, "behind the pool")
                 await gateway.until_history(graphqls[0].id, pool="graphql")
                 output = await output_of("iota-graphql.mjs", f"{gateway.url}/graphql")
+                for path in ("/graphql", "/graphql/stable") * 2:
+                    assert await oldest_checkpoint(gateway.url + path) == 1000
                 began = time.time()
                 answers = await asyncio.to_thread(called, gateway.listen)
     assert output["chainIdentifier"] == "6364aad5"
@@ -122,6 +124,13 @@ async def test_graphql_and_grpc_have_pools_with_health_of_their_own(new_certific
     assert answers["execute"] == LARGEST
     assert answers["closed"] is grpc.StatusCode.UNIMPLEMENTED
     assert sorted(call for node in grpcs for call in node.calls) == ["execute", "stream"]
+
+
+async def oldest_checkpoint(url: str) -> int:
+    """A pruned service begins this list later, without a sign."""
+    query = {"query": "{checkpoints(first: 1) {nodes {sequenceNumber}}}"}
+    async with ClientSession() as session, session.post(url, json=query) as response:
+        return (await response.json())["data"]["checkpoints"]["nodes"][0]["sequenceNumber"]
 
 
 LARGEST = b"\0transaction" * 10_000

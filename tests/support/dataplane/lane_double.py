@@ -10,9 +10,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from nodegate.common.model.call_stats import CallOutcome
+from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.model.node_errors import Classification
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import (
     REQUIRED_BLOCK,
@@ -24,6 +24,8 @@ from nodegate.haproxy.contract.decision import (
 )
 from nodegate.haproxy.contract.headers import GRADES, SERVER
 from nodegate.haproxy.contract.referrals import Cause, Instruction, RecordQuery, RecordText, Referral
+from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.relay.members import Members
 from nodegate.relay.requests.executor import Job
 from nodegate.relay.routing.case import Case, Recent
 from nodegate.relay.routing.decide import decide
@@ -71,6 +73,8 @@ class LaneDouble:
     time: float = 0.0
     executed: list[str] = field(default_factory=list)
     recent: Recent = field(default_factory=Recent)
+    holdings: dict[str, Holdings] = field(default_factory=dict)
+    rules: ResultRules | None = None
 
     async def refer(self, cause: Cause, **fields: Any) -> Instruction:
         """A response's referral needs `server`."""
@@ -206,5 +210,8 @@ class LaneDouble:
     def policy_of(self, _pool: str) -> str:
         return "evm"
 
-    def trust(self, _pool: str) -> Trust:
-        return Trust()
+    def members(self, _pool: str) -> Members:
+        return Members(holdings=self.holdings)
+
+    def result_rules(self, _pool: str, _method: str) -> ResultRules | None:
+        return self.rules

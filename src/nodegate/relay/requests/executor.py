@@ -9,29 +9,41 @@ from __future__ import annotations
 import base64
 import time
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
+from multidict import CIMultiDict
 
-from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model import Heights
+from nodegate.common.model.call_stats import CallOutcome, RetryReason
 from nodegate.haproxy.contract.attempts import Advice, Attempt, format_advice, format_attempts
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, DECISION, PICK, RESENT, RULE, TRIED
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.haproxy.guard import receipts
 from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.billing import Bill, billed_only
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields
-from nodegate.relay.memory.budget import Reservation
+from nodegate.relay.jsonrpc import json_field
+from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.acceptance import Rejection, Spent, rejection_of
 from nodegate.relay.requests.bodies import MAX_HELD_BYTES, HttpResponse, Read, hold_back, receive
+from nodegate.relay.requests.fill import filled
+from nodegate.relay.requests.gaps import FAILURE, Gaps, gaps_of_error, gaps_of_result
 from nodegate.relay.requests.ranges import ending_at
 from nodegate.relay.requests.scanner import is_array
 
 NO_ADVICE = Advice()
+
+_NO_BLOCK = "block-unavailable"
+
+_OF_BODY = frozenset({"content-encoding", "content-length"})
 
 _GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 
@@ -47,6 +59,35 @@ class Job(Struct, frozen=True, kw_only=True):
     decision: Decision | None = None
     read: Read = Read.FIRST_CHUNK
     reuse: bool = False
+
+
+class Results(NamedTuple):
+    """What it takes to find gaps in a pool's results: the `rules` by method, and the pool's `heights`."""
+
+    rules: Callable[[], Mapping[str, ResultRules]]
+    heights: Callable[[], Heights]
+
+
+class _Outcome(NamedTuple):
+    """An attempt's `response`, unless it is lost, and its `rejection`, unless it is accepted. `gaps` are set if the
+    method's results may have any."""
+
+    response: HttpResponse | None
+    rejection: Rejection | None
+    gaps: Gaps | None = None
+
+    def replaces(self, earlier: _Outcome) -> bool:
+        """A response with gaps is kept until a better one arrives, or the gateway cannot wait for one."""
+        if earlier.gaps is None or earlier.gaps.reason is None:
+            return True
+        is_final_refusal = (
+            self.response and not self.rejection and self.response.headers.get(RULE) == _NO_BLOCK
+        )
+        return bool(is_final_refusal) or (self.gaps or FAILURE).improves_on(earlier.gaps)
+
+    def close(self) -> None:
+        if self.response:
+            self.response.close()
 
 
 def decision_header(decision: Decision | None) -> dict[str, str]:
@@ -68,8 +109,14 @@ class Executor:
     the request's pool, if that is available."""
 
     def __init__(
-        self, gateway: Client, reservation: Reservation, bill: Bill, guard: Callable[[], Guard | None]
+        self,
+        gateway: Client,
+        reservation: Reservation,
+        bill: Bill,
+        guard: Callable[[], Guard | None],
+        results: Results | None = None,
     ) -> None:
+        self._results = results
         self._gateway = gateway
         self._reservation = reservation
         self._bill = bill
@@ -80,39 +127,42 @@ class Executor:
     async def run(
         self, job: Job, advice: Advice = NO_ADVICE, clock: Callable[[], float] = time.monotonic
     ) -> HttpResponse:
-        """The accepted response, or else the last one. The `advice` is for the first attempt. Raises OverBudget, and OSError if
-        there is no response."""
+        """The accepted response, or else the last or the most complete one. The `advice` is for the first attempt. Raises
+        OverBudget, and OSError if there is no response."""
         started = clock()
         spent = Spent()
-        response, rejection = await self._attempt(_ending_at_head(job, advice))
+        first_job = job
+        best = last = await self._attempt(_ending_at_head(job, advice))
         try:
-            while rejection:
-                spent = spent.after_attempt(clock() - started, is_lost=response is None)
-                if (repeat := self._repeat(job, rejection, spent)) is None:
+            while last.rejection:
+                spent = spent.after_attempt(clock() - started, is_lost=last.response is None)
+                if (repeat := self._repeat(job, last.rejection, spent)) is None:
                     break
                 job = repeat
-                following, rejection = await self._attempt(_ending_at_head(job, rejection.advice))
-                if following and PICK in following.headers:  # the lane has no further node
-                    following.close()
+                last = await self._attempt(_ending_at_head(job, last.rejection.advice))
+                if last.response and PICK in last.response.headers:  # the lane has no further node
+                    last.close()
                     break
-                if response:
-                    response.close()
-                response = following
+                if last.replaces(best):
+                    best.close()
+                    best = last
+                else:
+                    last.close()
+            if best.response and best.gaps:
+                await self._fill(first_job, best.response)
         except BaseException:
-            if response:
-                response.close()
+            best.close()
             raise
-        if response is None:
+        if best.response is None:
             raise ConnectionResetError("no node has completed a response")
-        return response
+        return best.response
 
-    async def _attempt(self, job: Job) -> tuple[HttpResponse | None, Rejection | None]:
-        """The response, unless it is lost, and its rejection, unless it is accepted."""
+    async def _attempt(self, job: Job) -> _Outcome:
         fields = [*job.fields, *decision_header(job.decision).items()]
         try:
             reply = await self._gateway.request(job.method, job.target, fields, job.body, reuse=job.reuse)
         except OSError:
-            return None, Rejection()
+            return _Outcome(None, Rejection())
         self._has_receipt = True
         self._bill.add(reply.headers.pop(CHARGED, ""))
         self._lanes_decision = reply.headers.pop(DECISION, "")
@@ -121,23 +171,72 @@ class Executor:
             if response.rest is not None:
                 await hold_back(response, self._reservation)
         except OSError:
-            return None, rejection_of(reply.status, reply.headers, RetryReason.BROKEN, is_unbuffered=False)
+            return _Outcome(
+                None, rejection_of(reply.status, reply.headers, RetryReason.BROKEN, is_unbuffered=False)
+            )
         is_unbuffered = len(job.body) > MAX_BUFFERED_BODY_BYTES
-        fault = self._late_fault(job, response)
+        gaps = self._gaps(job, response)
+        fault = gaps.reason if gaps else self._late_fault(job, response)
         rejection = rejection_of(reply.status, reply.headers, fault, is_unbuffered=is_unbuffered)
         if TRIED in reply.headers and RULE in reply.headers and reply.headers.get("content-length") == "0":
-            return None, rejection  # only the lane's report of a lost connection
-        return response, rejection
+            return _Outcome(None, rejection)  # only the lane's report of a lost connection
+        return _Outcome(response, rejection, gaps)
+
+    def _rules(self, job: Job) -> ResultRules | None:
+        if self._results is None or not (rules := self._results.rules()) or is_array(job.body):
+            return None
+        return rules.get(job.decision.call.method if job.decision else str(json_field(job.body, "method")))
+
+    def _gaps(self, job: Job, response: HttpResponse) -> Gaps | None:
+        """None unless the method's results may have gaps, and the lane has accepted a node's response."""
+        rules = self._rules(job)
+        headers = response.headers
+        if not (self._results and rules and rules.is_partial) or ANSWERED not in headers or TRIED in headers:
+            return None
+        if any(name == PICK for name, _ in job.fields) or (guard := self._guard()) is None:
+            return None  # its sender wants this node's own response
+        text = _text_of(response)
+        found = guard.classify(response.status, text[:INSPECTED_BYTES])
+        if found.outcome is not CallOutcome.OK:
+            return gaps_of_error(found)
+        is_whole = response.rest is None and len(text) < MAX_HELD_BYTES
+        return gaps_of_result(
+            rules, json_field(job.body, "params"), text, self._results.heights(), is_whole=is_whole
+        )
+
+    async def _fill(self, job: Job, response: HttpResponse) -> None:
+        """Add the fields that a transaction's result lacks. The calls for them are free."""
+        rules = self._rules(job)
+        if rules is None or rules.fill is None or response.rest is not None:
+            return
+        if text := await filled(
+            rules.fill, json_field(job.body, "params"), _text_of(response), partial(self._fetch, job)
+        ):
+            response.body = text
+            response.headers = CIMultiDict(
+                each for each in response.headers.items() if each[0].lower() not in _OF_BODY
+            )
+
+    async def _fetch(self, job: Job, body: bytes) -> bytes | None:
+        """The response to another call for the job's client; None if the gateway refuses it, or there is none."""
+        fields = [field for field in job.fields if field[0] not in {CHARGED, RESENT, TRIED}]
+        call = Job(
+            target=job.target, fields=[*fields, (CHARGED, receipts.CHARGED)], body=body, read=Read.WHOLE
+        )
+        with suppress(OSError, OverBudget), Bill(self._bill.pool) as bill:
+            executor = Executor(self._gateway, self._reservation, bill, self._guard, self._results)
+            with await executor.run(call) as response:
+                return None if RULE in response.headers else _text_of(response)
+        return None
 
     def _late_fault(self, job: Job, response: HttpResponse) -> RetryReason | None:
         """A node's fault in the response to a batch, if that is too long for its lane to have seen all of it."""
         if response.rest is not None or not is_array(job.body) or ANSWERED not in response.headers:
             return None
-        is_compressed = "content-encoding" in response.headers
-        text = inflated(response.body, MAX_HELD_BYTES) if is_compressed else response.body
+        text = _text_of(response)
         if len(text) <= INSPECTED_BYTES or b'"error"' not in text or (guard := self._guard()) is None:
             return None
-        outcome = guard.classify(response.status, bytes(text)).outcome
+        outcome = guard.classify(response.status, text).outcome
         return RetryReason(outcome) if outcome.is_fault else None
 
     def _repeat(self, job: Job, rejection: Rejection, spent: Spent) -> Job | None:
@@ -188,6 +287,11 @@ def _ending_at_head(job: Job, advice: Advice) -> Job:
     if not advice.head or (body := ending_at(job.body, advice.head)) is None:
         return job
     return replace(job, body=body, decision=job.decision and job.decision.requiring(advice.head))
+
+
+def _text_of(response: HttpResponse) -> bytes:
+    is_compressed = "content-encoding" in response.headers
+    return inflated(response.body, MAX_HELD_BYTES) if is_compressed else bytes(response.body)
 
 
 def inflated(body: bytes | bytearray, max_bytes: int) -> bytes:

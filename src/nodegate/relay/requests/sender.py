@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from multidict import CIMultiDict
 
@@ -32,7 +32,7 @@ from nodegate.relay.http.messages import Fields
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, Read, chunks_of
-from nodegate.relay.requests.executor import Executor, Job, decision_header
+from nodegate.relay.requests.executor import Executor, Job, Results, decision_header
 from nodegate.relay.requests.responses import as_response_to
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
@@ -242,7 +242,10 @@ class Sender:
             read=read,
             reuse=reuse,
         )
-        return Executor(self._gateway, self.reservation, self.bill, self._optional_guard).run(job)
+        results = None
+        if self.guards is not None:
+            results = Results(partial(self.guards.result_rules, self.pool), partial(heights_of, self.request))
+        return Executor(self._gateway, self.reservation, self.bill, self._optional_guard, results).run(job)
 
     def _optional_guard(self) -> Guard | None:
         return self.guard if self.guards else None

@@ -1,8 +1,8 @@
 """Decides what happens to a request that its lane has referred: which node gets it, or what replaces its response.
 
 - `decide`: from a referral to an instruction. Start reading here.
-- `selection`: the node for an attempt. It waits by the policies `blocks`, `floors` and `logs`.
-- `steps`: the ways to make a further attempt, which `faults`, `lookups`, `history`, `floors` and `logs` ask for.
+- `selection`: the node for an attempt. It waits by the policies `blocks`, `floors`, `gaps` and `logs`.
+- `steps`: the ways to make a further attempt, which `faults`, `lookups`, `heads`, `history`, `floors` and `logs` ask for.
 - `case`: one referral's state, and its requests to nodes. `record`: what the guard knows; pure.
 - `ports`: the I/O that these need. `gateway` implements it, and `handler` serves the referrals.
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
 import random
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
@@ -14,11 +16,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.attempts import Attempt, parse_attempts
 from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import CLIENT, SERVER
 from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
+from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.requests.executor import inflated
 from nodegate.relay.routing.expected_errors import is_lack_expected
 from nodegate.relay.routing.ports import Gateway, NodeRequest, Response
@@ -72,12 +76,22 @@ class Asked(NamedTuple):
 
 
 @dataclass(slots=True)
+class HeadsRound:
+    """The heights by server that the last round of calls has found. The next round holds the `lock`."""
+
+    started: float = -math.inf
+    heights: dict[str, int] = field(default_factory=dict)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+@dataclass(slots=True)
 class Recent:
-    """What the referrals of one process share, each with its time: the probes by pool and server, and the last check of
-    log indexes by pool."""
+    """What the referrals of one process share, each with its time: the probes by pool and server, and the last checks of
+    log indexes and of heads by pool."""
 
     probes: OrderedDict[tuple[str, str], tuple[int | None, float]] = field(default_factory=OrderedDict)
     log_checks: dict[str, tuple[tuple[str, ...], float, dict[str, NodeIndex]]] = field(default_factory=dict)
+    heads: dict[str, HeadsRound] = field(default_factory=dict)
 
 
 class Case:
@@ -107,6 +121,20 @@ class Case:
     @cached_property
     def decision(self) -> Decision:
         return Decision.parse(self.referral.decision)
+
+    @cached_property
+    def rules(self) -> ResultRules | None:
+        """Those of the request's method, if it is a single call."""
+        if self.decision.is_batch:
+            return None
+        return self.gateway.result_rules(self.referral.pool, self.decision.call.method)
+
+    @cached_property
+    def holdings(self) -> Mapping[str, Holdings]:
+        return self.gateway.members(self.referral.pool).holdings
+
+    def holdings_of(self, server: str) -> Holdings:
+        return self.holdings.get(server, Holdings())
 
     @cached_property
     def serving(self) -> frozenset[str]:

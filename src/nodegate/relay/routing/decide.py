@@ -10,8 +10,19 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Action, Cause, Instruction
-from nodegate.relay.jsonrpc import encode_call, json_field, to_bytes
-from nodegate.relay.routing import blocks, faults, floors, history, logs, lookups, selection, steps
+from nodegate.relay.jsonrpc import encode_call, is_error, json_field, to_bytes
+from nodegate.relay.routing import (
+    blocks,
+    faults,
+    floors,
+    gaps,
+    heads,
+    history,
+    logs,
+    lookups,
+    selection,
+    steps,
+)
 from nodegate.relay.routing.case import MAX_WAIT, Case, OwnNode, Unavailable
 from nodegate.relay.routing.ports import NodeRequest
 from nodegate.relay.routing.probes import form_headers
@@ -64,9 +75,28 @@ async def _after_fault(case: Case) -> Instruction | None:
 
 
 async def _after_lookup(case: Case) -> Instruction | None:
-    return (
-        await history.find_old_item(case) or await lookups.search(case) or await history.await_history(case)
-    )
+    referral = case.referral
+    # A retry would drop the parts that this result has. Only the guard knows who has taken a new transaction, though.
+    if referral.may_be_old and gaps.is_left_to_executor(case) and not is_error(case.text):
+        return None
+    if referral.needs_heads:
+        if instruction := await _ask_highest(case):
+            return await history.after_retry(case, instruction)
+        if referral.may_be_old and heads.covers_pool(case):
+            return None
+    if instruction := await history.find_old_item(case):
+        return instruction
+    if instruction := await lookups.search(case):
+        return await history.after_retry(case, instruction)
+    return await history.await_history(case)
+
+
+async def _ask_highest(case: Case) -> Instruction | None:
+    """Only after the first miss."""
+    if case.referral.is_usable or any(each.reason is RetryReason.BEHIND for each in case.attempts):
+        return None
+    server = await heads.highest(case, case.referral.server)
+    return await steps.take(case, Step(RetryReason.BEHIND, Advice(server))) if server else None
 
 
 async def _after_range(case: Case) -> Instruction | None:

@@ -100,6 +100,10 @@ def node_after(case: Case, fault: RetryReason) -> Node | None:
     nodes = candidates(case)
     if fault is RetryReason.PRUNED:
         nodes.sort(key=lambda node: not node.has(Flag.LEAST_PRUNED))
+    elif fault is RetryReason.UNSUPPORTED:
+        lacking = [case.referral.server, *(each.server for each in case.attempts if each.reason is fault)]
+        useless = frozenset().union(*(case.holdings_of(server).features for server in lacking))
+        nodes.sort(key=lambda node: case.holdings_of(node.server).features <= useless)
     # The "not found" of a node that was only behind is better than an error. But if it is still behind, the request
     # must be able to come back, or the client would get neither response.
     if not nodes and fault not in BLAMELESS and may_retry(case, RetryReason.OLDER):

@@ -97,6 +97,15 @@ async def with_floor(case: Case, servers: Sequence[str]) -> list[str]:
     return among(has_floor=True)
 
 
+async def renew_ticket(case: Case, server: str) -> bool:
+    """For an attempt at this server. True if it has the floor."""
+    if not usable_nodes(case):  # the request has no ticket, or the pool no heights
+        return True
+    await close_reads(case, server)
+    case.ticket = case.record.ticket
+    return bool(await with_floor(case, [server]))
+
+
 async def await_floor(case: Case, seconds: float = MAX_WAIT) -> Node | None:
     """A node with the floor, if there is one in time. Renews the ticket.
 

@@ -4,26 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from http import HTTPStatus
 
 from nodegate.common.model import Heights
 from nodegate.common.model.call_stats import CallOutcome
 from nodegate.common.model.node_errors import Classification
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract import referrals
 from nodegate.haproxy.contract.attempts import Advice, parse_responder
 from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, LOG_INDEX, PICK, POOL, REFERRAL
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.referrals import RECORD_PATH, RecordQuery, RecordText, Referral
+from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.billing import Bill
 from nodegate.relay.guards import Guards
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Content, Fields
-from nodegate.relay.members import MembersFile
+from nodegate.relay.members import Members, MembersFile
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
 from nodegate.relay.requests.bodies import CHUNK_BYTES
-from nodegate.relay.requests.executor import Executor, Job
+from nodegate.relay.requests.executor import Executor, Job, Results
 from nodegate.relay.requests.sender import parse_heights
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.subscriptions.block_logs import IndexState
@@ -101,7 +102,11 @@ class HaproxyGateway:
 
     async def execute(self, referral: Referral, job: Job, advice: Advice) -> Response | None:
         with self._budget.reserve(referral.client) as reservation, Bill(referral.pool) as bill:
-            executor = Executor(self._calls, reservation, bill, lambda: self._guards.for_pool(referral.pool))
+            pool = referral.pool
+            results = Results(
+                partial(self._guards.result_rules, pool), partial(parse_heights, referral.heights)
+            )
+            executor = Executor(self._calls, reservation, bill, partial(self._guards.for_pool, pool), results)
             try:
                 response = await executor.run(job, advice)
             except (OSError, OverBudget):
@@ -125,8 +130,11 @@ class HaproxyGateway:
     def policy_of(self, pool: str) -> str:
         return self._guards.policy_of(pool)
 
-    def trust(self, pool: str) -> Trust:
-        return self._members.of(pool).trust
+    def members(self, pool: str) -> Members:
+        return self._members.of(pool)
+
+    def result_rules(self, pool: str, method: str) -> ResultRules | None:
+        return self._guards.result_rules(pool).get(method)
 
 
 async def _exchange(client: Client, method: str, target: str, fields: Fields, body: bytes) -> Response:

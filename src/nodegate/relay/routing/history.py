@@ -14,7 +14,7 @@ from nodegate.haproxy.contract.referrals import NOT_FOUND, Action, Flag, Instruc
 from nodegate.relay.jsonrpc import json_object, to_bytes
 from nodegate.relay.requests import iri_transactions
 from nodegate.relay.requests.picks import named_pick
-from nodegate.relay.routing import faults, steps
+from nodegate.relay.routing import faults, gaps, steps
 from nodegate.relay.routing.case import MAX_WAIT, Case
 from nodegate.relay.routing.steps import Step
 
@@ -33,11 +33,27 @@ _IN_HISTORY_LANE = Advice(lane=HISTORY_LANE)
 async def read_from_history(case: Case) -> Instruction | None:
     """The instruction for a "not found" of such a method; None if the least-pruned nodes lack the item too."""
     referral = case.referral
-    if referral.referred or not _is_not_found(case, referral.status, referral.text):
+    if referral.referred or gaps.is_left_to_executor(case):
+        return None
+    if not _is_not_found(case, referral.status, referral.text):
         return None
     if referral.text.startswith(b'{"trytes"'):
         return await _fill_transactions(case)
     case.discard(RetryReason.BEHIND)
+    return await _ask_least_pruned(case)
+
+
+async def after_retry(case: Case, instruction: Instruction) -> Instruction:
+    """HAProxy does not review a response that the relay has fetched, and its node may be pruned too."""
+    is_historic = case.rules is not None and case.rules.history and bool(case.holdings)
+    if not is_historic or case.referral.is_usable or instruction.action is not Action.RESPOND:
+        return instruction
+    if not _is_not_found(case, instruction.status, instruction.text):
+        return instruction
+    return await _ask_least_pruned(case) or instruction
+
+
+async def _ask_least_pruned(case: Case) -> Instruction | None:
     response = await steps.execute(case, _IN_HISTORY_LANE)
     if (
         response is None
@@ -69,7 +85,7 @@ async def _fill_transactions(case: Case) -> Instruction | None:
 
     others = (node for node in case.members.values() if node.server != referral.server)
     picks = [named_pick(node.server) for node in others if node.has(Flag.IN_HISTORY) and node.is_trusted]
-    trust = case.gateway.trust(referral.pool)
+    trust = case.gateway.members(referral.pool).trust
     call = json_object(referral.body or b"")
     transactions = await iri_transactions.completed(call, referral.text, picks, fetch, trust)
     if transactions is None:
@@ -113,7 +129,7 @@ async def await_history(case: Case) -> Instruction | None:
     if not member or not referral.lookups:
         return None
     newest = max([(await case.ask(server)).height or 0 for server in unable])
-    refusal = f"the nodes with the oldest data have not caught up with block {newest}, try again soon"
+    refusal = gaps.NOT_CAUGHT_UP.format(newest)
     for delay in case.delays(MAX_WAIT):
         await case.pause(delay)
         if (height := (await case.ask(member)).height) is None:

@@ -7,10 +7,11 @@ from typing import NamedTuple, Protocol
 
 from nodegate.common.model import Heights
 from nodegate.common.model.node_errors import Classification
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
+from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.relay.members import Members
 from nodegate.relay.requests.executor import Job
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
@@ -68,4 +69,6 @@ class Gateway(Protocol):
 
     def policy_of(self, pool: str) -> str: ...
 
-    def trust(self, pool: str) -> Trust: ...
+    def members(self, pool: str) -> Members: ...
+
+    def result_rules(self, pool: str, method: str) -> ResultRules | None: ...

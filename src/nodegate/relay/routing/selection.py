@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import parse_advice
-from nodegate.relay.routing import blocks, faults, floors, logs
+from nodegate.relay.routing import blocks, faults, floors, gaps, logs
 from nodegate.relay.routing.case import Case, Unavailable
 
 MIN_TRANSPORT_ATTEMPTS = 3
@@ -20,6 +20,8 @@ async def select(case: Case) -> None:
     referral = case.referral
     is_repeat = bool(case.attempts) and not referral.pinned
     advised = parse_advice(referral.tried).server if is_repeat else ""
+    if not advised and not referral.pinned and await _select_by_gaps(case):
+        return
     if is_repeat and not advised and not faults.allows_another(case.attempts, referral.retries):
         raise Exhausted
     if advised:
@@ -32,9 +34,20 @@ async def select(case: Case) -> None:
     if referral.logs_method:
         await logs.await_logs(case)
     if advised and case.ahead == advised:
-        await _renew_ticket(case, advised)
+        await floors.renew_ticket(case, advised)
     elif is_repeat:
         await _route_repeat(case)
+
+
+async def _select_by_gaps(case: Case) -> bool:
+    """True if the policy `gaps` has chosen the node."""
+    if not case.attempts:
+        return case.referral.may_hide_gap and await gaps.select_first(case)
+    if not gaps.has_gaps(case):
+        return False
+    if not await gaps.select_next(case):
+        raise Exhausted
+    return True
 
 
 async def _route_by_floor(case: Case) -> None:
@@ -56,15 +69,6 @@ async def _route_by_floor(case: Case) -> None:
         is_balanced = floors.all_have_floor(case) and not any(each.is_open for each in case.record.by_floor)
     if not is_balanced or (case.referral.required and case.has_block(node.server)):
         case.ahead = node.server
-
-
-async def _renew_ticket(case: Case, server: str) -> bool:
-    """For an attempt at this server. True if it has the floor."""
-    if not floors.usable_nodes(case):  # the request has no ticket, or the pool no heights
-        return True
-    await floors.close_reads(case, server)
-    case.ticket = case.record.ticket
-    return bool(await floors.with_floor(case, [server]))
 
 
 async def _route_repeat(case: Case) -> None:
@@ -93,7 +97,7 @@ async def _with_floor_elsewhere(case: Case) -> str:
     if not case.ticket or not floors.has_working_node(case):
         return ""
     # Routing by height knows what else the request needs, such as the block for a lookup deep in a batch.
-    if case.ahead and not case.has_failed(case.ahead) and await _renew_ticket(case, case.ahead):
+    if case.ahead and not case.has_failed(case.ahead) and await floors.renew_ticket(case, case.ahead):
         return case.ahead
     node = await floors.await_floor(case)
     return node.server if node and not case.has_failed(node.server) else ""

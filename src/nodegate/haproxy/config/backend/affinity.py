@@ -7,6 +7,8 @@ See docs/decisions/sticky-sessions.md.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, LaneConfig
 from nodegate.common.model.runtime_maps import METHOD_SERVERS, SECRETS, STANDBY
@@ -166,11 +168,11 @@ def _method_lines(pool: str) -> tuple[Words, ...]:
 
 
 def selection_lines(
-    gateway: GatewaySpec, pool: str, referrals: Referrals, undecided: Words
+    gateway: GatewaySpec, pool: str, referrals: Referrals, undecided: Sequence[Words]
 ) -> tuple[Words, ...]:
-    """Have the relay choose the node for a repeat, a range of new blocks, or under the condition `undecided`. Must follow
-    the other rules that set `Var.AHEAD`."""
-    causes = [if_found(Var.TRIED), undecided]
+    """Have the relay choose the node for a repeat, a range of new blocks, or under a condition of `undecided`. Must
+    follow the other rules that set `Var.AHEAD`."""
+    causes = [if_found(Var.TRIED), *undecided]
     if routes_by_height(gateway, pool):
         causes += (if_found(Var.REQUIRED), if_found(Var.READS_LOGS))
     select = referrals.action("http-request", "select", *any_of(causes))

@@ -193,8 +193,8 @@ class _LaneRules:
         yield from rules.lane_lines(self.policy, self.lane)
         if self.resends:
             yield transactions.request_line()
-        if self.historic:
-            yield from history.request_lines(self.name, self.historic)
+        if self.historic and self.config is not None:
+            yield from history.request_lines(self.name, self.config)
         yield from _retry_lines(self.repeatable)
         if self.traffic.metered:
             yield from quotas.pool_lines()
@@ -251,7 +251,9 @@ class _LaneRules:
         if self.sticky:
             yield from failover.partial_lane_lines(self.gateway, self.name, self.lane, self.referrals)
         yield from log_index_lines(self.gateway, self.name)
-        undecided = monotonic.IS_UNDECIDED if self.is_monotonic else ()
+        undecided = [monotonic.IS_UNDECIDED] if self.is_monotonic else []
+        if self.historic and self.config is not None and self.config.partial:
+            undecided.append(if_found(Var.MAY_HIDE_GAP))
         yield from selection_lines(self.gateway, self.name, self.referrals, undecided)
 
     def _response_headers(self) -> Iterator[Words]:

@@ -27,7 +27,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, subscriptions
-from nodegate.haproxy.config.retries import pruned
+from nodegate.haproxy.config.retries import history, pruned
 from nodegate.haproxy.contract.decision import DecisionField, Outcome
 from nodegate.haproxy.contract.paths import METHODS, map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -70,6 +70,7 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     for name, here in crowded:
         yield _to(f"pool_{name}", *if_outcome(Outcome.OTHER_LANE), *here)
     yield from pruned.destination_lines(gateway)
+    yield from history.destination_lines(gateway)
     for lane in _open_lanes(gateway):
         yield _to(f"{pool}:{lane}", *if_lane(lane))
     yield _to(f"{pool}:%[{from_guard('lane')}]", *if_outcome(Outcome.OTHER_LANE))

@@ -101,12 +101,12 @@ def _http_lines(pools: Sequence[str]) -> tuple[Words, ...]:
 
 
 def empty_get_lines() -> tuple[Words, ...]:
-    """Respond to an empty `GET /` for a JSON-RPC pool, which health checks that were written for geth send. The guard
-    refuses it, so these rules are in the refusals' backend and cost other requests nothing."""
+    """Respond to an empty `GET /` or `GET /health` for a JSON-RPC pool, which health checks that were written for geth or
+    IOTA's node send. The guard refuses it, so these rules are in the refusals' backend and cost other requests nothing."""
     empty_get = (
         *if_equals(Var.RULE, "http-method", "key-required"),
         *cond("method", "GET", "HEAD"),
-        *cond("path", "/"),
+        *cond("path", "/", "/health"),
         *cond("req.body_size", "eq", 0),
         "!",
         *cond("req.hdr(upgrade)", "-m", "found"),

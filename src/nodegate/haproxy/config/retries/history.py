@@ -6,12 +6,23 @@ The client's own node is tried first, because it knows best what the client has 
 
 from __future__ import annotations
 
-from nodegate.common.model.lanes import HISTORY_LANE
+from collections.abc import Iterator
+
+from nodegate.common.model.lanes import HISTORY_LANE, LaneConfig, backend_name
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, from_guard, if_found, set_var
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    if_equals,
+    if_found,
+    if_outcome,
+    set_var,
+    unless_found,
+)
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.retries.referrals import Referrals
+from nodegate.haproxy.contract.decision import Outcome, Part, Route
 from nodegate.haproxy.contract.referrals import NOT_FOUND
 from nodegate.haproxy.contract.variables import Var
 
@@ -30,10 +41,26 @@ def methods_of(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
     return config.historic
 
 
-def request_lines(pool: str, methods: tuple[str, ...]) -> tuple[Words, ...]:
+def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Send the requests with a word of `oldest_first` to the least-pruned nodes, while some have more than others."""
+    for pool in gateway.pools:
+        backend = backend_name(pool, HISTORY_LANE)
+        for config in gateway.guarded.lanes(pool).values():
+            for method, lists in config.oldest_first:
+                yield words(
+                    *("use_backend", backend, "if"),
+                    *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
+                    *if_equals(Var.POOL, pool),
+                    *cond(f"nbsrv({backend})", "gt", 0),
+                    *cond(from_guard(Part.METHOD), "-m", "str", method),
+                    *cond("req.body", "-m", "sub", *lists),
+                )
+
+
+def request_lines(pool: str, config: LaneConfig) -> tuple[Words, ...]:
     """While no node has more history than the others, "not found" is final."""
     is_historic = (
-        *cond(from_guard("method"), "-m", "str", *methods),
+        *cond(from_guard("method"), "-m", "str", *config.historic),
         *cond(f"nbsrv(pool_{pool}:{HISTORY_LANE})", "gt", 0),
         *cond("req.body_size", "le", MAX_BUFFERED_BYTES),
         "!",
@@ -43,7 +70,18 @@ def request_lines(pool: str, methods: tuple[str, ...]) -> tuple[Words, ...]:
         set_var(Var.HISTORIC, "int(1)", *is_historic),
         set_var(Var.HEADERS, "req.hdrs", *IS_HISTORIC),
         words("http-request", "del-header", "Accept-Encoding", "if", *IS_HISTORIC, *cond("method", "POST")),
+        *_hidden_gap_lines(config),
     )
+
+
+def _hidden_gap_lines(config: LaneConfig) -> Iterator[Words]:
+    """Have the relay choose the first node for a page, and for a response that the executor will not read."""
+    if config.paged:
+        is_page = cond(from_guard(Part.METHOD), "-m", "str", *config.paged)
+        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *is_page)
+    if config.partial:
+        is_held = cond(from_guard(Part.ROUTE), "-m", "str", Route.HELD)
+        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *unless_found(Var.HAS_EXECUTOR), *is_held)
 
 
 def review_rule(referrals: Referrals) -> Words:

@@ -19,7 +19,7 @@ do
   local RECEIVED = { "ahead", "own_node", "steered_to", "indexed", "unindexed" }
   local SENT = {
     "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
-    "has_executor", "referred", "tried", "pinned", "serving", "doubtful", "resent", table.unpack(RECEIVED),
+    "has_executor", "may_hide_gap", "referred", "tried", "pinned", "serving", "doubtful", "resent", table.unpack(RECEIVED),
   }
 
   function referrals.lane_of(socket, retries, max_bytes, traits)
@@ -44,6 +44,7 @@ do
     referral.retries = lane.retries
     referral.max_reply_bytes = lane.max_bytes
     referral.is_sticky = lane.sticky
+    referral.is_paid = lane.paid
     referral.verb = f:method()
     referral.request_id = f:unique_id()
     referral.client = txn:get_var(Var.CLIENT) or txn:get_var(Var.SESS_CLIENT)
@@ -91,7 +92,7 @@ do
       local variable, value = Var[string.upper(name)], instruction[name]
       if value == "-" then txn:unset_var(variable) elseif value then txn:set_var(variable, value) end
     end
-    if instruction.ticket then txn:set_var(Var.FLOOR, instruction.ticket) end
+    if instruction.ticket == "-" then txn:unset_var(Var.FLOOR) elseif instruction.ticket then txn:set_var(Var.FLOOR, instruction.ticket) end
   end
 
   -- For other forms than JSON-RPC, it has the fields that the clients of IRI, HORNET and beacon nodes read.
@@ -117,6 +118,9 @@ do
     local has_late_nodes, has_checked_logs = guard.log_checks(txn:get_var(Var.POOL))
     if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = referrals.NOT_INDEXED } end
     failover.close_lost_reads(txn)
+    for _, oldest in ipairs(txn:get_var(Var.MAY_HIDE_GAP) and servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":history") or {}) do
+      if servers.is_up(txn.f, txn.f:be_name(), oldest.name) then return { ahead = oldest.name } end
+    end
     local server, has_floor = failover.next_server(txn, false)
     local is_better = server and (has_floor or txn:get_var(Var.REQUIRED) or txn:get_var(Var.TRIED))
     return { ahead = is_better and not txn:get_var(Var.PINNED) and server.name }
@@ -125,12 +129,13 @@ do
   core.register_action("nodegate_select", { "http-req" }, function(txn, ...)
     local lane, is_repeat = referrals.lane_of(...), txn:get_var(Var.TRIED)
     local logs_method = checked_logs_method(txn)
-    if not (logs_method or is_repeat or txn:get_var(Var.REQUIRED) or match(txn:get_var(Var.FLOOR) or "", "^ask")) then return end
+    local needs_body = logs_method or txn:get_var(Var.MAY_HIDE_GAP)
+    if not (needs_body or is_repeat or txn:get_var(Var.REQUIRED) or match(txn:get_var(Var.FLOOR) or "", "^ask")) then return end
     if is_repeat then attempts.log(txn) end
     local referral = { cause = "undecided", logs_method = logs_method }
-    -- Whether a third party may get a repeat depends on the request's calls.
-    local may_reach_third_party = is_repeat and has_third_parties(txn) and not txn:get_var(Var.UNBUFFERED)
-    if logs_method or may_reach_third_party then referral.body = txn.f:req_body() end
+    -- Whether a third party may get a repeat, and whether a least-pruned node must have the floor, depends on the calls.
+    local depends_on_calls = is_repeat and (has_third_parties(txn) or txn:get_var(Var.HISTORIC)) and not txn:get_var(Var.UNBUFFERED)
+    if needs_body or depends_on_calls then referral.body = txn.f:req_body() end
     local instruction = referrals.refer(txn, lane, referral) or select_without_relay(txn, logs_method)
     referrals.take_variables(txn, instruction)
     if instruction.refusal then txn:set_var(Var.UNAVAILABLE, (referrals.error_body(txn, instruction.refusal))) end

@@ -43,7 +43,8 @@ def referrals_of(
     """A lane `is_sticky` if it balances by hash, and `is_hurried` if its inspection of responses ends early."""
     policy = gateway.guarded.of(pool)
     has_room = policy is not None and policy.buffer > MAX_HISTORY_BYTES
-    traits = {"sticky": is_sticky, "hurried": is_hurried, "grpc": gateway.traffic_of(pool).grpc}
+    traffic = gateway.traffic_of(pool)
+    traits = {"sticky": is_sticky, "hurried": is_hurried, "grpc": traffic.grpc, "paid": traffic.paid}
     names = ",".join(name for name, applies in traits.items() if applies) or "-"
     max_bytes = MAX_HISTORY_BYTES if has_room else MAX_BUFFERED_BYTES
     return Referrals(words(gateway.paths.requests_socket, retries, max_bytes, names))

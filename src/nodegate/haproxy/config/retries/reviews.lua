@@ -40,8 +40,8 @@ do
     local is_diverted = (txn:get_var(Var.AHEAD) or f:srv_name()) ~= f:srv_name()
     for poll = 0, BODY_POLLS do
       local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
-      local ids, is_usable, grades, lacks_old = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
-      if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, lacks_old_item = lacks_old } end
+      local ids, is_usable, grades, lacks_old, needs_heads = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
+      if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, may_be_old = lacks_old, needs_heads = needs_heads } end
       core.msleep(BODY_POLL_MS)
     end
   end
@@ -50,8 +50,8 @@ do
     if not txn:get_var(Var.LOOKUPS) then return end
     local found = read_lookups(txn)
     if txn:get_var(Var.PINNED) then return end -- the relay wants this node's own response
-    found.lacks_old_item = found.lacks_old_item and txn:get_var(Var.HISTORY_LANE) ~= nil
-    if found.alternatives ~= "" or found.lacks_old_item then return found end
+    found.lacks_old_item = found.may_be_old and txn:get_var(Var.HISTORY_LANE) ~= nil
+    if found.alternatives ~= "" or found.lacks_old_item or found.needs_heads then return found end
   end
 
   function checks.fault(txn, is_counted)
@@ -96,7 +96,8 @@ do
       if not is_older(txn) then return { action = "proceed" } end
     end
     local is_miss = cause == "lookup" and not referral.is_usable and not referral.lacks_old_item
-    local is_worth_retry = cause == "older" or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
+    local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) -- the next node may be pruned
+    local is_worth_retry = is_older_worth_retry or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
     local server = referral.can_retry and is_worth_retry and failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault))
     if server then
       local attempt = referral.server .. "=" .. (referral.fault or (is_miss and "behind" or "older"))

@@ -1,0 +1,61 @@
+"""Policy: what a node has not found, the highest one may have. See `compare_heads` in the policy.
+
+A page of events or a list of coins names no height, so the guard cannot know that its node is ahead. And on a chain with
+several blocks a second, the probes' heights are too old to tell."""
+
+from __future__ import annotations
+
+import asyncio
+
+from nodegate.relay.routing.case import PROBE_INTERVAL, Case, HeadsRound
+
+MAX_ASKED = 8
+"""Nodes in one round. In a larger pool, those that the guard knows to be ahead come first."""
+
+HEAD_TIMEOUT = 0.5
+
+
+def covers_pool(case: Case) -> bool:
+    """True if one round asks all nodes that could get a retry."""
+    return len(_servers(case)) <= MAX_ASKED
+
+
+async def highest(case: Case, lacking: str) -> str:
+    """The server for a retry after `lacking` has not found something; "" if there is no other.
+
+    That may be `lacking` itself, which may have got the block since its response."""
+    servers = [each for each in _servers(case) if case.offers_method(each) and not case.has_failed(each)]
+    if case.referral.is_paid or not case.referral.retries or servers in ([], [lacking]):
+        return ""
+    heights = await current_heights(case)
+    top = max((heights[server] for server in servers if server in heights), default=None)
+    best = [server for server in servers if top is not None and heights.get(server) == top]
+    # The item may be old instead, so among equals the least-pruned node saves an attempt.
+    return min(best, key=lambda each: (each == lacking, case.holdings_of(each).ranks), default="")
+
+
+async def current_heights(case: Case) -> dict[str, int]:
+    """The nodes' heights by server, as of now or later. Referrals that wait together share one round of calls."""
+    now = case.gateway.now()
+    shared = case.recent.heads.setdefault(case.referral.pool, HeadsRound())
+    async with shared.lock:
+        if shared.started < now:
+            if (pause := shared.started + PROBE_INTERVAL - case.gateway.now()) > 0:
+                await case.gateway.sleep(pause)
+            started = case.gateway.now()
+            servers = _servers(case)[:MAX_ASKED]
+            asked = await asyncio.gather(*(case.ask(server, timeout=HEAD_TIMEOUT) for server in servers))
+            heights = zip(servers, (each.height for each in asked), strict=True)
+            shared.heights = {server: height for server, height in heights if height is not None}
+            shared.started = started
+        return shared.heights
+
+
+def _servers(case: Case) -> list[str]:
+    """The trusted primaries, those that are known to be ahead first. Other requests share the round, so a node that has
+    failed this one is among them. So is one that was unreachable a moment ago: it may be serving again."""
+    nodes = [node for node in case.record.by_floor if node.is_up and node.is_trusted and node.is_preferred]
+    start = case.turn % len(nodes) if nodes else 0
+    ahead = case.referral.alternatives.split()
+    ranked = sorted(nodes[start:] + nodes[:start], key=lambda node: str(node.id) not in ahead)
+    return [node.server for node in ranked]
