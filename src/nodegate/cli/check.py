@@ -22,7 +22,17 @@ from nodegate.common.documents import load
 from nodegate.common.errors import Malformed, NodegateError
 from nodegate.common.kind_files import KindFiles
 from nodegate.common.kind_names import package_of, unknown_kind_message
-from nodegate.common.model import Criteria, Failure, Node, Observation, Reading, Scalar, Seconds, Status
+from nodegate.common.model import (
+    INDEXES_FEATURE,
+    Criteria,
+    Failure,
+    Node,
+    Observation,
+    Reading,
+    Scalar,
+    Seconds,
+    Status,
+)
 from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.checks import checked_node_url
 from nodegate.common.settings.nodes import options_without_key
@@ -35,7 +45,7 @@ from nodegate.nodes.kinds.files.adapter import FileKind, InspectedValue
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.inspection import inspect_node
-from nodegate.nodes.probe.once import probe_once
+from nodegate.nodes.probe.once import probe_once, with_exact_history
 from nodegate.nodes.probe.target import Target
 
 # Consul keeps 4 KB of a check's output, Nagios one line of it.
@@ -179,6 +189,7 @@ async def _check(
     else:
         node = nodes[0]
         observation = await probe_once(adapter_of(node.kind), node, settings, clock)
+    observation = await with_exact_history(observation, node, settings, clock)
     reading = observation.outcome
     reasons: tuple[str, ...]
     if isinstance(reading, Failure):
@@ -326,9 +337,26 @@ def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
         facts.append(f"height {reading.height}{tip}")
     if reading.peers is not None:
         facts.append(f"{reading.peers} peers")
+    facts += _history(reading)
     if latency is not None:
         facts.append(f"{latency * 1000:.0f} ms")
     return [fact for fact in facts if fact]
+
+
+def _history(reading: Reading) -> list[str]:
+    """Only for kinds that keep versions of objects. Other kinds' lines stay as monitoring systems know them."""
+    if reading.first_object is None:
+        return []
+    starts = {
+        "checkpoints": reading.first_block,
+        "objects": reading.first_object,
+        "indexes": reading.first_indexed,
+    }
+    bound = " or earlier" if reading.may_have_more else ""
+    facts = [f"{name} since {first}{bound}" for name, first in starts.items() if first]
+    if reading.features is not None and INDEXES_FEATURE not in reading.features:
+        facts.append("no indexes")
+    return facts or ["full history"]
 
 
 def _line(text: str) -> str:
@@ -353,6 +381,9 @@ def _document(report: CheckReport) -> dict[str, Any]:
         "peers",
         "exposed",
         "features",
+        "first_block",
+        "first_object",
+        "first_indexed",
     )
     reported = {name: getattr(outcome, name, None) for name in names}
     height = reported["height"]

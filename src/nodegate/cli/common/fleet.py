@@ -237,6 +237,8 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         else:
             facts["pruned up to"] = number(node.pruned)
         facts["blocks since"] = number(node.first_block or None)
+        facts["objects since"] = number(node.first_object or None)
+        facts["indexes since"] = number(node.first_indexed or None)
         facts["receipts since"] = number(node.first_receipt or None)
         if node.first_log == 0:
             facts["logs since"] = "no gap found"

@@ -107,6 +107,11 @@ class NodeRow(View):
         None, description="heights up to this one are pruned (EVM: their state); 0: none"
     )
     first_block: int | None = Field(None, description="the node's earliest block after genesis")
+    first_object: int | None = Field(
+        None,
+        description="IOTA Rebased: the earliest checkpoint whose versions of objects the node has; 0: all",
+    )
+    first_indexed: int | None = Field(None, description="the earliest block in the node's indexes, if known")
     first_receipt: int | None = Field(
         None, description="the node's earliest block with receipts and logs, if reported"
     )

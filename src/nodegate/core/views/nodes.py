@@ -246,6 +246,8 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "pruned": reading.pruned,
         "first_block": reading.first_block,
         "first_receipt": reading.first_receipt,
+        "first_object": reading.first_object,
+        "first_indexed": reading.first_indexed,
         "first_log": consensus.first_logs.get(node.id),
         "block_parameter": consensus.block_parameter.get(node.id),
         "websocket": reading.websocket,

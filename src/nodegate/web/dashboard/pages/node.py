@@ -160,6 +160,8 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Chain": (None if observed is None else named_chain(observed.chain, observed.chain_name)) or "-",
         "Pruned up to": "nothing" if detail.pruned == 0 else number(detail.pruned),
         "Earliest block": number(detail.first_block or None),
+        "Earliest objects": number(detail.first_object or None),
+        "Earliest index entry": number(detail.first_indexed or None),
         "Earliest receipt": number(detail.first_receipt or None),
         "Earliest logs": number(detail.first_log or None),
         "Block parameter": detail.block_parameter or "-",
