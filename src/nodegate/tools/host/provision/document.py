@@ -144,7 +144,8 @@ class Node(Section):
     absolute program path with arguments; `program` is a local file uploaded to that path. `files` maps names in the
     data directory to local files. `api_from` lists the hosts (gateways) that may reach the API and `grpc_port`; if
     it is empty, the API listens on loopback only. `peer_ports` are public. `memory` limits the whole unit.
-    `snapshot` is the network whose latest snapshot an IOTA Rebased node restores if it has no database.
+    `snapshot` is the network whose latest snapshot an IOTA Rebased node restores if it has no database. With
+    `archive`, it prunes nothing.
     """
 
     name: User = "iri"
@@ -169,6 +170,7 @@ class Node(Section):
     fd_limit: Annotated[int, Field(ge=1024, le=1_048_576)] = WANTED.fd_limit
     memory: Annotated[str, _matching(_SIZE, "a size such as 6G")] | None = None
     snapshot: Literal["mainnet", "testnet", "devnet"] | None = None
+    archive: bool = False
 
     @model_validator(mode="before")
     @classmethod

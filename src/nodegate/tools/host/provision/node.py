@@ -10,6 +10,7 @@ from typing import Any
 
 from nodegate.tools.host.provision import rebased
 from nodegate.tools.host.provision.document import Fleet, Host, Node
+from nodegate.tools.host.provision.elf import needed_glibc
 from nodegate.tools.host.provision.inputs import Inputs
 from nodegate.tools.host.provision.kinds import KINDS, STOP_TIMEOUT
 from nodegate.tools.host.provision.reading import FleetFile
@@ -25,6 +26,7 @@ class Build:
         self.source = source
         self.inputs = inputs
         self.host = host
+        self.glibc: dict[str, list[int]] = {}  # the version of the C library that each uploaded program needs
         packages = list(PACKAGES)
         if source.fleet.system.upgrades:
             packages.append("unattended-upgrades")
@@ -67,6 +69,8 @@ class Build:
         """A file that root owns and the node runs."""
         self.directory(path.rpartition("/")[0])
         self.upload(name, path, mode=mode)
+        if version := needed_glibc(self.inputs.uploads[name].path):
+            self.glibc[name] = list(version)
 
     def file(self, path: str, content: str, *, owner: str = "root", mode: str = "0644", **more: Any) -> None:
         self.add("part_files", path=path, content=content, owner=owner, group=owner, mode=mode, **more)
@@ -111,6 +115,7 @@ def add_node(build: Build) -> None:
             build.directory(f"{data}/{parent}", owner=name, mode="0700")
         if node.kind == "rebased" and remote.endswith(".yaml"):
             text = rebased_config(build.inputs.uploads[local].text, node, build.host)
+            text = _with_retention(build, node, remote, text)
             build.file(path, text, owner=name, mode="0600")
         else:
             build.upload(local, path, owner=name, mode="0600")
@@ -126,6 +131,14 @@ def add_node(build: Build) -> None:
         variables["start"] = f"{_add_snapshot(build, node, node.snapshot)} {variables['start']}"
     build.variables["nodehost_node"] = variables
     build.unit(f"{node.name}.service", *restart_on)
+
+
+def _with_retention(build: Build, node: Node, name: str, config: str) -> str:
+    if not node.archive or name != rebased.CONFIG:
+        return config
+    if (text := rebased.without_pruning(config)) is None:
+        raise build.source.fault(("node", "archive"), f"needs {rebased.CONFIG} in node.files as valid YAML")
+    return text
 
 
 def _add_snapshot(build: Build, node: Node, network: str) -> str:

@@ -12,6 +12,7 @@ from nodegate.common.addresses import is_address
 from nodegate.common.documents import Document, KeyPath, load, validate
 from nodegate.common.errors import BadDocument
 from nodegate.tools.host.provision.document import PEER_ID, Fleet, Host, Node
+from nodegate.tools.host.provision.rebased import CONFIG
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,8 +104,7 @@ def _node_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
         yield ("node", "command"), "should begin with the program's absolute path"
     if node.kind != "iri" and node.jar is not None:
         yield ("node", "jar"), 'a jar needs kind = "iri"'
-    if node.kind != "rebased" and node.snapshot is not None:
-        yield ("node", "snapshot"), 'a snapshot needs kind = "rebased"'
+    yield from _history_errors(node)
     yield from _neighbour_errors(fleet, node)
     if "NEIGHBORS" in node.environment:
         message = "neighbours have a key of their own: node.neighbours"
@@ -127,6 +127,17 @@ def _neighbour_errors(fleet: Fleet, node: Node) -> Iterator[tuple[KeyPath, str]]
         for number, neighbour in enumerate(table.neighbours or ()):
             if message := _unfit(node.kind, neighbour):
                 yield (*key, "neighbours", number), message
+
+
+def _history_errors(node: Node) -> Iterator[tuple[KeyPath, str]]:
+    if node.kind != "rebased" and node.snapshot is not None:
+        yield ("node", "snapshot"), 'a snapshot needs kind = "rebased"'
+    if node.kind != "rebased" and node.archive:
+        yield ("node", "archive"), 'an archive node needs kind = "rebased"'
+    elif node.archive and node.snapshot is not None:
+        yield ("node", "archive"), "an archive node must sync from genesis: remove node.snapshot"
+    elif node.archive and CONFIG not in node.files:
+        yield ("node", "archive"), f"needs {CONFIG} in node.files, in which it turns pruning off"
 
 
 def _unfit(kind: str, neighbour: str) -> str | None:

@@ -13,6 +13,9 @@ CONFIG = "config/fullnode.yaml"
 TOOL = "iota-tool"
 RELEASES = "https://github.com/iotaledger/iota/releases"
 
+_PRUNING = "authority-store-pruning-config"
+_KEEP_ALL = dict.fromkeys(("num-epochs-to-retain", "num-epochs-to-retain-for-checkpoints"), 2**64 - 1)
+
 START_SCRIPT = """\
 #!/bin/sh
 # Written by `nodegate provision`. Restores the latest snapshot if the node has no database, then starts the node.
@@ -46,7 +49,7 @@ class Release:
     def toml(self) -> str:
         """The rest of the fleet file's `[node]`, followed by the downloads with empty checksums."""
         tag = f"v{self.version.removeprefix('v')}"
-        lines = [f'snapshot = "{self.network}"               # omit this to sync from genesis']
+        lines = [f'snapshot = "{self.network}"               # for all history, write archive = true instead']
         blobs = ["genesis.blob"]
         if self.network == "mainnet":
             blobs.append("migration.blob")
@@ -67,6 +70,17 @@ class Release:
 
 def _download(url: str, *more: str) -> list[str]:
     return ["", "[[downloads]]", f'url = "{url}"', 'sha256 = ""', *more]
+
+
+def without_pruning(config: str) -> str | None:
+    """A fullnode.yaml that keeps all checkpoints, objects and index entries; None unless it is valid."""
+    try:
+        document = yaml.safe_load(config)
+        pruning = {**(document.get(_PRUNING) or {}), **_KEEP_ALL}
+    except (yaml.YAMLError, AttributeError, TypeError, ValueError):
+        return None
+    pruning.pop("num-epochs-to-retain-for-indexes", None)
+    return yaml.safe_dump(document | {_PRUNING: pruning}, sort_keys=False)
 
 
 def restore_paths(config: str) -> tuple[str, str] | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import shlex
 from pathlib import Path
 from typing import Any
@@ -11,10 +12,13 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from nodegate.common.errors import BadDocument
 from nodegate.tools.host.provision.document import Host, Node, Opening
+from nodegate.tools.host.provision.elf import needed_glibc
 from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.node import environment_line, quoted, rebased_config, start_line
 from nodegate.tools.host.provision.reading import read_fleet
+from nodegate.tools.host.provision.rebased import without_pruning
 from nodegate.tools.host.provision.variables import host_variables
 from support.hosts.hostprogram import unfilled_jar
 
@@ -150,3 +154,39 @@ def test_iri_gets_what_newer_javas_need_unless_the_document_says_otherwise(tmp_p
     assert [line.partition("=")[0] for line in node_vars["environment"]] == ["A", "JDK_JAVA_OPTIONS"]
     assert (node_vars["memory"], node_vars["stop"]) == ("2G", 60)
     assert variables(tmp_path, 'kind = "geth"')["nodehost_node"]["environment"] == []
+
+
+def test_an_archive_node_prunes_nothing_and_takes_no_snapshot(tmp_path: Path) -> None:
+    (file,) = variables(tmp_path, 'kind = "rebased"\narchive = true')["nodehost_part_files"]
+    config = yaml.safe_load(file["content"])
+    assert list(config["authority-store-pruning-config"].values()) == [18446744073709551615] * 2
+    assert config["external-address"] == "/ip4/192.0.2.1/udp/8084"
+    for node, words in (
+        ('kind = "rebased"\narchive = true\nsnapshot = "mainnet"', "must sync from genesis"),
+        ('kind = "geth"\narchive = true', 'needs kind = "rebased"'),
+    ):
+        with pytest.raises(BadDocument, match=words):
+            variables(tmp_path, node)
+
+
+def test_an_archive_node_keeps_its_other_pruning_settings_but_not_that_of_the_indexes() -> None:
+    published = "authority-store-pruning-config: {num-epochs-to-retain: 1, num-epochs-to-retain-for-indexes: 7, smooth: true}"
+    pruning = yaml.safe_load(without_pruning(published))["authority-store-pruning-config"]
+    assert pruning.keys() == {"num-epochs-to-retain", "num-epochs-to-retain-for-checkpoints", "smooth"}
+    assert [without_pruning(text) for text in ("", "[", "- a", "authority-store-pruning-config: 1")] == [
+        None
+    ] * 4
+
+
+def test_a_program_needs_the_newest_version_of_the_c_library_that_it_names(tmp_path: Path) -> None:
+    installed = tuple(map(int, platform.libc_ver()[1].split(".")[:2]))
+    shell = Path("/bin/bash")
+    assert (2, 17) <= needed_glibc(shell) <= installed
+    program = tmp_path / "iota-node-for-a-newer-system"
+    version = "GLIBC_{}.{}".format(*needed_glibc(shell)).encode()
+    program.write_bytes(shell.read_bytes().replace(version, b"GLIBC_9.99"))
+    needs = variables(tmp_path, f'kind = "rebased"\nprogram = "{program.name}"')["nodehost_needs"]
+    assert needs["glibc"] == {program.name: [9, 99]}
+    for content in (b"#!/bin/sh\n", shell.read_bytes()[:100], b"\x7fELF\x02\x01" + b"\xff" * 99):
+        program.write_bytes(content)
+        assert needed_glibc(program) is None

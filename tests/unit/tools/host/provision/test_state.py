@@ -185,6 +185,13 @@ def test_missing_software_is_refused(
     assert list(state.software_refusals({**document, "pip": ""})) == [java, interface]
 
 
+def test_a_host_with_an_older_c_library_than_a_program_needs_is_refused(state: SimpleNamespace) -> None:
+    needed = {"iota-node": [2, 38], "iota-tool": [2, 4]}
+    (reason,) = state.library_refusals(needed, "glibc 2.36")
+    assert reason.startswith("iota-node needs glibc 2.38, and this host has glibc 2.36")
+    assert not list(state.library_refusals(needed, "glibc 2.38"))
+
+
 def test_a_host_of_another_architecture_is_refused_with_the_name_of_its_wheel(state: SimpleNamespace) -> None:
     wheel = "/var/lib/nodehost/0123/nodegate-0.3.0-py3-none-{}.whl[dashboard]"
     single = wheel.format("manylinux_2_28_x86_64")

@@ -35,6 +35,7 @@ def refusals(wanted: Item, packages: list[str]) -> Iterator[str]:
         yield "root privileges are needed"
     yield from room_refusals()
     yield from software_refusals(wanted)
+    yield from library_refusals(wanted["needs"].get("glibc", {}), os.confstr("CS_GNU_LIBC_VERSION") or "")
     yield from wheel_refusals(wanted["pip"], platform.machine())
     yield from package_refusals(packages)
     yield from firewall_refusals(wanted)
@@ -71,6 +72,17 @@ def software_refusals(wanted: Item) -> Iterator[str]:
     for interface in wanted["needs"]["interfaces"]:
         if not re.search(rf"(?m)^\s*{re.escape(interface)}:", text_of("/proc/net/dev")):
             yield f"keepalived.interface is {interface}, and there is no such interface: see `ip link`"
+
+
+def library_refusals(needed: Item, installed: str) -> Iterator[str]:
+    """Check that the uploaded programs can start. `installed` is like `glibc 2.36`."""
+    version = [int(part) for part in re.findall(r"\d+", installed)[:2]]
+    for program, (major, minor) in needed.items():
+        if [major, minor] > version:
+            yield (
+                f"{program} needs glibc {major}.{minor}, and this host has {installed}: use a newer system "
+                "(Debian 13 has 2.41), or build the program on this one"
+            )
 
 
 def wheel_refusals(requirement: str, machine: str) -> Iterator[str]:
