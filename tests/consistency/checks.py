@@ -145,7 +145,8 @@ def _check_operation(
         violation = _violation(Guarantee.READ_YOUR_WRITES, "own write is missing", truth, operation)
         _, accepted = truth.writes.get(operation.missing_write, ("", None))
         return replace(violation, known_since=accepted)
-    if operation.missing is not None:
+    is_pruned = operation.holders is not None and operation.holders <= _absent_nodes(operation, truth)
+    if operation.missing is not None and not is_pruned:
         return _check_missing(operation, own, anyone, truth, limits)
     return _check_block(operation, own, truth, limits) or _check_expiry(operation, own, truth, limits)
 
@@ -279,6 +280,15 @@ def _check_wrong_data(
     yield replace(violation, guarantee=Harm.WRONG_TO_OWN if is_own else Harm.WRONG_TO_OTHERS)
 
 
+def _absent_nodes(operation: Operation, truth: Truth) -> set[str]:
+    """Those that were not in service throughout the call."""
+    return {
+        fault.node
+        for fault in truth.outages
+        if fault.start <= operation.completed and operation.invoked <= fault.end + RETURN_SECONDS
+    }
+
+
 def _check_error(operation: Operation, own: _Seen, truth: Truth) -> Iterator[Violation]:
     """An error is avoidable if a node was in service throughout the call, had its data, and was not behind the client.
     A quorum read needs that many such nodes."""
@@ -288,9 +298,7 @@ def _check_error(operation: Operation, own: _Seen, truth: Truth) -> Iterator[Vio
     }
     if operation.able_nodes is not None:
         nodes &= operation.able_nodes
-    for fault in truth.outages:
-        if fault.start <= operation.completed and operation.invoked <= fault.end + RETURN_SECONDS:
-            nodes.discard(fault.node)
+    nodes -= _absent_nodes(operation, truth)
     if len(nodes) >= operation.needed_nodes:
         lines = (describe(operation, truth), f"{_names(sorted(nodes))} could have served it")
         rule = LOST_SESSION if _has_lost_session(operation, truth) else operation.error

@@ -69,6 +69,8 @@ class Operation:
     """The transport and the cache status, for counterexamples."""
     error: str | None = None
     """Errors are counted, but violate no guarantee."""
+    holders: frozenset[str] | None = None
+    """The nodes that have not pruned what is `missing`, if some have."""
     able_nodes: frozenset[str] | None = None
     """After an error, the nodes that had the data for this call. None: unknown, so all count."""
     needed_nodes: int = 1

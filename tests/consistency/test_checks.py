@@ -56,6 +56,14 @@ def test_a_result_is_not_valid_long_after_the_last_node_has_moved_on(truth: Trut
     assert broken(truth, call(30, missing="2")) == [Guarantee.VALID]
 
 
+def test_old_data_may_be_missing_only_while_no_node_that_keeps_it_is_in_service(truth: Truth) -> None:
+    old = call(30, missing="1", holders=frozenset({"fast"}))
+    assert broken(truth, old) == [Guarantee.VALID]
+    truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 29, 31))
+    assert broken(truth, old) == []
+    assert broken(truth, call(30, missing="1")) == [Guarantee.VALID]
+
+
 def test_a_gateways_death_excuses_only_its_own_clients_and_only_what_it_knew(truth: Truth) -> None:
     truth.gateway_deaths.append(GatewayDeath(3.5, frozenset({"alice"})))
     assert broken(truth, head(3, "3"), head(4, "2")) == [Harm.LOST_WITH_GATEWAY]

@@ -1,27 +1,50 @@
 """IOTA Rebased: checkpoints, objects, and transactions that have just been executed.
 
 Like the real network's clock object, one coin changes in every checkpoint. Its version, and its owner's balance, reveal
-the checkpoint from which a node read them.
+the checkpoint from which a node read them. The pool has an archive node, two pruned ones and one without indexes.
 """
 
 from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
 from typing import cast
 
 from consistency.history import Read
-from consistency.lab.client import Client, Response, block_id
+from consistency.lab.client import CallError, Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload, Write
 from consistency.workload import Run
+from nodegate.common.model import Instant
+from nodegate.tools.lab.rebased_calls import State
 from nodegate.tools.lab.rebased_ledger import GAS_PRICE, Coin, Executed, Ledger, execute, validate_inputs
 from nodegate.tools.lab.rebased_transaction import decode, from_base58, length_prefixed
+from nodegate.tools.lab.server import NodeServer
 
 CLOCK_OWNER = "0x" + "c1" * 32
 GAS_BUDGET = 10_000_000
 """In nanos."""
-NOT_FOUND = ("Verified checkpoint not found", "Could not find the referenced transaction")
+NOT_FOUND = ("Verified checkpoint not found", "Could not find the referenced transaction", "unable to derive")
+
+KEPT_CHECKPOINTS = 60
+"""On a pruned node, which keeps objects for half of them."""
+
+PAGE_SIZE = 8
+CHANGES = {"showEffects": True, "showBalanceChanges": True}
+
+
+def _pruned(state_at: Callable[[Instant], State], now: Instant) -> State:
+    state = state_at(now)
+    return replace(
+        state, lowest=state.height - KEPT_CHECKPOINTS, first_object=state.height - KEPT_CHECKPOINTS // 2
+    )
+
+
+def _unindexed(state_at: Callable[[Instant], State], now: Instant) -> State:
+    return replace(_pruned(state_at, now), first_indexed=None)
 
 
 def _transfer_to_self(coin: Coin) -> bytes:
@@ -40,11 +63,24 @@ class RebasedWorkload(LabWorkload):
     kind = "rebased"
     block_time = 0.25
     max_lateness = 2.0
+    pruning = None
 
     def __init__(self, run: Run) -> None:
         super().__init__(run)
         self._clock_transactions: dict[int, str] = {}  # digests by checkpoint
         self._checkpoints_by_balance: dict[int, int] = {}
+        self._cursors: dict[str, int] = {}  # by client: the checkpoint of its last page's last transaction
+        self._archives: frozenset[str] | None = None  # None while all nodes are alike
+        self._indexed: frozenset[str] | None = None
+
+    async def start_nodes(self) -> Sequence[NodeServer]:
+        nodes = await super().start_nodes()
+        # A lab node has one fault at a time, and these must keep their state under all of them.
+        for node, change in zip(nodes[1:], (_pruned, _pruned, _unindexed), strict=True):
+            node.simulated.state = partial(change, node.simulated.state)
+        self._archives = frozenset({nodes[0].id})
+        self._indexed = frozenset(node.id for node in nodes[:-1])
+        return nodes
 
     @property
     def ledger(self) -> Ledger:
@@ -54,7 +90,17 @@ class RebasedWorkload(LabWorkload):
         return {
             "wallet": (self._latest_number, self._clock_object, self._clock_balance, self._recent_checkpoint),
             "backend": (self._newest_page, self._clock_transaction, self._recent_transaction),
-            "indexer": (self._recent_checkpoint, self._old_checkpoint),
+            "indexer": (
+                self._recent_checkpoint,
+                self._old_checkpoint,
+                self._checkpoint_page,
+                self._old_transaction,
+            ),
+            "explorer": (
+                self._next_transactions,
+                self._transactions_after_shared_cursor,
+                self._newest_transactions,
+            ),
             "sender": (self._latest_number, self._send),
         }
 
@@ -88,11 +134,32 @@ class RebasedWorkload(LabWorkload):
         """The response's document is the call's result, or None if the node has not found it."""
         call = " ".join((method, *(f"{param!s:.12}" for param in params)))
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-        response = await client.request(call, "/", body)
-        error = response.document.get("error")
-        if error is not None and not error["message"].startswith(NOT_FOUND):
-            raise response.fail(f"error {error['code']}")
+        try:
+            response = await client.request(call, "/", body)
+            error = response.document.get("error")
+            if error is not None and not any(text in error["message"] for text in NOT_FOUND):
+                raise response.fail(f"error {error['code']}")
+        except CallError:
+            if method.startswith("iotax_"):
+                client.operations[-1].able_nodes = self._indexed
+            raise
         return Response(response.document.get("result"), response.operation)
+
+    def _lacks(self, response: Response, checkpoint: int, kept: int = KEPT_CHECKPOINTS) -> None:
+        """Record that the response lacks data of a checkpoint, which pruned nodes keep for that many."""
+        response.operation.missing = block_id(checkpoint)
+        if checkpoint <= self.height - kept:
+            response.operation.holders = self._archives
+
+    @contextmanager
+    def _reading(self, client: Client, checkpoint: int, kept: int = KEPT_CHECKPOINTS) -> Iterator[None]:
+        """Around a call for such data: after an error, record that pruned nodes could not have served it."""
+        try:
+            yield
+        except CallError:
+            if checkpoint <= self.height - kept:
+                client.operations[-1].able_nodes = self._archives
+            raise
 
     # Checkpoints
 
@@ -113,10 +180,38 @@ class RebasedWorkload(LabWorkload):
     async def _checkpoint(self, client: Client, number: int) -> None:
         response = await self._call(client, "iota_getCheckpoint", str(number))
         if response.document is None:
-            response.operation.missing = block_id(number)
+            self._lacks(response, number)
             return
         self._show_checkpoint(client, response, Read.CANONICAL, response.document)
         self.expect(response, response.document["sequenceNumber"], str(number))
+
+    async def _checkpoint_page(self, client: Client) -> None:
+        """Often one at the pruned nodes' oldest checkpoint, where they return other checkpoints' transactions."""
+        boundary = self.height - KEPT_CHECKPOINTS - client.random.randint(0, 4)
+        first = max(
+            client.random.choice((boundary, self.old_height(client))),
+            self.first_height - self.history_blocks + 1,
+        )
+        is_descending = (
+            client.random.random() < 0.3 and first - PAGE_SIZE > self.first_height - self.history_blocks
+        )
+        step = -1 if is_descending else 1
+        if first > min(node.simulated.height(self.lab.now()) for node in self.lab.nodes):
+            return  # a node has no page beyond its head, and returns its newest checkpoint instead
+        with self._reading(client, min(first, first + step * (PAGE_SIZE - 1))):
+            response = await self._call(
+                client, "iota_getCheckpoints", str(first - step), PAGE_SIZE, is_descending
+            )
+        page = response.document["data"]
+        for number, found in zip(range(first, first + step * PAGE_SIZE, step), [*page, None], strict=False):
+            if found is None and page and not is_descending:  # it ends at the node's head
+                client.show(response, Read.HEAD, number - 1)
+                return
+            if found is None or found["transactions"][0] != self.ledger.system_digest(number):
+                self._lacks(response, number)
+                return
+            self.expect(response, found["sequenceNumber"], str(number))
+            self.expect_hash(response, "0x" + from_base58(found["digest"]).hex(), number)
 
     def _show_checkpoint(self, client: Client, response: Response, read: Read, found: dict[str, str]) -> None:
         number = int(found["sequenceNumber"])
@@ -147,7 +242,60 @@ class RebasedWorkload(LabWorkload):
         if checkpoint in self._clock_transactions:
             response = await self._transaction(client, self._clock_transactions[checkpoint])
             if response.document is None:
-                response.operation.missing = block_id(checkpoint)
+                self._lacks(response, checkpoint)
+
+    async def _old_transaction(self, client: Client) -> None:
+        checkpoint = self.old_height(client)
+        digest = self.ledger.system_digest(checkpoint)
+        response = await self._call(client, "iota_getTransactionBlock", digest, CHANGES)
+        if "balanceChanges" not in (response.document or {}):
+            self._lacks(response, checkpoint, KEPT_CHECKPOINTS // 2)
+
+    async def _next_transactions(self, client: Client) -> None:
+        """Pages through the clock's transactions, and now and then starts again."""
+        after = self._cursors.get(client.name) if client.random.random() > 0.05 else None
+        await self._transaction_page(client, after)
+
+    async def _transactions_after_shared_cursor(self, client: Client) -> None:
+        if self._cursors:
+            await self._transaction_page(client, max(self._cursors.values()))
+
+    async def _transaction_page(self, client: Client, after: int | None) -> None:
+        cursor = None if after is None else self._clock_transactions[after]
+        query = {"filter": {"FromAddress": CLOCK_OWNER}, "options": CHANGES}
+        first = (after or self.first_height) + 1
+        with self._reading(client, first, KEPT_CHECKPOINTS // 2):
+            response = await self._call(
+                client, "iotax_queryTransactionBlocks", query, cursor, PAGE_SIZE, False
+            )
+        if response.document is None:
+            self._lacks(response, after or first, KEPT_CHECKPOINTS // 2)
+            return
+        page = response.document["data"]
+        if self._is_complete(response, page, range(first, first + len(page))) and page:
+            self._cursors[client.name] = first + len(page) - 1
+            client.show(response, Read.CANONICAL, self._cursors[client.name])
+
+    async def _newest_transactions(self, client: Client) -> None:
+        """The page reaches beyond the pruned nodes' objects."""
+        query = {"filter": {"FromAddress": CLOCK_OWNER}, "options": CHANGES}
+        size = client.random.choice((1, PAGE_SIZE, KEPT_CHECKPOINTS // 2 + 2))
+        with self._reading(client, self.height - size, KEPT_CHECKPOINTS // 2):
+            response = await self._call(client, "iotax_queryTransactionBlocks", query, None, size, True)
+        if page := response.document["data"]:
+            newest = int(page[0]["checkpoint"])
+            client.show(response, Read.HEAD, newest)
+            self._is_complete(response, page, range(newest, max(newest - size, self.first_height), -1))
+
+    def _is_complete(self, response: Response, page: list[dict[str, str]], checkpoints: range) -> bool:
+        expected = [self._clock_transactions.get(each) for each in checkpoints]
+        self.expect(response, [each["digest"] for each in page], expected)
+        lacking = [
+            number for number, each in zip(checkpoints, page, strict=False) if "balanceChanges" not in each
+        ]
+        if lacking:
+            self._lacks(response, min(lacking), KEPT_CHECKPOINTS // 2)
+        return not lacking
 
     async def _send(self, client: Client) -> None:
         owner = "0x" + hashlib.sha256(client.name.encode()).hexdigest()
