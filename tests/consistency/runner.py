@@ -11,6 +11,7 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import product
 from random import Random
 
 import uvloop
@@ -111,6 +112,7 @@ async def run_seed(seed: int, options: Options) -> Result:
         limits = replace(options.limits, ejection=options.limits.ejection + turn_seconds(len(pool.nodes)))
         found += check_ejections(ejections, run.truth, limits, end=end)
         _record_ejected_suspects(run, ejections)
+        _record_late_ejections(run, ejections)
     found += check_reads(history, run.truth, options.limits)
     found += workload.check(options.limits)
     found = [replace(each, seed=seed) for each in found]
@@ -150,6 +152,14 @@ def _record_ejected_suspects(run: Run, ejections: Sequence[Ejection]) -> None:
         if ejection.for_wrong_data and ejection.node in suspects:
             start = ejection.at - UNOBSERVED_SECONDS
             run.truth.faults.append(NodeFault(ejection.node, "ejected", Condition.UNAVAILABLE, start))
+
+
+def _record_late_ejections(run: Run, ejections: Sequence[Ejection]) -> None:
+    """A daemon that is starting may act on a failed probe only after the node has returned, and has served for a moment.
+    The node is then out of service like one that has just died."""
+    for ejection, outage in product(ejections, run.truth.outages):
+        if ejection.node == outage.node and outage.end < ejection.at <= outage.end + 2 * UNOBSERVED_SECONDS:
+            run.truth.faults.append(replace(outage, start=ejection.at, end=ejection.at + UNOBSERVED_SECONDS))
 
 
 async def _run_on_fork(

@@ -292,6 +292,27 @@ async def test_what_one_node_has_shown_is_found_by_the_clients_of_nodes_that_are
                         assert await client.send(call) == directly(first, call), call
 
 
+@pytest.mark.parametrize("is_ejected", [False, True])
+async def test_what_a_dead_node_has_shown_is_found_once_another_one_has_it(is_ejected: bool) -> None:
+    async with still_lab() as lab:
+        nodes = await lab.start(3, "rebased")
+        first = nodes[0]
+        await lab.fault(nodes[2].id, "pruned", milestones=KEPT)
+        async with Gateway(nodes, trusted=True) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            async with clients_of(gateway, [first]) as (client,):
+                for node in nodes[1:]:
+                    await lab.fault(node.id, "late", seconds=3)
+                call = rpc("iota_getTransactionBlock", pay(first))
+                extend(first)
+                expected = directly(first, call)
+                await client.send(rpc("iota_getCheckpoints", None, 1, True))
+                await lab.fault(first.id, "refuse")
+                if is_ejected:
+                    await gateway.until_out(first.id, "refused")
+                assert await client.send(call) == expected
+
+
 async def test_old_data_is_found_while_a_pruned_node_is_the_highest() -> None:
     async with still_lab() as lab:
         nodes, calls = await unequal_pool(lab)

@@ -80,6 +80,9 @@ async def _after_lookup(case: Case) -> Instruction | None:
     if referral.may_be_old and gaps.is_left_to_executor(case) and not is_error(case.text):
         return None
     if referral.needs_heads:
+        # What a retried lookup finds counts as new enough, which holds only if the first node had the client's floor.
+        if any(node.server == referral.server and not node.has_floor for node in case.record.by_floor):
+            return await _after_older(case)
         if instruction := await _ask_highest(case):
             return await history.after_retry(case, instruction)
         if referral.may_be_old and heads.covers_pool(case):

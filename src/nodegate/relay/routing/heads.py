@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 
+from nodegate.haproxy.contract.referrals import Flag
 from nodegate.relay.routing.case import PROBE_INTERVAL, Case, HeadsRound
 
 MAX_ASKED = 8
@@ -53,8 +54,10 @@ async def current_heights(case: Case) -> dict[str, int]:
 
 def _servers(case: Case) -> list[str]:
     """The trusted primaries, those that are known to be ahead first. Other requests share the round, so a node that has
-    failed this one is among them. So is one that was unreachable a moment ago: it may be serving again."""
-    nodes = [node for node in case.record.by_floor if node.is_up and node.is_trusted and node.is_preferred]
+    failed this one is among them. HAProxy's states count, because the guard learns of a node's return a little later."""
+    nodes = [
+        node for node in case.members.values() if node.is_up and node.is_trusted and not node.has(Flag.BACKUP)
+    ]
     start = case.turn % len(nodes) if nodes else 0
     ahead = case.referral.alternatives.split()
     ranked = sorted(nodes[start:] + nodes[:start], key=lambda node: str(node.id) not in ahead)

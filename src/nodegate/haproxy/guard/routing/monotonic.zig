@@ -623,7 +623,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const head = if (shown != null and options.names_head) shown.?.block else null;
     const is_same_everywhere = options.checks_null_only and !is_null;
     const is_pending = options.accepts_pending and !is_null and shown == null;
-    const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and !is_null;
+    // Where a call `may_be_pruned`, the least-pruned node's error is final even if that node is behind.
+    const is_found = !is_null and (!is_error or options.may_be_pruned);
+    const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and is_found;
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
     const has_found_hash = options.is_lookup and shown != null and shown.?.block.hash == 0;
     const is_history = options.may_be_pruned and ((response.is_after_pruned and !is_error) or has_found_hash);
