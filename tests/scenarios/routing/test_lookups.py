@@ -515,14 +515,24 @@ async def test_rebased_objects_transactions_and_checkpoints_are_found_on_the_nod
         ),
     )
 
+    def at(height: int, respond: Callable[[Request], bytes]) -> Callable[[Request], bytes]:
+        head = responding({"result": str(height)})
+        return lambda request: (head if b"getLatestCheckpoint" in request.body else respond)(request)
+
     plain = encoded(rpc("iota_getChainIdentifier"))
     async with pool_of("rebased", plain) as pool:
         await set_heights(pool, HEAD, HEAD, HEAD + 1)
         for call, fields in cases:
             client = await client_of(pool, 0, plain)
-            pool.reset(responding(fields, compact), NULL, FOUND)
+            pool.reset(at(HEAD, responding(fields, compact)), at(HEAD, NULL), at(HEAD + 1, FOUND))
             assert (await pool.call(call, by=client))["result"] == {"status": "0x1"}, call
             assert reached(pool) == [1, 0, 1], call
+
+        # If no node reports its head, the probes' heights count.
+        call, fields = cases[0]
+        client = await client_of(pool, 0, plain)
+        pool.reset(responding(fields, compact), NULL, FOUND)
+        assert (await pool.call(call, by=client))["result"] == {"status": "0x1"}
 
 
 async def test_iri_transactions_that_one_node_does_not_find_are_searched_on_the_node_that_is_ahead() -> None:

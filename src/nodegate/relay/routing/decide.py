@@ -83,9 +83,10 @@ async def _after_lookup(case: Case) -> Instruction | None:
         # What a retried lookup finds counts as new enough, which holds only if the first node had the client's floor.
         if any(node.server == referral.server and not node.has_floor for node in case.record.by_floor):
             return await _after_older(case)
-        if instruction := await _ask_highest(case):
+        is_first_miss = all(each.reason is not RetryReason.BEHIND for each in case.attempts)
+        if is_first_miss and (instruction := await _ask_highest(case)):
             return await history.after_retry(case, instruction)
-        if referral.may_be_old and heads.covers_pool(case):
+        if not is_first_miss and referral.may_be_old and heads.covers_pool(case):
             return None
     if instruction := await history.find_old_item(case):
         return instruction
@@ -95,10 +96,7 @@ async def _after_lookup(case: Case) -> Instruction | None:
 
 
 async def _ask_highest(case: Case) -> Instruction | None:
-    """Only after the first miss."""
-    if case.referral.is_usable or any(each.reason is RetryReason.BEHIND for each in case.attempts):
-        return None
-    server = await heads.highest(case, case.referral.server)
+    server = "" if case.referral.is_usable else await heads.highest(case, case.referral.server)
     return await steps.take(case, Step(RetryReason.BEHIND, Advice(server))) if server else None
 
 
