@@ -6,13 +6,14 @@ and the trace of a nonexistent transaction. This runs once an hour, and is skipp
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, Final
 
 from nodegate.common.model import Scalar
 from nodegate.common.model.node_errors import ACCOUNT_LIMITS, ErrorClass
+from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, boolean, whole_number
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
@@ -87,6 +88,12 @@ def probe_history(
     calls = _calls(options, height)
     if not calls:
         return {}
+    replies = yield from _send(calls, batches=batches)
+    false_zeros = yield from _false_zeros(height, replies, batches=batches)
+    return _learned(options, height, replies, false_zeros)
+
+
+def _send(calls: Sequence[Call], *, batches: bool) -> Conversation[dict[Call, Reply]]:
     replies = None
     if batches:
         (response,) = yield (replace(batch(calls), optional=True),)
@@ -94,10 +101,33 @@ def probe_history(
     if replies is None:
         responses = yield tuple(replace(single(call), optional=True) for call in calls)
         replies = tuple(map(parse_single, calls, responses))
-    return _learned(options, height, dict(zip(calls, replies, strict=True)))
+    return dict(zip(calls, replies, strict=True))
 
 
-def _learned(options: Mapping[str, Scalar], height: int, replies: Mapping[Call, Reply]) -> dict[str, Scalar]:
+def _false_zeros(height: int, replies: Mapping[Call, Reply], *, batches: bool) -> Conversation[set[int]]:
+    """The probed blocks whose state the node has pruned, although it returns a balance of zero for them.
+
+    The probed account may really have been empty then. The account that has received a block's fees was not."""
+    if not _balance(replies.get(_LATEST_STATE)):
+        return set()
+    old = {block: _balance(replies.get(call)) for block, call in _old_states(height).items()}
+    zeros = {block for block, balance in old.items() if balance == 0}
+    if zeros <= {1}:
+        return set()
+    block = hex(max(zeros))
+    header = Call(method=_EARLIEST.method, params=(block, False))
+    miner = dig((yield from _send([header], batches=False))[header].result, "miner")
+    then = now = None
+    if isinstance(miner, str) and miner != _ZERO_ADDRESS:
+        calls = [Call(method=_LATEST_STATE.method, params=(miner, each)) for each in (block, "latest")]
+        then, now = map(_balance, (yield from _send(calls, batches=batches)).values())
+    is_pruned = not then and (now or not any(old.values()))
+    return zeros if is_pruned else set()
+
+
+def _learned(
+    options: Mapping[str, Scalar], height: int, replies: Mapping[Call, Reply], false_zeros: Collection[int]
+) -> dict[str, Scalar]:
     found: dict[str, Scalar] = {_PROBED: True}
     for name, call in _TRACES.items():
         if call in replies and is_conclusive(replies[call]):
@@ -110,7 +140,9 @@ def _learned(options: Mapping[str, Scalar], height: int, replies: Mapping[Call, 
     if _LATEST_STATE in replies and ARCHIVE not in capabilities and _has_state(replies[_LATEST_STATE]):
         old = {block: replies[call] for block, call in _old_states(height).items() if call in replies}
         pruned_depths = [
-            height - block for block, reply in old.items() if not _has_state(reply) and is_conclusive(reply)
+            height - block
+            for block, reply in old.items()
+            if block in false_zeros or (not _has_state(reply) and is_conclusive(reply))
         ]
         if pruned_depths:
             found |= {ARCHIVE: False, _PRUNED_DEPTH: min(pruned_depths)}
@@ -234,7 +266,11 @@ def _class_of(reply: Reply) -> ErrorClass | None:
 
 
 def _has_state(reply: Reply) -> bool:
-    return optional_quantity(reply.result) is not None
+    return _balance(reply) is not None
+
+
+def _balance(reply: Reply | None) -> int | None:
+    return None if reply is None else optional_quantity(reply.result)
 
 
 def _number_of(reply: Reply | None) -> int | None:

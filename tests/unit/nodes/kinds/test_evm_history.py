@@ -216,3 +216,43 @@ def test_a_young_chain_needs_fewer_probes_for_old_state() -> None:
 @pytest.mark.parametrize(("height", "asks"), [(200, False), (201, True)])
 def test_a_chains_history_is_probed_once_it_has_one(height: int, asks: bool) -> None:
     assert bool(evm_history._calls({}, height)) is asks
+
+
+def with_zeros_before(
+    first: int, *, is_pruned: bool, miner: str = "0x" + "fe" * 20
+) -> Callable[[Question], Answer]:
+    """Balances before block `first` are zero: all of them if the node `is_pruned`, and otherwise the zero address's."""
+
+    def respond(question: Question) -> Answer:
+        calls = json.loads(question.body)
+        plain = json.loads(replied(question, with_state_since(0, {})).body)
+        for call, reply in zip(
+            *(each if isinstance(each, list) else [each] for each in (calls, plain)), strict=True
+        ):
+            if call["method"] == "eth_getBlockByNumber":
+                reply["result"]["miner"] = miner
+            elif call["method"] == "eth_getBalance":
+                account, block = call["params"]
+                is_old = block != "latest" and int(block, 16) < first
+                reply["result"] = "0x0" if is_old and (is_pruned or int(account, 16) == 0) else "0x5"
+        return Answer(status=200, body=json.dumps(plain).encode(), duration=Seconds(0.01))
+
+    return respond
+
+
+@pytest.mark.parametrize(
+    ("node", "pruned"),
+    [
+        (with_zeros_before(HEAD - 128, is_pruned=True), HEAD - 200),
+        (with_zeros_before(HEAD - 90_000, is_pruned=True), HEAD - 110_000),
+        (with_zeros_before(HEAD - 128, is_pruned=True, miner="0x" + "00" * 20), HEAD - 200),
+        (with_zeros_before(HEAD - 128, is_pruned=False), 0),
+        (with_zeros_before(HEAD - 90_000, is_pruned=False, miner="0x" + "00" * 20), 0),
+        (with_zeros_before(2, is_pruned=False), 0),
+    ],
+)
+def test_a_node_that_returns_zero_for_old_state_is_no_archive_node(
+    node: Callable[[Question], Answer], pruned: int
+) -> None:
+    reading, _, _ = probed(with_state_since(0, {}), node)
+    assert (reading.pruned, "archive" in reading.features) == (pruned, pruned == 0)
