@@ -134,7 +134,9 @@ class Disputes:
             results = {label: each for label, each in zip(nodes, responses, strict=True) if each is not None}
             if not verdict.parties <= results.keys():
                 return False, None
-            return True, await cache_rulings.settle(dispute.query, dispute.span.last, results, nodes)
+            return True, await cache_rulings.settle(
+                dispute.query, dispute.span.last, results, nodes, state.differences
+            )
         finally:
             await client.close()
 

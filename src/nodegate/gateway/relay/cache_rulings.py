@@ -8,6 +8,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from itertools import combinations, permutations
 from typing import Any, NamedTuple
 
 import msgspec
@@ -15,6 +16,7 @@ import msgspec
 from nodegate.common.errors import Malformed
 from nodegate.common.model.trust import Trust
 from nodegate.nodes.kinds import evm_proofs
+from nodegate.nodes.kinds.differences import Differences
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.cache import evidence, logs, roots
 from nodegate.relay.cache.calls import is_empty
@@ -34,9 +36,10 @@ class Ruling(NamedTuple):
 
 
 async def settle(
-    query: Query, height: int, results: Mapping[str, bytes], nodes: Mapping[str, Fetch]
+    query: Query, height: int, results: Mapping[str, bytes], nodes: Mapping[str, Fetch], known: Differences
 ) -> Ruling | None:
-    """Judge the `nodes`' `results` of a query about the block at `height`. None if they agree."""
+    """Judge the `nodes`' `results` of a query about the block at `height`. None if they agree, apart from missing
+    fields and the `known` differences of correct nodes."""
     if len(set(results.values())) == 1:
         return None
     if query.method == logs.METHOD and (lacking := await _lacking_logs(query, results, nodes)):
@@ -45,29 +48,33 @@ async def settle(
         matches = {
             node: await roots.check(query.method, height, results[node], nodes[node]) for node in results
         }
-        if failing := _failing(matches):
+        if failing := await asyncio.to_thread(_failing, query, results, matches, known):
             return Ruling(failing, "the block's hashes")
-    votes = await asyncio.to_thread(_votes, query, results)
-    if len(set(votes.values())) == 1:
+    votes = await asyncio.to_thread(_votes, query, results, known)
+    if not votes:
         return None
     winner = Trust().elect(votes)
     if winner is None:
         return Ruling()
     wrong = frozenset(node for node, vote in votes.items() if vote != winner)
     # Nodes that were restored from one snapshot share its gaps.
-    if await asyncio.to_thread(_has_less, results[winner], [results[node] for node in wrong]):
+    others = [results[node] for node in wrong]
+    if await asyncio.to_thread(_has_less, results[winner], others):
+        return Ruling()
+    may_lack_items = "transactions" in known.varying and query.method in {logs.METHOD, roots.RECEIPTS}
+    if may_lack_items and await asyncio.to_thread(_has_less, max(others, key=len), [results[winner]]):
         return Ruling()
     return Ruling(wrong, "the other nodes")
 
 
-def _votes(query: Query, results: Mapping[str, bytes]) -> dict[str, str]:
-    """For each node, the first one with the same result. Fields that node software may format differently do not count."""
-    return {
-        node: next(
-            other for other in results if evidence.is_same(query, results[other], result, in_essence=True)
-        )
-        for node, result in results.items()
-    }
+def _votes(query: Query, results: Mapping[str, bytes], known: Differences) -> dict[str, str]:
+    """For each node, the first one that contradicts the same nodes. One that contradicts none has no vote."""
+    rivals: dict[str, set[str]] = {}
+    for one, other in combinations(results, 2):
+        if evidence.contradicts(query, results[one], results[other], known):
+            rivals.setdefault(one, set()).add(other)
+            rivals.setdefault(other, set()).add(one)
+    return {node: next(other for other in rivals if rivals[other] == own) for node, own in rivals.items()}
 
 
 def _has_less(result: bytes, others: Collection[bytes]) -> bool:
@@ -82,11 +89,16 @@ def _length(result: bytes) -> int:
     return len(items) if isinstance(items, list) else 0
 
 
-def _failing(matches: Mapping[str, roots.Matches]) -> frozenset[str]:
-    """The nodes whose copy fails a check that another copy passes."""
-    passed = [part for part in Part if any(each.get(part) for each in matches.values())]
+def _failing(
+    query: Query, results: Mapping[str, bytes], matches: Mapping[str, roots.Matches], known: Differences
+) -> frozenset[str]:
+    """The nodes whose copy fails a check, and contradicts a copy that passes it. A copy that merely lacks a hashed
+    field fails too, but cannot be checked."""
     return frozenset(
-        node for node, each in matches.items() if any(each.get(part) is False for part in passed)
+        node
+        for node, other in permutations(matches, 2)
+        if any(matches[node].get(part) is False and matches[other].get(part) for part in Part)
+        and evidence.contradicts(query, results[node], results[other], known, evm_proofs.HASHED_FIELDS)
     )
 
 

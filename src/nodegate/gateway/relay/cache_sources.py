@@ -116,6 +116,7 @@ def pool_state(
         jsonrpc_1=policy.body.jsonrpc_1,
         has_third_parties=any(node.is_third_party for node in nodes),
         usual_paths=_usual_paths(policy.kind, facts.settings.pool(pool).upstream_path or ""),
+        chain=(view and view.chain) or "",
     )
 
 

@@ -164,6 +164,12 @@ _TRANSACTIONS: Final = {
     3: (*_DYNAMIC_FEE, "maxFeePerBlobGas", "blobVersionedHashes"),  # EIP-4844
     4: (*_DYNAMIC_FEE, "authorizationList"),  # EIP-7702
 }
+HASHED_FIELDS: Final = frozenset(HEADER_FIELDS).union(
+    *_TRANSACTIONS.values(),
+    ("hash", "type", "v", "r", "s", "yParity", "transactions", "withdrawals"),
+    ("root", "status", "cumulativeGasUsed", "logs", "address", "topics", "data"),
+)
+"""Of blocks, transactions, receipts and logs."""
 _DATA_FIELDS: Final = (
     "address", "blockAccessListHash", "data", "extraData", "input", "logsBloom", "miner", "mixHash",
     "parentBeaconBlockRoot", "parentHash", "receiptsRoot", "requestsHash", "root", "sha3Uncles", "stateRoot",

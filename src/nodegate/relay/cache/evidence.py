@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Set
 from itertools import repeat
 from typing import Any
 
 import msgspec
 from msgspec import Raw
 
+from nodegate.nodes.kinds.differences import Differences, normal
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import Item
@@ -35,7 +36,7 @@ _DOCUMENT_HEADERS = ("content-type", "eth-")
 _RECORD_IDS = frozenset({"hash", "transactionHash", "digest"})
 """An object with one of these is a block, checkpoint, transaction, receipt or log. Node software adds its own fields to them."""
 
-_ESSENTIAL = frozenset(
+ESSENTIAL = frozenset(
     {
         "transactions",
         "withdrawals",
@@ -53,8 +54,9 @@ _ESSENTIAL = frozenset(
 )
 """The fields of such an object that no node software leaves out."""
 
-_NOT_COMPARED = frozenset({"size", "totalDifficulty", "validatorSignature"})
-"""The fields of such an object in which correct nodes differ."""
+_Object = Mapping[str, Any]
+_Compared = Callable[[str, _Object, _Object], set[str]]
+"""Selects the fields in which two objects must be equal. It gets the name of the field that contains them."""
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,9 +93,41 @@ def is_comparable(method: str) -> bool:
     return _EXECUTES.search(method) is None
 
 
-def is_same(query: Query, first: Buffer, second: Buffer, *, in_essence: bool = False) -> bool:
-    """Whether two results of `query` have the same meaning. Of a beacon node's JSON, only `data` counts.
-    `in_essence`: of blocks, transactions, receipts and logs, only the fields that all node software has."""
+def is_same(query: Query, first: Buffer, second: Buffer, known: Differences) -> bool:
+    """Whether one result of `query` can replace the other. `known` are the differences of the chain's correct nodes."""
+
+    def compared(parent: str, one: _Object, other: _Object) -> set[str]:
+        names = {*one, *other}
+        if names & _RECORD_IDS:
+            common = _common_names(one, other)
+            names = common | (names & ESSENTIAL)
+            if all(any(each.get(name) for name in known.alternatives) for each in (one, other)):
+                names -= known.alternatives - common
+        return {name for name in names if not known.is_cosmetic(parent, name)}
+
+    return _is_equivalent(query, first, second, compared)
+
+
+def contradicts(
+    query: Query, first: Buffer, second: Buffer, known: Differences, fields: Set[str] = ESSENTIAL
+) -> bool:
+    """Whether one of two results must be wrong. Of blocks, transactions, receipts and logs, only these `fields` count."""
+
+    def compared(parent: str, one: _Object, other: _Object) -> set[str]:
+        names = _common_names(one, other)
+        if not _RECORD_IDS.isdisjoint({*one, *other}):
+            names = {name for name in names & fields if normal(one[name]) != normal(other[name])}
+        return {name for name in names if not known.proves_nothing(parent, name)}
+
+    return not _is_equivalent(query, first, second, compared)
+
+
+def _common_names(one: _Object, other: _Object) -> set[str]:
+    return {name for name, value in one.items() if value is not None and other.get(name) is not None}
+
+
+def _is_equivalent(query: Query, first: Buffer, second: Buffer, compared: _Compared) -> bool:
+    """Of a beacon node's JSON, only `data` counts."""
     if query.target:
         first = unpack_document(first)[1]
         second = unpack_document(second)[1]
@@ -103,27 +137,24 @@ def is_same(query: Query, first: Buffer, second: Buffer, *, in_essence: bool = F
         values = [msgspec.json.decode(each) for each in (first, second)]
         if query.target:
             values = [each["data"] for each in values]
-        return _is_equivalent(values[0], values[1], in_essence)
+        return _are_equal(values[0], values[1], "", compared)
     except (ValueError, RecursionError, KeyError, TypeError):
         return False
 
 
-def _is_equivalent(first: Any, second: Any, in_essence: bool) -> bool:
+def _are_equal(first: Any, second: Any, parent: str, compared: _Compared) -> bool:
     if first == second:
         return True
     if isinstance(first, str) and isinstance(second, str):
         return first.startswith("0x") and first.lower() == second.lower()
     if isinstance(first, list) and isinstance(second, list):
-        return len(first) == len(second) and all(map(_is_equivalent, first, second, repeat(in_essence)))
+        return len(first) == len(second) and all(
+            map(_are_equal, first, second, repeat(parent), repeat(compared))
+        )
     if not isinstance(first, dict) or not isinstance(second, dict):
         return False
-    names = first.keys() | second.keys()
-    if names & _RECORD_IDS and in_essence:
-        names &= _ESSENTIAL
-    elif names & _RECORD_IDS:
-        common = {name for name in names if first.get(name) is not None and second.get(name) is not None}
-        names = (common - _NOT_COMPARED) | (names & _ESSENTIAL)
-    return all(_is_equivalent(first.get(name), second.get(name), in_essence) for name in names)
+    names = compared(parent, first, second)
+    return all(_are_equal(first.get(name), second.get(name), name, compared) for name in names)
 
 
 # Logs
@@ -140,11 +171,11 @@ def widened(span: Span, count: int, retained: Span) -> Span:
     return Span(max(retained.first, span.first - margin), min(retained.last, span.last + margin))
 
 
-def confirms_complete(query: Query, span: Span, result: bytes, wider: bytes) -> bool:
+def confirms_complete(query: Query, span: Span, result: bytes, wider: bytes, known: Differences) -> bool:
     """Whether another node's logs for a `wider` range prove the `result` for `span`. They must be the same in that span
     and have more outside it, which shows that the node's limit is higher."""
     inside, has_more = logs_within(span, wider)
-    return has_more and is_same(query, result, inside)
+    return has_more and is_same(query, result, inside, known)
 
 
 def logs_within(span: Span, wider: bytes) -> tuple[bytes, bool]:

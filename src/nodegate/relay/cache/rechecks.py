@@ -89,4 +89,6 @@ class Rechecks:
         has_logs = query.method == LOGS and span is not None
         if result is None or (is_empty(result) and not has_logs):
             return False
-        return result != value and not await asyncio.to_thread(evidence.is_same, query, value, result)
+        return result != value and not await asyncio.to_thread(
+            evidence.is_same, query, value, result, cache.state.differences
+        )

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from nodegate.common.model import BlockRef
+from nodegate.nodes.kinds.differences import Differences, differences_of
 from nodegate.relay.cache.calls import MethodRules
 from nodegate.relay.cache.logs import METHOD as LOGS
 from nodegate.relay.cache.logs import Span
@@ -89,6 +90,11 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     jsonrpc_1: bool = False
     has_third_parties: bool = False
     usual_paths: frozenset[str] | None = None
+    chain: str = ""
+
+    @property
+    def differences(self) -> Differences:
+        return differences_of(self.kind, self.chain)
 
     def path_of(self, target: str) -> str:
         """`Query.path` for a call to this path and query."""

@@ -13,6 +13,7 @@ from enum import Enum, auto
 import msgspec
 
 from nodegate.common.offload import offload
+from nodegate.nodes.kinds.differences import Differences
 from nodegate.relay.cache import evidence, logs
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES
 from nodegate.relay.cache.evidence import Query
@@ -118,7 +119,7 @@ class Witnesses:
         agreements = []
         for candidate, response in zip(candidates, responses, strict=True):
             other = None if response.result is None else bytes(response.result)
-            agreements.append(await self._compare(candidate, other))
+            agreements.append(await self._compare(cache, candidate, other))
         return agreements
 
     async def _ask_alone(self, cache: PoolCache, node: str, candidate: Candidate) -> Testimony:
@@ -131,23 +132,23 @@ class Witnesses:
             query = query.for_span(evidence.widened(candidate.span, candidate.log_count, retained))
         async with self._slots[node]:
             other = await self._nodes.fetch(cache.name, cache.state, node, query, candidate.entry.value)
-            return await self._compare(candidate, other)
+            return await self._compare(cache, candidate, other)
 
-    async def _compare(self, candidate: Candidate, other: bytes | None) -> Testimony:
+    async def _compare(self, cache: PoolCache, candidate: Candidate, other: bytes | None) -> Testimony:
         if other is None:
             return Testimony.NO_RESULT
         if other == candidate.entry.value and not evidence.may_be_truncated(candidate.log_count):
             return Testimony.CONFIRMS
         async with self._comparing:
-            return await offload(len(other), _testimony, candidate, other)
+            return await offload(len(other), _testimony, candidate, other, cache.state.differences)
 
 
-def _testimony(candidate: Candidate, other: bytes) -> Testimony:
+def _testimony(candidate: Candidate, other: bytes, known: Differences) -> Testimony:
     query = candidate.query
     value = candidate.entry.value
     if not evidence.may_be_truncated(candidate.log_count):
-        return Testimony.CONFIRMS if evidence.is_same(query, value, other) else Testimony.DIFFERS
-    if evidence.confirms_complete(query, candidate.span, value, other):
+        return Testimony.CONFIRMS if evidence.is_same(query, value, other, known) else Testimony.DIFFERS
+    if evidence.confirms_complete(query, candidate.span, value, other, known):
         return Testimony.CONFIRMS
     inside, _ = evidence.logs_within(candidate.span, other)
-    return Testimony.INCONCLUSIVE if evidence.is_same(query, value, inside) else Testimony.DIFFERS
+    return Testimony.INCONCLUSIVE if evidence.is_same(query, value, inside, known) else Testimony.DIFFERS

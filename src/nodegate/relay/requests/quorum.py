@@ -15,6 +15,7 @@ from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
+from nodegate.nodes.kinds.differences import differences_of
 from nodegate.relay.announcements import announce_block, sessions_of
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.fan_out import fan_out
@@ -67,6 +68,7 @@ class _Round:
 
     needed: int
     trust: Trust
+    cosmetic: frozenset[str]
     groups: dict[bytes, list[str]] = field(default_factory=dict)
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
     picks: dict[str, str] = field(default_factory=dict)
@@ -161,11 +163,12 @@ async def _decide(
     """The last round of votes, and the newest block that its winner may show. Raises OverBudget."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
     at_latest = is_evm and reads_latest(call)
+    cosmetic = differences_of("evm").cosmetic if is_evm else frozenset()
     floor = floor_of(sender.request)
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
     picks = await _picks(sender, decision, members, 2 * needed - 1 + SPARE_NODES)
-    votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
+    votes = await _vote(sender, decision, call.text, _Round(needed, members.trust, cosmetic), picks)
     decision = decision.without_cost()
     voters = list(votes.picks.values())
     for repeat in range(MAX_REPEATS):
@@ -180,7 +183,7 @@ async def _decide(
         if repeat and not members.trust.owners:
             wanted = max(needed, sum(head.height >= floor for head in heads.values()))
         repeated, able = _at_common_block(call, heads, wanted) or (call, picks)
-        votes = await _vote(sender, decision, repeated.text, _Round(needed, members.trust), able)
+        votes = await _vote(sender, decision, repeated.text, _Round(needed, members.trust, cosmetic), able)
         if len(set(heads.values())) <= 1:  # no new block or reorg explains a further disagreement
             break
     if votes.winner is None or not is_evm:
@@ -288,6 +291,6 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
     if vote is None:
         with sender.reservation.budget.reserve(sender.reservation.client) as parsed:
             await parsed.grow(parsed_size(response.body))
-            vote = await asyncio.to_thread(vote_of, response.body)
+            vote = await asyncio.to_thread(vote_of, response.body, votes.cosmetic)
     if vote is not None:
         votes.add(node, pick, vote, response)

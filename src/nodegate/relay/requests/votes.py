@@ -4,23 +4,21 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
+from functools import partial
 from typing import Any
 
 from nodegate.common.model import BlockRef
 from nodegate.relay.block_ids import LATEST, PENDING, parse_block
 from nodegate.relay.jsonrpc import Call
 
-NOT_COMPARED = frozenset({"totalDifficulty", "yParity", "blockTimestamp", "author", "sealFields"})
-"""Fields of blocks, transactions and logs that only some node software returns."""
 
-
-def vote_of(body: bytes | bytearray) -> bytes | None:
+def vote_of(body: bytes | bytearray, cosmetic: Set[str] = frozenset()) -> bytes | None:
     """A digest that is equal for responses with the same meaning; None unless `body` is a JSON-RPC response.
 
-    Formatting, the order of fields and null fields do not matter. Nor does an error's wording, if it has data."""
+    Formatting, the order of fields, and null or `cosmetic` fields do not matter. Nor does an error's wording, if it has data."""
     try:
-        response = json.loads(body, object_pairs_hook=_comparable_fields)
+        response = json.loads(body, object_pairs_hook=partial(_comparable_fields, cosmetic))
         if not isinstance(response, dict) or not response.keys() & {"jsonrpc", "id"}:
             return None
         response.pop("jsonrpc", None)  # JSON-RPC 1.0 has none
@@ -31,11 +29,11 @@ def vote_of(body: bytes | bytearray) -> bytes | None:
         return None
 
 
-def _comparable_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _comparable_fields(cosmetic: Set[str], pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     # A client's parser may take another one of two equal fields than this one does.
     if len(fields := dict(pairs)) != len(pairs):
         raise ValueError("duplicate field")
-    return {name: value for name, value in fields.items() if value is not None and name not in NOT_COMPARED}
+    return {name: value for name, value in fields.items() if value is not None and name not in cosmetic}
 
 
 def reads_latest(call: Call) -> bool:

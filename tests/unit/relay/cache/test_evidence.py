@@ -9,9 +9,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.relay.cache.evidence import Query, confirms_complete, is_same, transaction_count, widened
+from nodegate.nodes.kinds.differences import differences_of
+from nodegate.relay.cache.evidence import (
+    Query,
+    confirms_complete,
+    contradicts,
+    is_same,
+    transaction_count,
+    widened,
+)
 from nodegate.relay.cache.logs import Span
 
+EVM = differences_of("evm", "1")
 QUERY = Query(method="eth_call")
 LOG = {"transactionHash": "0xaa", "address": "0xab", "topics": ["0x01"], "data": "0x"}
 RECEIPT = {"transactionHash": "0xaa", "status": "0x1", "to": None, "logs": [LOG]}
@@ -28,6 +37,8 @@ def encoded(value: Any) -> bytes:
         (RECEIPT, {**RECEIPT, "logs": [{**LOG, "blockTimestamp": "0x5", "address": "0xAB"}]}, True),
         (RECEIPT, {name: value for name, value in RECEIPT.items() if name != "to"}, True),
         ({"hash": "0x1", "size": "0x200"}, {"hash": "0x1", "size": "0x203"}, True),
+        (RECEIPT, {**RECEIPT, "status": None, "root": "0x07"}, True),
+        (RECEIPT, {**RECEIPT, "status": None}, False),
         (RECEIPT, {**RECEIPT, "logs": []}, False),
         (RECEIPT, {**RECEIPT, "logs": None}, False),
         (RECEIPT, {**RECEIPT, "status": "0x0"}, False),
@@ -38,14 +49,27 @@ def encoded(value: Any) -> bytes:
     ],
 )
 def test_only_differences_in_meaning_count(first: Any, second: Any, same: bool) -> None:
-    assert is_same(QUERY, encoded(first), encoded(second)) == same
-    assert is_same(QUERY, encoded(second), encoded(first)) == same
+    assert is_same(QUERY, encoded(first), encoded(second), EVM) == same
+    assert is_same(QUERY, encoded(second), encoded(first), EVM) == same
+
+
+def test_cosmos_nodes_differ_in_events_but_not_in_a_transactions_code() -> None:
+    def results(code: int = 0, value: str = "5", *, index: bool = True) -> bytes:
+        events = [{"type": "transfer", "attributes": [{"key": "amount", "value": value, "index": index}]}]
+        return encoded({"height": "7", "txs_results": [{"code": code, "events": events}]})
+
+    known = differences_of("cometbft")
+    assert is_same(QUERY, results(), results(index=False), known)
+    assert not is_same(QUERY, results(), results(value="6"), known)
+    assert not contradicts(QUERY, results(), results(value="6"), known)
+    assert contradicts(QUERY, results(), results(code=1), known)
 
 
 @given(st.binary(), st.binary())
 def test_arbitrary_results_raise_nothing(first: bytes, second: bytes) -> None:
-    is_same(QUERY, first, second)
-    confirms_complete(QUERY, Span(1, 2), first, second)
+    is_same(QUERY, first, second, EVM)
+    contradicts(QUERY, first, second, EVM)
+    confirms_complete(QUERY, Span(1, 2), first, second, EVM)
     transaction_count(first)
 
 
@@ -61,7 +85,7 @@ def test_a_wider_range_never_confirms_truncated_logs(
 
     result = logs_in(span)[:limit]
     wider = logs_in(widened(span, len(result) or 1, Span(0, 40)))[:limit]
-    is_confirmed = confirms_complete(QUERY, span, encoded(result), encoded(wider))
+    is_confirmed = confirms_complete(QUERY, span, encoded(result), encoded(wider), EVM)
     assert result == logs_in(span) or not is_confirmed
     assert is_confirmed or not len(result) < len(wider) < limit
 

@@ -9,6 +9,7 @@ import pytest
 from eth_utils import keccak
 
 from nodegate.gateway.relay.cache_rulings import Ruling, settle
+from nodegate.nodes.kinds.differences import differences_of
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.roots import MAX_FAILURES, ChainChecks, block_query
 from support.nodes.hashed_chain import HashedChain, HashedNode, truncated
@@ -76,10 +77,12 @@ async def test_an_empty_block_does_not_show_that_a_chain_has_ethereums_roots() -
     assert await accepts(checks, FULL, node_with(FULL, hashed_differently))
 
 
-async def ruling_on(query: Query, *nodes: HashedNode) -> Ruling | None:
+async def ruling_on(query: Query, *nodes: HashedNode, chain: str = "1") -> Ruling | None:
     named = dict(zip("abc", nodes, strict=False))
     results = {name: await node.fetch(query) for name, node in named.items()}
-    return await settle(query, 2, results, {name: node.fetch for name, node in named.items()})
+    return await settle(
+        query, 2, results, {name: node.fetch for name, node in named.items()}, differences_of("evm", chain)
+    )
 
 
 @pytest.mark.parametrize(
@@ -120,3 +123,44 @@ async def test_a_node_that_ignores_the_filter_convicts_nobody() -> None:
 async def test_a_difference_in_format_is_no_dispute() -> None:
     padded = node_with(FULL, lambda block: {**block, "difficulty": "0x00"})
     assert await ruling_on(FULL, padded, node_with(FULL, intact), node_with(FULL, intact)) is None
+
+
+def without(name: str) -> Fault:
+    return lambda items: [{key: value for key, value in each.items() if key != name} for each in items]
+
+
+def with_state_roots(receipts: list[Any]) -> list[Any]:
+    return [{**each, "root": "0x" + "07" * 32} for each in without("status")(receipts)]
+
+
+@pytest.mark.parametrize("fault", [with_state_roots, without("cumulativeGasUsed"), without("logsBloom")])
+@pytest.mark.parametrize("others", [1, 2])
+async def test_a_copy_that_lacks_a_hashed_field_proves_nothing(fault: Fault, others: int) -> None:
+    for rare, common in ((fault, intact), (intact, fault)):
+        nodes = [node_with(RECEIPTS, each) for each in (rare, *[common] * others)]
+        assert await ruling_on(RECEIPTS, *nodes) is None
+
+
+async def test_a_copy_that_lacks_a_field_does_not_break_a_tie_in_it() -> None:
+    def from_(sender: str) -> Fault:
+        return lambda receipts: [{**each, "from": sender} for each in receipts]
+
+    nodes = [node_with(RECEIPTS, each) for each in (intact, from_("0x01"), from_("0x02"))]
+    assert await ruling_on(RECEIPTS, *nodes) == Ruling()
+
+
+@pytest.mark.parametrize(
+    ("chain", "ruling"), [("137", None), ("1", Ruling(frozenset("a"), "the block's hashes"))]
+)
+async def test_only_on_polygon_may_a_header_have_another_miner(chain: str, ruling: Ruling | None) -> None:
+    erigon = node_with(FULL, lambda block: {**block, "miner": "0x" + "51" * 20})
+    assert await ruling_on(FULL, erigon, node_with(FULL, intact), chain=chain) == ruling
+
+
+@pytest.mark.parametrize(("chain", "wrong"), [("137", ""), ("1", "a")])
+async def test_only_on_polygon_may_a_node_lack_the_majoritys_system_logs(chain: str, wrong: str) -> None:
+    def with_system_log(logs: list[Any]) -> list[Any]:
+        return [*logs, {**logs[-1], "address": "0x" + "10" * 20}]
+
+    nodes = [node_with(LOGS, each) for each in (intact, with_system_log, with_system_log)]
+    assert (await ruling_on(LOGS, *nodes, chain=chain)).wrong == set(wrong)

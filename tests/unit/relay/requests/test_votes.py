@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nodegate.nodes.kinds.differences import differences_of
 from nodegate.relay.jsonrpc import Call, parse_call
 from nodegate.relay.requests.votes import at_block, reads_latest, vote_of
 
@@ -18,7 +19,9 @@ def test_responses_of_different_node_software_agree() -> None:
     other = (
         b'{ "result": {"hash": "0x1", "yParity": "0x0", "to": null, "logs": []},\n"id": 1, "jsonrpc": "2.0" }'
     )
-    assert vote(result={"logs": [], "hash": "0x1"}) == vote_of(other) is not None
+    assert (
+        vote(result={"logs": [], "hash": "0x1"}) == vote_of(other, differences_of("evm").cosmetic) is not None
+    )
 
 
 def test_responses_with_another_meaning_do_not() -> None:
