@@ -163,7 +163,7 @@ class Evidence:
 
     Logs and receipts: `items` has a digest of each, and `indexed` the same for `SpotCheck.indexed`. `in_bloom` says
     whether the block's bloom covers the logs; None without a usable bloom. State: `latest` is the same balance at the
-    node's head, None if that moved meanwhile."""
+    node's head, None if that moved meanwhile. A receipt also has a digest of each of the compared `fields` that it has."""
 
     digest: str | None
     summary: str
@@ -172,6 +172,7 @@ class Evidence:
     indexed: frozenset[str] | None = None
     in_bloom: bool | None = None
     latest: LatestState | None = None
+    fields: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

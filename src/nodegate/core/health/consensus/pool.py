@@ -294,6 +294,7 @@ class PoolState:
         results += votes.compare_finality(sound, heads, planned.unit, trust)
         compared: list[votes.Result] = []
         if spot is not None:
+            responses = samples.without_unlisted_receipts(spot.activity, reports, responses)
             indexed = next((each for each in self.indexed if each.sample == spot.indexed), None)
             lost = indexed.lost_by(responses) if indexed else set()
             compared += spot_checks.compare(spot, responses, self.disputes.ejected, lost, trust)

@@ -87,6 +87,19 @@ def _confirmed(copies: Mapping[str, BlockSample], trust: Trust) -> BlockSample:
     return replace(sample, bloom=bloom, account=account or sample.account, transaction=transaction)
 
 
+def without_unlisted_receipts(
+    sample: BlockSample, reports: Mapping[str, BlockReport], responses: Mapping[str, Mapping[Check, Evidence]]
+) -> dict[str, Mapping[Check, Evidence]]:
+    """A node whose block lists other transactions may lack this one's receipt: it could be a system transaction."""
+    checked = dict(responses)
+    for name, by_check in responses.items():
+        own = reports[name].samples.get(sample.block.height, sample)
+        is_missing = Check.RECEIPT in by_check and not by_check[Check.RECEIPT].items
+        if is_missing and own.transaction != sample.transaction:
+            checked[name] = {check: each for check, each in by_check.items() if check is not Check.RECEIPT}
+    return checked
+
+
 def activity_of(sample: BlockSample) -> tuple[bool, bool]:
     """Sort key: a block with logs shows most about a node, then one with a transaction."""
     return bool(sample.bloom), sample.transaction is not None

@@ -86,8 +86,14 @@ class _Comparison:
             return passed._replace(mismatch=mismatch, may_be_late=not has_lost_data)
         if self.values[name] == self.winner or not (rivals := self._rivals(name)):
             return passed
-        difference = f"{self._subject} {contrast_of(name, self.values, self.shown, self.winner)}"
         is_implausible = own.plausibility < self.best
+        if (
+            self.check is Check.RECEIPT
+            and not is_implausible
+            and not any(_fields_conflict(own, rival) for rival in rivals)
+        ):
+            return passed
+        difference = f"{self._subject} {contrast_of(name, self.values, self.shown, self.winner)}"
         is_decided = self.winner is not None or is_implausible
         if self.check is Check.STATE and not is_implausible:
             if not any(_states_conflict(own, rival, block) for rival in rivals):
@@ -135,6 +141,11 @@ def _is_refuted(own: Evidence, rival: Evidence, is_majority: bool) -> bool:
     if own.items < rival.items:
         return is_majority and not (own.in_bloom and rival.in_bloom is False)
     return True
+
+
+def _fields_conflict(own: Evidence, rival: Evidence) -> bool:
+    """A field that one of them lacks proves nothing."""
+    return any(rival.fields.get(name, value) != value for name, value in own.fields.items())
 
 
 def _has_less(own: Evidence, rival: Evidence) -> bool:

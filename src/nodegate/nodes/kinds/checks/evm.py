@@ -26,6 +26,7 @@ from nodegate.common.model import (
 from nodegate.common.model.blooms import bloom_of, entries_of, lacks_logs, parse_bloom
 from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.differences import Differences, differences_of
 from nodegate.nodes.kinds.evm_proofs import header_matches
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
@@ -156,7 +157,7 @@ def _activity(
     receipt = None
     if receipts and receipts[0].error is None:
         receipt = receipts[0].result
-        found[Check.RECEIPT] = _receipt(receipt)
+        found[Check.RECEIPT] = _receipt(receipt, differences_of("evm", reading.chain or ""))
     # A range, not the block's hash: only a range uses the node's log index. It is sent alone, as it may be truncated.
     number = hex(sample.block.height)
     logs = Call(method="eth_getLogs", params=({"fromBlock": number, "toBlock": number},))
@@ -215,7 +216,7 @@ def _balance_digest(result: Any) -> str:
     return hex(balance)
 
 
-def _receipt(result: Any) -> Evidence:
+def _receipt(result: Any, known: Differences) -> Evidence:
     """Compares the fields that the block's receipts root covers; clients differ in the others."""
     if not isinstance(result, dict):
         return Evidence(digest="", summary="no receipt", plausibility=Plausibility.MISSING, items=frozenset())
@@ -223,7 +224,13 @@ def _receipt(result: Any) -> Evidence:
     logs = _entries(result.get("logs"))
     digest = _digest([status, gas, logs])
     summary = f"a receipt with status {status} and {_count(logs)} (digest {digest})"
-    return Evidence(digest=digest, summary=summary, items=frozenset({digest}))
+    values = {"status": status, "cumulativeGasUsed": gas, "logs": logs}
+    fields = {
+        name: _digest(value)
+        for name, value in values.items()
+        if result.get(name) is not None and not known.proves_nothing("", name)
+    }
+    return Evidence(digest=digest, summary=summary, items=frozenset({digest}), fields=fields)
 
 
 def _logs(result: Any, sample: BlockSample, receipt: Any, *, truncated: bool) -> Evidence:

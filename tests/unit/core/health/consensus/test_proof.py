@@ -360,3 +360,24 @@ def test_blooms_of_blocks_for_which_no_node_has_logs_are_no_longer_trusted() -> 
     pool.override("eth_getLogs", lambda logs: [], *pool.lab)
     pool.run(30)
     assert (pool.state.has_stray_blooms, pool.ever_ejected) == (True, set())
+
+
+def test_a_system_transaction_that_a_volunteer_does_not_list_needs_no_receipt_from_it() -> None:
+    pool = Pool(tick=1.0)
+    pool.nodes = with_owners(pool.nodes, "--A")
+    pool.override("eth_getBlockByNumber", lambda block: block and {**block, "transactions": []}, "n2")
+    pool.override("eth_getTransactionReceipt", lambda receipt: None, "n2")
+    pool.run(30)
+    assert not pool.ever_ejected
+
+
+@pytest.mark.parametrize(("change", "ejected"), [({}, set()), ({"cumulativeGasUsed": "0x1"}, {"n0"})])
+def test_a_receipt_without_a_status_is_judged_by_its_other_fields(
+    change: dict[str, str], ejected: set[str]
+) -> None:
+    pool = Pool(tick=1.0)
+    pool.override(
+        "eth_getTransactionReceipt", lambda receipt: receipt and receipt | change | {"status": None}, "n0"
+    )
+    pool.run(30)
+    assert pool.ever_ejected == ejected
