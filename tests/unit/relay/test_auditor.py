@@ -5,98 +5,42 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
-from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from random import Random
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE
-from nodegate.nodes.kinds import adapter_of, adapters
+from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.audits import audits_of
 from nodegate.relay.audits import auditor
-from nodegate.relay.audits.messages import AuditedPool, Coverage, Findings
-from nodegate.relay.audits.samples import Sample, claims_of, parse_sample
-from nodegate.relay.cache.nodes import Nodes
-from nodegate.relay.members import Members
-
-TX, OTHER_TX, HASH, ORPHAN = ("0x" + digit * 64 for digit in "abcd")
-ACCOUNT = "0x" + "e" * 40
-PLACE = {"blockHash": HASH, "blockNumber": "0x70", "transactionHash": TX}
-LOG = {**PLACE, "address": ACCOUNT, "topics": [HASH], "data": "0x01"}
-RECEIPT = {**PLACE, "status": "0x1", "to": ACCOUNT, "logs": [LOG], "logsBloom": "0x10"}
-BLOCK = {"hash": HASH, "number": "0x70", "gasUsed": "0x1", "transactions": [TX, HASH]}
-INVENTED = {**RECEIPT, "transactionHash": OTHER_TX}
-FAILED = {**RECEIPT, "status": "0x0"}
-GET_RECEIPT = ("eth_getTransactionReceipt", [TX])
-GET_OTHER = ("eth_getTransactionReceipt", [OTHER_TX])
-GET_LOGS = ("eth_getLogs", [{"topics": [[None]]}])
-GET_BLOCK = ("eth_getBlockByHash", [HASH, False])
-GET_BALANCE = ("eth_getBalance", [ACCOUNT, "0x10"])
-
-Behaviour = Callable[[str, Any], Any]
-
-
-def honest(method: str, params: Any) -> Any:
-    if params[0] in (OTHER_TX, ORPHAN):
-        return None
-    results = {"eth_getTransactionReceipt": RECEIPT, "eth_getLogs": [LOG], "eth_getBalance": "0x5"}
-    return results.get(method, BLOCK)
-
-
-def but(**results: Any) -> Behaviour:
-    return lambda method, params: results.get(method, honest(method, params))
-
-
-def rpc(call: tuple[str, Any], id: object = 1) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": id, "method": call[0], "params": call[1]}
-
-
-def sample(request: Any, response: Any, node: str = "eve") -> Sample:
-    bodies = [each if isinstance(each, bytes) else json.dumps(each).encode() for each in (request, response)]
-    return parse_sample(f"main {node} 1 {len(bodies[0])} POST /\n".encode() + b"".join(bodies))
-
-
-class Pool:
-    """Nodes whose names begin with `own` are trusted. The others' owner is their name up to an underscore."""
-
-    def __init__(self, kind: str = "evm", chain: str = "1", /, **nodes: Behaviour) -> None:
-        self.nodes = {"eve": honest, **nodes}
-        self.asked: Counter[str] = Counter()
-        owners = {name: name.partition("_")[0] for name in self.nodes if not name.startswith("own")}
-        trust = Trust(trusted=frozenset(self.nodes.keys() - owners), owners=owners, voters=frozenset(owners))
-        members = Members(trust=trust, servers={name: name for name in self.nodes})
-        coverage = dict.fromkeys(self.nodes, Coverage(last_final=0x60, honours_block=True))
-        self.state = AuditedPool(
-            kind=kind, chain=chain, method_key=adapter_of(kind).traffic.method_key, nodes=coverage
-        )
-        self.auditor = auditor.Auditor(cast(Nodes, self), lambda _: members, Random(1))
-        self.findings()
-
-    def findings(self) -> Findings:
-        return self.auditor.exchange({"main": self.state})
-
-    async def request(
-        self, node: str, target: str, headers: Mapping[str, str], body: bytes, max_bytes: int
-    ) -> Any:
-        self.asked[node] += 1
-        await asyncio.sleep(0)
-        call = json.loads(body)
-        result = self.nodes[node](call.get("method"), call.get("params"))
-        return {}, json.dumps({"result": result} if "method" in call else result).encode()
-
-    async def outcome_of(self, copy: Sample) -> str:
-        await self.auditor.audit(copy)
-        [outcome] = self.findings().counts["main"]
-        return outcome
-
-    async def outcome(self, call: tuple[str, Any], result: Any) -> str:
-        return await self.outcome_of(sample(rpc(call), {"id": 1, "result": result}))
+from nodegate.relay.audits.samples import claims_of
+from support.daemon.audits import (
+    ACCOUNT,
+    BLOCK,
+    FAILED,
+    GET_BALANCE,
+    GET_BLOCK,
+    GET_LOGS,
+    GET_OTHER,
+    GET_RECEIPT,
+    HASH,
+    INVENTED,
+    LOG,
+    ORPHAN,
+    OTHER_TX,
+    RECEIPT,
+    TX,
+    Pool,
+    but,
+    honest,
+    rpc,
+    sample,
+)
 
 
 @pytest.fixture(autouse=True)
@@ -126,10 +70,34 @@ async def test_a_lie_is_proven_by_a_trusted_node_or_by_two_other_owners(name: st
 
 HONEST = {
     "lag": (GET_RECEIPT, None, honest, "uncheckable"),
-    "lagging witness": (GET_RECEIPT, RECEIPT, lambda *_: None, "inconclusive"),
+    "failing witness": (GET_RECEIPT, RECEIPT, lambda *_: None, "inconclusive"),
     "late index": (GET_RECEIPT, RECEIPT, but(eth_getTransactionReceipt=None), "inconclusive"),
-    "reorg": (GET_RECEIPT, {**FAILED, "blockHash": ORPHAN}, honest, "inconclusive"),
-    "preconfirmation": (GET_OTHER, {**INVENTED, "blockHash": "0x" + "0" * 64}, honest, "uncheckable"),
+    "reorg": (GET_RECEIPT, {**FAILED, "blockHash": "0x" + "f" * 64}, honest, "inconclusive"),
+    "preconfirmation": (GET_RECEIPT, {**RECEIPT, "blockHash": "0x" + "0" * 64}, honest, "confirmed"),
+    "pending transaction": (
+        ("eth_getTransactionByHash", [OTHER_TX]),
+        {"hash": OTHER_TX, "value": "0x5", "blockHash": None},
+        honest,
+        "inconclusive",
+    ),
+    "pending logs": (
+        ("eth_getLogs", [{"toBlock": "pending"}]),
+        [{**LOG, "transactionHash": OTHER_TX, "blockHash": None}],
+        honest,
+        "inconclusive",
+    ),
+    "logs of an old orphan, by a name in another case": (
+        ("eth_getLogs", [{"BlockHash": ORPHAN}]),
+        [{**LOG, "transactionHash": OTHER_TX, "blockHash": ORPHAN, "blockNumber": "0x10"}],
+        honest,
+        "inconclusive",
+    ),
+    "status in place of a root": (
+        GET_RECEIPT,
+        RECEIPT,
+        but(eth_getTransactionReceipt={**RECEIPT, "status": None, "root": HASH}),
+        "confirmed",
+    ),
     "old orphan by hash": (
         ("eth_getBlockReceipts", [ORPHAN]),
         [{**INVENTED, "blockHash": ORPHAN, "blockNumber": "0x10"}],
@@ -139,8 +107,8 @@ HONEST = {
     "older finalized block": (
         ("eth_getBlockByNumber", ["finalized", False]),
         {**BLOCK, "hash": ORPHAN, "number": "0x10"},
-        honest,
-        "inconclusive",
+        lambda _, params: {**BLOCK, "hash": ORPHAN, "number": "0x10"} if params[0] == ORPHAN else BLOCK,
+        "confirmed",
     ),
     "pruned body": (GET_BLOCK, {**BLOCK, "transactions": []}, honest, "confirmed"),
     "pruned witness": (
@@ -163,7 +131,7 @@ HONEST = {
     "recent state": (("eth_getBalance", [ACCOUNT, "0x61"]), "0x6", honest, "uncheckable"),
     "odd number": (("eth_getBalance", [ACCOUNT, "010"]), "0x6", honest, "uncheckable"),
     "gas cap": (("eth_call", [{"data": "0x5a"}, "0x10"]), "0x6", but(eth_call="0x7"), "uncheckable"),
-    "fork": (GET_BALANCE, "0x6", but(eth_getBlockByNumber={**BLOCK, "hash": ORPHAN}), "inconclusive"),
+    "fork": (GET_BALANCE, "0x6", but(eth_getBlockByNumber={**BLOCK, "hash": ORPHAN}), "unverifiable"),
 }
 
 
@@ -188,7 +156,7 @@ async def test_neither_one_faulty_trusted_node_nor_a_minority_of_owners_decides(
         outcomes = {await pool.outcome(GET_RECEIPT, RECEIPT) for _ in range(50)}
         assert "disputed" in outcomes
         assert "lie" not in outcomes
-    with_accomplices = Pool(own=honest, mal=false, max=false, ann=honest, bob=honest)
+    with_accomplices = Pool(own=honest, mal=false, max=false, ann=honest, bob=honest, cid=honest)
     assert await with_accomplices.outcome(GET_RECEIPT, FAILED) == "lie"
 
 
@@ -204,10 +172,21 @@ async def test_neither_one_faulty_trusted_node_nor_a_minority_of_owners_decides(
     ],
 )
 def test_an_ambiguous_request_is_not_audited(request_body: Any) -> None:
-    assert claims_of(sample(request_body, [{"id": 1, "result": INVENTED}]), "method") == []
+    assert claims_of(sample(request_body, [{"id": 1, "result": INVENTED}]), "evm", "method") == []
 
 
-@pytest.mark.parametrize("disguise", [gzip.compress, lambda body: b"\xef\xbb\xbf" + body + b"\xff"])
+@pytest.mark.parametrize(
+    "disguise",
+    [
+        gzip.compress,
+        lambda body: gzip.compress(body[:20]) + gzip.compress(body[20:]),
+        lambda body: b"\xef\xbb\xbf" + body + b"\xff",
+        lambda body: body.decode().encode("utf-16"),
+        lambda body: b"[" + body + b"]",
+        lambda body: body.replace(b"result", b"Result").replace(b"status", b"STATUS"),
+        lambda body: body.replace(b'"status": "0x0"', b'"status": 0.0'),
+    ],
+)
 async def test_an_encoding_does_not_hide_a_lie(disguise: Callable[[bytes], bytes]) -> None:
     body = disguise(json.dumps({"id": 1, "result": FAILED}).encode())
     assert await Pool(own=honest).outcome_of(sample(rpc(GET_RECEIPT), body)) == "lie"
@@ -301,7 +280,42 @@ def iota_page(first: int, shift: int = 0, *, is_last: bool) -> dict[str, Any]:
 async def test_only_an_old_last_page_of_checkpoints_may_list_the_transactions_of_others(
     params: Any, claimed: Any, witnessed: Any, outcome: str
 ) -> None:
-    pool = Pool("rebased", own=lambda *_: witnessed)
-    pool.state = replace(pool.state, nodes=dict.fromkeys(pool.nodes, Coverage(last_final=10_000)))
-    pool.findings()
+    pool = Pool("rebased", own=lambda *_: witnessed).cover(last_final=10_000)
     assert await pool.outcome(("iota_getCheckpoints", params), claimed) == outcome
+
+
+async def test_if_most_established_owners_contradict_the_own_nodes_nobody_is_suspended() -> None:
+    faulty = but(eth_getTransactionReceipt=FAILED)
+    nodes = {"own": faulty, "own_2": faulty, "ann": honest, "bob": but(eth_getTransactionReceipt=None)}
+    pool = Pool(**nodes)
+    await pool.auditor.audit(sample(rpc(GET_RECEIPT), {"result": RECEIPT}))
+    findings = pool.findings()
+    assert (findings.lies, findings.counts["main"]) == ({}, {"disputed": 1})
+    assert findings.contested["main"].keys() == {"own", "own_2"}
+    assert 'result.status is "0x1" instead of "0x0"' in findings.contested["main"]["own"]
+
+    pool = Pool(**nodes)
+    pool.state = replace(pool.state, established=4)  # one more, who is suspended or down
+    pool.findings()
+    assert await pool.outcome(GET_RECEIPT, RECEIPT) == "lie"
+
+
+def with_state(balance: str, *, has_state: bool) -> Any:
+    def result(method: str, params: Any) -> Any:
+        if method != "eth_getBalance":
+            return {**BLOCK, "miner": "0x" + "fe" * 20}
+        return balance if params[0] == ACCOUNT else hex(has_state)
+
+    return result
+
+
+@pytest.mark.parametrize("block", ["0x10", {"blockHash": HASH}])
+@pytest.mark.parametrize("has_state", [True, False])
+@pytest.mark.parametrize("zero", ["own", "eve"])
+async def test_a_zero_for_old_state_counts_only_from_a_node_that_shows_that_state(
+    block: Any, zero: str, has_state: bool
+) -> None:
+    nodes = {"own": with_state("0x5", has_state=True), "eve": with_state("0x5", has_state=True)}
+    pool = Pool(**nodes | {zero: with_state("0x0", has_state=has_state)}).cover(pruned=0, last_final=1000)
+    outcome = await pool.outcome(("eth_getBalance", [ACCOUNT, block]), "0x0" if zero == "eve" else "0x5")
+    assert outcome == ("lie" if has_state else "inconclusive")

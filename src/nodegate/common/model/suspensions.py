@@ -1,4 +1,4 @@
-"""Proven lies, and the suspensions that follow from them. See docs/concepts/audits.md."""
+"""What audits find, and the suspensions that follow from proven lies. See docs/concepts/audits.md."""
 
 from __future__ import annotations
 
@@ -19,6 +19,27 @@ class Lie:
     difference: str
     response: str
     witness_response: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Tally:
+    """Of an owner's audits, those that were `confirmed` and those that were `unverifiable`, with an `example` of these."""
+
+    confirmed: float = 0
+    unverifiable: float = 0
+    example: str = ""
+
+    @property
+    def share(self) -> float:
+        return self.unverifiable / (self.confirmed + self.unverifiable or 1)
+
+    def plus(self, later: Tally, weight: float = 1.0) -> Tally:
+        """The sum, in which this tally has that `weight`."""
+        return Tally(
+            confirmed=weight * self.confirmed + later.confirmed,
+            unverifiable=weight * self.unverifiable + later.unverifiable,
+            example=later.example or self.example,
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -36,6 +36,7 @@ from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import evaluate_health, restore_since
 from nodegate.core.health.activity import Activity
+from nodegate.core.health.audit_doubts import AuditDoubts, with_audit_doubts
 from nodegate.core.health.memory import with_memory_rules
 from nodegate.core.health.outliers import Ejection, with_ejections
 from nodegate.core.planner.diff import applied
@@ -112,6 +113,7 @@ class Reconciler:
     rescues: Callable[[], Rescues] = Rescues
     validator_registrations: Callable[[], Mapping[str, NodeRegistrations]] = dict
     suspensions: Callable[[], Mapping[str, Suspension]] = dict
+    audit_doubts: Callable[[], Mapping[str, AuditDoubts]] = dict
     awaits_cluster: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
@@ -317,6 +319,7 @@ class Reconciler:
         running = self.snapshot.running
         facts = self.consensus.apply(facts, running.votes.keys() if running else ())
         facts = self.cache.with_verdicts(facts)
+        facts = with_audit_doubts(facts, self.audit_doubts())
         return with_memory_rules(facts, before.nodes)
 
     async def _apply(self, known: Snapshot, facts: ReconcileFacts) -> Snapshot:

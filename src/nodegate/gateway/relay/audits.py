@@ -9,11 +9,13 @@ from pathlib import Path
 
 import msgspec
 
-from nodegate.common.model import BlockParameter, Consensus, Node, Reading, Snapshot
+from nodegate.common.model import BlockParameter, Consensus, Intent, Node, Reading, Snapshot
 from nodegate.common.model.inventory import by_pool
 from nodegate.common.model.suspensions import Lie
+from nodegate.common.model.trust import is_on_probation, owner_of
 from nodegate.context import GatewayContext
-from nodegate.core.views.nodes import status_of
+from nodegate.core.health.audit_doubts import AuditDoubts
+from nodegate.core.views.nodes import status_of, suspension_of
 from nodegate.nodes.kinds import adapter_of, conventions_of
 from nodegate.nodes.kinds.audits import audits_of
 from nodegate.relay.audits.messages import STATE_PATH, AuditedPool, Coverage, Findings
@@ -25,22 +27,38 @@ TIMEOUT = 10.0
 """All in seconds."""
 
 
-async def collect_findings(context: GatewayContext, socket: Path, report: Callable[[Lie], None]) -> None:
-    """Runs until cancelled. `socket` is the relay's."""
-    snapshot = None
-    pools: dict[str, AuditedPool] = {}
-    with closing(Client(socket)) as relay:
-        while True:
-            if snapshot is not context.snapshot():
-                snapshot = context.snapshot()
-                pools = audited_pools(snapshot)
-            findings = await _exchange(relay, pools) if pools else Findings()
-            for lie in findings.lies.values():
-                report(lie)
-            for pool, counts in findings.counts.items():
-                for outcome, count in counts.items():
-                    context.telemetry.audits.labels(pool, outcome.value).inc(count)
-            await context.pace.sleep(POLL_INTERVAL if pools else IDLE_INTERVAL)
+class Audits:
+    """`report` gets each proven lie. `doubts` has the findings that prove nothing, by pool."""
+
+    def __init__(self, context: GatewayContext, report: Callable[[Lie], None]) -> None:
+        self._context = context
+        self._report = report
+        self.doubts: dict[str, AuditDoubts] = {}
+
+    async def run(self, socket: Path) -> None:
+        """Collects findings until cancelled. `socket` is the relay's."""
+        context = self._context
+        snapshot = None
+        pools: dict[str, AuditedPool] = {}
+        with closing(Client(socket)) as relay:
+            while True:
+                if snapshot is not context.snapshot():
+                    snapshot = context.snapshot()
+                    pools = audited_pools(snapshot)
+                self._take(await _exchange(relay, pools) if pools else Findings())
+                await context.pace.sleep(POLL_INTERVAL if pools else IDLE_INTERVAL)
+
+    def _take(self, findings: Findings) -> None:
+        for lie in findings.lies.values():
+            self._report(lie)
+        now = self._context.clock.now()
+        for pool, counts in findings.counts.items():
+            for outcome, count in counts.items():
+                self._context.telemetry.audits.labels(pool, outcome.value).inc(count)
+            doubts = self.doubts.get(pool, AuditDoubts())
+            self.doubts[pool] = doubts.after(
+                findings.tallies.get(pool, {}), findings.contested.get(pool, {}), now
+            )
 
 
 async def _exchange(relay: Client, pools: dict[str, AuditedPool]) -> Findings:
@@ -61,6 +79,12 @@ def audited_pools(snapshot: Snapshot) -> dict[str, AuditedPool]:
     if not views:
         return {}
     healthy = (node for node in snapshot.nodes if status_of(snapshot, node.id).is_healthy)
+    established: dict[str, set[str]] = {}
+    for node in snapshot.nodes:
+        # Otherwise each suspension would bring the remaining liars nearer to a majority.
+        counts = node.intent is Intent.SERVE or suspension_of(node, snapshot) is not None
+        if node.is_third_party and not is_on_probation(node) and counts:
+            established.setdefault(node.pool, set()).add(owner_of(node))
     return {
         pool: AuditedPool(
             kind=kind,
@@ -68,6 +92,7 @@ def audited_pools(snapshot: Snapshot) -> dict[str, AuditedPool]:
             method_key=adapter_of(kind).traffic.method_key,
             headers={name.lower(): text for name, text in conventions_of(kind).headers.items()},
             nodes={node.id: _coverage(node, views[pool].consensus, snapshot) for node in nodes},
+            established=len(established.get(pool, ())),
         )
         for pool, nodes in by_pool(healthy).items()
         if pool in views and audits_of(kind := nodes[0].kind).rules
@@ -83,8 +108,10 @@ def _coverage(node: Node, consensus: Consensus, snapshot: Snapshot) -> Coverage:
     if (observation := snapshot.observations.get(node.id)) and isinstance(observation.outcome, Reading):
         pruned = observation.outcome.pruned
     return Coverage(
+        height=height,
         last_final=last_final,
         honours_block=consensus.block_parameter.get(node.id) is BlockParameter.HONOURED,
+        ignores_block=consensus.ignores_block(node.id),
         pruned=pruned,
         is_provider=node.is_provider,
     )

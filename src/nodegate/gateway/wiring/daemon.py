@@ -38,7 +38,7 @@ from nodegate.gateway.daemon.reconciler import Reconciler
 from nodegate.gateway.daemon.scaler import Scaler
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watch import Watch
-from nodegate.gateway.relay.audits import collect_findings
+from nodegate.gateway.relay.audits import Audits
 from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.gateway.relay.members import MembersPublisher
 from nodegate.gateway.relay.monitor import RelayMonitor
@@ -132,6 +132,7 @@ class Daemon:
             self.context, self.cluster.keys if self.cluster else self._suspensions_file
         )
         self.context.suspensions = self.suspensions
+        self.audits = Audits(self.context, self.suspensions.report)
         self.api_keys = ApiKeyService(
             self.context, self.driver.paths, self.cluster.keys if self.cluster else None, self.cluster
         )
@@ -212,6 +213,7 @@ class Daemon:
             rescues=lambda: self.outliers.rescues,
             validator_registrations=lambda: self.replay.states,
             suspensions=lambda: self.suspensions.by_owner,
+            audit_doubts=lambda: self.audits.doubts,
             context=self.context,
             driver=self.driver,
             policies=self.policies,
@@ -404,6 +406,7 @@ class Daemon:
     async def _take_over(self, previous: Daemon) -> None:
         """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
         self.outliers.inherit(previous.outliers)
+        self.audits.doubts = dict(previous.audits.doubts)
         self.driver.outcomes.inherit(previous.driver.outcomes)
         self.driver.old_workers.inherit(previous.driver.old_workers)
         await self.reconciler.inherit(previous.reconciler)
@@ -457,9 +460,7 @@ class Daemon:
             ),
             "persistent cache": partial(self.cache.run, sleep),
             "cache disputes": partial(self.cache.run_disputes, sleep),
-            "audits": lambda: collect_findings(
-                self.context, self.driver.paths.subscriptions_socket, self.suspensions.report
-            ),
+            "audits": partial(self.audits.run, self.driver.paths.subscriptions_socket),
             "suspensions": self.suspensions.run,
             "open subscriptions": partial(self.relay_monitor.run, sleep),
             "access log": lambda: watch_access_log(self.driver.access_log, sleep),

@@ -25,4 +25,4 @@ CALLS_PER_SAMPLE = 28
 """One call in this many is audited. Of 200 lies, all escape with a probability of 0.07%."""
 
 MAX_SAMPLE_BYTES = 16 * 2**20
-"""A larger request and response are not audited."""
+"""Audits cannot read a larger request and response."""

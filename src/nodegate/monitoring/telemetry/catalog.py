@@ -137,7 +137,7 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
             "Autoscaling actions (`start`, `drain`, `stop`) by outcome: `ok` or `failed`.",
             "pool", "action", "outcome"),
         "nodegate_audits_total": _counter(
-            "Sampled calls to third parties' nodes: confirmed, lie, disputed, inconclusive, uncheckable or skipped.",
+            "Sampled calls to third parties' nodes: confirmed, lie, disputed, unverifiable, inconclusive, uncheckable or skipped.",
             "pool", "outcome"),
         "nodegate_registrations": _gauge("Nodes that owners have registered, by state.", "state"),
         "nodegate_portal_mails_total": _counter(

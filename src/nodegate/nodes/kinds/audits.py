@@ -16,6 +16,7 @@ _ABBREVIATIONS = {
     "<HASH>": "0x(?!0{48})[0-9a-fA-F]{64}",
     "<ADDRESS>": "0x[0-9a-fA-F]{40}",
     "<HEX>": "0x(?:0|[1-9a-f][0-9a-f]{0,11})",
+    "<BLOCK>": "(?:0x[1-9a-f][0-9a-f]{0,11}|latest|safe|finalized)",
     "<DECIMAL>": "(?:0|[1-9][0-9]{0,14})",
     "<BASE58>": "[1-9A-HJ-NP-Za-km-z]{32,44}",
 }
@@ -31,13 +32,15 @@ class Lookup(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Source(Lookup, frozen=True, kw_only=True):
-    """Another way to find an item. In `params`, `{NAME}` is the item's field, and `{params.N}` the client's argument.
+    """Another way to find an item. In `params`, `{PATH}` is the item's field, `{PATH:number}` the same as a number,
+    and `{params.N}` the client's argument.
 
-    The result is the item, or its `field` lists the item or the item's `member`. With `height`, the block that this field
-    of the item names must be final."""
+    The result is the item, or its `field` lists the item or the item's `member`. With `shape`, each field of the item is
+    at that path of the result. `by_height`: the lookup is only used if the item's block is final."""
 
     member: str = ""
-    height: str = ""
+    shape: dict[str, str] = {}
+    by_height: bool = False
 
 
 class Marker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -47,34 +50,42 @@ class Marker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     delete: str
 
 
-class Page(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The result is a page of blocks, which an honest node fills with other blocks' contents if it has pruned one of them.
-    Such a page is always the last."""
+class StateProof(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Shows that a node has the state of `{block}`, the last argument of a client's call. One of the `accounts` lookups
+    finds an `{account}` that had funds then, and the `balance` lookup reads them at that block."""
 
-    height: str
-    """The field with an item's height."""
-    continues: str
-    """The field that is true if more pages follow."""
+    accounts: tuple[Lookup, ...]
+    balance: Lookup
 
 
 class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Of the rules with the same `fields`, only the first that matches a call applies."""
+
     calls: tuple[str, ...]
     """Patterns for a REST path, or for a method and its arguments as compact JSON with sorted keys. The group `height` is
-    a block's number: once that is final, the results must be equal whatever their anchors."""
+    a block's number: once that is final, the results must be equal whatever their anchors. The group `anchor` is the
+    items' anchor, whatever the node says."""
     items: str | None = None
     """The path of a list whose items are checked one by one. By default, the result is the only item."""
     is_set: bool = False
     """The items' positions mean nothing."""
     subject: str = ""
-    """The field that repeats what the client has asked for."""
+    """The field that says what an item is about. Outside a set, it repeats what the client has asked for."""
     anchor: tuple[str, ...] = ()
-    """The paths that determine an item, such as its block's hash. Without any, the arguments determine it."""
+    """The paths that determine an item, such as its block's hash. Without any, the arguments or the subject do."""
+    height: str = ""
+    """The path of the number of an item's block."""
     fields: str = ""
     """Names the list of the fields that are compared, at any depth."""
-    unknown: str | None = None
-    """A pattern for the strings that stand for missing data."""
+    absent: dict[str, tuple[str, ...]] = {}
+    """By path, the values with which a node says that it lacks the item."""
     reads_state: bool = False
-    page: Page | None = None
+    may_be_shifted: bool = False
+    """See `Differences.shifted_page`."""
+    may_be_pending: bool = False
+    """An item that names no block may be known to one node only."""
+    may_be_unknown: bool = False
+    """So may any item, because the client can ask for an orphaned or pending block."""
     sources: tuple[Source, ...] = ()
     """They are tried in turn for an item that the witness has not returned."""
 
@@ -87,16 +98,23 @@ class KindAudits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     fields: dict[str, frozenset[str]] = {}
     block: Lookup | None = None
     """Finds a block's hash, which shows whether two nodes are on the same chain."""
+    state: StateProof | None = None
+    is_case_sensitive: bool = False
+    """Results may have names that differ only in case. Otherwise these are read as one, as clients in Go read them."""
     identity: Lookup | None = None
     """Finds the node's id in its peer-to-peer network."""
     marker: Marker | None = None
     """Recognises a node whose public API has no such id."""
-    empty_if_zero: dict[str, str] = {}
-    """An empty list may come from pruning. These lists are really empty if the other field of their object is zero."""
-    unordered: frozenset[str] = frozenset()
-    """Lists in no particular order."""
-    ignored: dict[str, frozenset[str]] = {}
-    """Fields in which correct nodes differ, by chain id."""
+
+
+@cache
+def names_of(kind: str) -> frozenset[str]:
+    """All fields that audits read in this kind's results."""
+    audits = audits_of(kind)
+    paths = (
+        path for rule in audits.rules for path in (rule.items or "", rule.subject, rule.height, *rule.anchor)
+    )
+    return frozenset(name for path in paths for name in path.split(".")).union(*audits.fields.values())
 
 
 def audits_of(kind: str) -> KindAudits:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
 from nodegate.common.model.suspensions import Lie
+from nodegate.common.model.trust import MIN_OWNERS
 from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig, fill, fill_url
 from nodegate.nodes.kinds.audits import audits_of
-from nodegate.relay.audits.comparison import excerpt
-from nodegate.relay.audits.examination import Examination, Testimony, checks_of, examine
-from nodegate.relay.audits.messages import AuditedPool, Outcome
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.relay.audits.comparison import Stance, excerpt
+from nodegate.relay.audits.examination import Examination, Party, Testimony, checks_of, examine
+from nodegate.relay.audits.items import query_of
+from nodegate.relay.audits.messages import AuditedPool, Coverage, Outcome
 from nodegate.relay.audits.samples import Claim
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.members import Members
@@ -27,9 +30,21 @@ Ask = Callable[[str, Query], Awaitable[Any]]
 """Returns a node's result; None after any error."""
 
 
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The `lie` that is proven, or the `testimony` of the first witness. `contested` are the trusted witnesses that most
+    established owners contradict."""
+
+    outcome: Outcome
+    testimony: Testimony | None = None
+    lie: Lie | None = None
+    contested: tuple[str, ...] = ()
+
+
 @dataclass(frozen=True, kw_only=True)
 class Audit:
-    """Audits claims of `node`, from a response of `size` bytes. `pool` is the state from before that response."""
+    """Audits claims of `node`, from a response of `size` bytes. `pool` is the state from before that response, unless
+    this is the `last_attempt`."""
 
     node: str
     pool: AuditedPool
@@ -37,42 +52,72 @@ class Audit:
     ask: Ask
     random: Random
     size: int = 0
+    last_attempt: bool = False
 
-    async def run(self, claim: Claim) -> Lie | Outcome:
-        """One witness is enough to confirm a claim. Further ones are asked only if it disagrees."""
-        choice = self.random.random()
-        trusted = self._trusted_witnesses()
-        witnesses = trusted or self._other_owners()
+    def can_check(self, claim: Claim) -> bool:
+        """Whether the best conceivable witness could."""
+        last_final = max((each.last_final for each in self.pool.nodes.values()), default=-1)
+        witness = Coverage(last_final=last_final, honours_block=True)
+        return bool(checks_of(claim, self.pool, self.pool.coverage(self.node), witness))
+
+    def witnesses(self) -> list[str]:
+        return self._trusted_witnesses() or self._other_owners()
+
+    async def run(self, claim: Claim, choice: float) -> Verdict:
+        """One witness is enough to confirm a claim. Further ones are asked only if it does not. See `examine` for `choice`."""
+        witnesses = self.witnesses()
         if not witnesses or (first := await self._hear(witnesses[0], claim, choice)) is None:
-            return Outcome.INCONCLUSIVE
-        if not first.difference:
-            return Outcome.CONFIRMED
+            return Verdict(Outcome.INCONCLUSIVE)
+        if first.stance < Stance.CANNOT_VERIFY:
+            return Verdict(Outcome.CONFIRMED)
+        if first.stance is Stance.CANNOT_VERIFY:
+            is_unverifiable = self.last_attempt and await self._is_unverifiable(witnesses, claim, choice)
+            return Verdict(Outcome.UNVERIFIABLE if is_unverifiable else Outcome.INCONCLUSIVE, first)
         heard = {witnesses[0]: first} | await self._hear_all(witnesses[1:], claim, choice)
-        if trusted and len(heard) == 1:  # if that node is faulty, it must not get all volunteers suspended
-            heard |= await self._hear_all(self._other_owners(), claim, choice)
-        if not self._is_proven(heard, witnesses):
-            return Outcome.DISPUTED
-        return Lie(
+        accusers, supporters = _sides(heard)
+        if not self.members.trust.is_trusted(witnesses[0]):
+            votes = {name: name in accusers for name in witnesses}
+            if self.members.trust.elect(votes) is not True or self.members.trust.confirms(supporters):
+                return Verdict(Outcome.DISPUTED)
+        elif supporters:
+            return Verdict(Outcome.DISPUTED)
+        elif await self._is_contested(len(accusers), claim, choice):
+            return Verdict(Outcome.DISPUTED, first, contested=accusers)
+        lie = Lie(
             owner=self.members.trust.owners[self.node],
             node=self.node,
-            witnesses=tuple(name for name in witnesses if name in heard and heard[name].difference),
+            witnesses=accusers,
             request=excerpt(claim.call),
             difference=excerpt(first.difference),
             response=first.responses[0],
             witness_response=first.responses[1],
         )
+        return Verdict(Outcome.LIE, lie=lie)
 
-    def _is_proven(self, heard: Mapping[str, Testimony], witnesses: list[str]) -> bool:
-        """Owners can prevent a suspension on one trusted node's word only as a majority."""
+    async def _is_contested(self, trusted_accusers: int, claim: Claim, choice: float) -> bool:
+        """Whether so many owners return the same as this node that the trusted nodes may be the faulty ones."""
         trust = self.members.trust
-        accusers = {name for name, testimony in heard.items() if testimony.difference}
-        supporters = heard.keys() - accusers
-        if any(map(trust.is_trusted, supporters)):
+        asked = self._other_owners()
+        accusers, supporters = _sides(await self._hear_all(asked, claim, choice))
+        if not supporters:
             return False
-        if any(map(trust.is_trusted, accusers)):
-            return not trust.confirms(supporters) or len(supporters) < len(accusers)
-        votes = {name: name in accusers for name in witnesses}
-        return trust.elect(votes) is True and not trust.confirms(supporters)
+        if trusted_accusers == 1 and trust.confirms(supporters) and len(supporters) > len(accusers):
+            return True
+        agreeing = len(supporters) / len(asked) * len(self._nodes_of_other_owners()) + trust.has_vote(
+            self.node
+        )
+        return agreeing >= MIN_OWNERS and 2 * agreeing > max(
+            self.pool.established, len(trust.by_owner(trust.voters))
+        )
+
+    async def _is_unverifiable(self, witnesses: list[str], claim: Claim, choice: float) -> bool:
+        """A witness that fails all calls finds nothing either, and one volunteer must not discredit another."""
+        if not await self._responds(witnesses[0]):
+            return False
+        if self.members.trust.is_trusted(witnesses[0]):
+            return True
+        heard = await self._hear_all(witnesses[1:MIN_OWNERS], claim, choice)
+        return any(each.stance >= Stance.CANNOT_VERIFY for each in heard.values())
 
     def _is_available(self, node: str) -> bool:
         return node in self.members.servers and node in self.pool.nodes
@@ -84,12 +129,16 @@ class Audit:
         nodes.sort(key=lambda node: self.pool.coverage(node).is_provider)
         return nodes[:MAX_TRUSTED_WITNESSES]
 
-    def _other_owners(self) -> list[str]:
-        """One node each of some other owners who have a vote."""
+    def _nodes_of_other_owners(self) -> list[list[str]]:
         trust = self.members.trust
         groups = trust.by_owner(filter(self._is_available, trust.owners))
         groups.pop(trust.owners[self.node], None)
-        chosen = self.random.sample(list(groups.values()), min(len(groups), MAX_OWNER_WITNESSES))
+        return list(groups.values())
+
+    def _other_owners(self) -> list[str]:
+        """One node each of some other owners who have a vote."""
+        groups = self._nodes_of_other_owners()
+        chosen = self.random.sample(groups, min(len(groups), MAX_OWNER_WITNESSES))
         return [self.random.choice(nodes) for nodes in chosen]
 
     async def _hear_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:
@@ -97,26 +146,60 @@ class Audit:
         return {name: found for name in witnesses if (found := await self._hear(name, claim, choice))}
 
     async def _hear(self, witness: str, claim: Claim, choice: float) -> Testimony | None:
-        checks = await offload(self.size, checks_of, claim, self.pool, self.node, witness)
+        coverages = map(self.pool.coverage, (self.node, witness))
+        checks = await offload(self.size, checks_of, claim, self.pool, *coverages)
         examination = examine(claim, checks, choice)
         step = _advance(examination, None)
         while isinstance(step, Query):
             step = await offload(self.size, _advance, examination, await self.ask(witness, step))
-        if step and step.needs_same_chain and not await self._is_on_same_chain(witness):
+        if step is None:
             return None
+        if step.needs_state and not await self._has_state(step.needs_state, witness, claim):
+            return None
+        if step.needs_same_chain and not await self._is_on_same_chain(witness):
+            return replace(step, stance=Stance.CANNOT_VERIFY)
         return step
+
+    async def _has_state(self, party: Party, witness: str, claim: Claim) -> bool:
+        """Whether that node returns funds at the claim's block, for an account that the witness names."""
+        proof = audits_of(self.pool.kind).state
+        if proof is None:
+            return False
+        block = claim.query.params[-1]
+        for lookup in proof.accounts:
+            if query := query_of(lookup, {"block": block}):
+                account = dig(await self.ask(witness, query), lookup.field)
+                balance = query_of(proof.balance, {"account": account}, block)
+                node = witness if party is Party.WITNESS else self.node
+                return balance is not None and bool(optional_quantity(await self.ask(node, balance)))
+        return False
 
     async def _is_on_same_chain(self, witness: str) -> bool:
         """A node that has forked or changed networks is no liar. The health checks eject it."""
+        height = min(self.pool.coverage(node).last_final for node in (self.node, witness))
+        own = await self._block_hash(self.node, height)
+        return own is not None and bool(own == await self._block_hash(witness, height))
+
+    async def _responds(self, witness: str) -> bool:
+        if audits_of(self.pool.kind).block is None:  # then the witness has returned a counterpart
+            return True
+        return await self._block_hash(witness, max(0, self.pool.coverage(witness).last_final)) is not None
+
+    async def _block_hash(self, node: str, height: int) -> Any:
         lookup = audits_of(self.pool.kind).block
         if lookup is None:
-            return False
-        height = min(self.pool.coverage(node).last_final for node in (self.node, witness))
+            return None
         query = Query(
             method=lookup.method, params=fill(lookup.params, height), target=fill_url(lookup.path, height)
         )
-        own = dig(await self.ask(self.node, query), lookup.field)
-        return own is not None and bool(own == dig(await self.ask(witness, query), lookup.field))
+        return dig(await self.ask(node, query), lookup.field)
+
+
+def _sides(heard: Mapping[str, Testimony]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The witnesses that contradict a claim, and those that confirm all of it."""
+    accusers = tuple(name for name, each in heard.items() if each.stance is Stance.CONTRADICTS)
+    supporters = tuple(name for name, each in heard.items() if each.stance is Stance.CONFIRMS)
+    return accusers, supporters
 
 
 def _advance(examination: Examination, result: Any) -> Query | Testimony | None:

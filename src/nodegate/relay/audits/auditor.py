@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -15,14 +16,25 @@ from typing import Any
 
 import msgspec
 
-from nodegate.common.model.suspensions import Lie
+from nodegate.common.model.suspensions import Tally
 from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig
 from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
-from nodegate.relay.audits.audit import Audit
-from nodegate.relay.audits.examination import checks_of
+from nodegate.relay.audits.audit import Audit, Verdict
+from nodegate.relay.audits.comparison import Stance, excerpt
+from nodegate.relay.audits.examination import Testimony
+from nodegate.relay.audits.items import items_of
 from nodegate.relay.audits.messages import STATE_PATH, AuditedPool, Findings, Outcome
-from nodegate.relay.audits.samples import Claim, Sample, claims_of, compact, decode, inflated, parse_sample
+from nodegate.relay.audits.samples import (
+    UNREADABLE,
+    Claim,
+    Sample,
+    claims_of,
+    compact,
+    decode,
+    inflated,
+    parse_sample,
+)
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
 from nodegate.relay.http.server import Request
@@ -36,6 +48,14 @@ MAX_CREDIT = 50.0
 
 RETRY_DELAY = 2.0
 """Seconds until an inconclusive audit is repeated, because the witness may not have had the block yet."""
+
+MAX_RETRY_DELAYS = 10
+"""Further delays while a witness is behind."""
+
+MAX_FORK_DEPTH = 3
+"""Blocks. The health checks eject a node on a deeper fork."""
+
+MAX_TEXT_CHARS = 200
 
 MAX_HELD_BYTES = 2 * MAX_SAMPLE_BYTES
 MIN_HELD_BYTES = 2**17
@@ -60,6 +80,9 @@ class Auditor:
         self._updated_at = 0.0
         self._findings = Findings()
         self._credits: dict[str, float] = {}
+        self._orphans: dict[
+            str, int
+        ] = {}  # by owner: the height of its last unverifiable claim about a recent block
         self._held_bytes: Counter[str] = Counter()
         self._tasks = BackgroundTasks()
 
@@ -76,7 +99,7 @@ class Auditor:
             findings = self.exchange(msgspec.json.decode(body, type=dict[str, AuditedPool]))
             await request.respond(HTTPStatus.OK, {}, msgspec.json.encode(findings))
         else:
-            self._tasks.start(self.audit(parse_sample(bytes(body))))
+            self._tasks.start(self.audit(parse_sample(bytes(body), request.headers)))
             await request.respond(HTTPStatus.NO_CONTENT, {})
 
     def exchange(self, pools: dict[str, AuditedPool]) -> Findings:
@@ -84,6 +107,7 @@ class Auditor:
         self._updated_at = time.monotonic()
         owners = {owner for pool in pools for owner in self._members_of(pool).trust.owners.values()}
         self._credits = {owner: credit for owner, credit in self._credits.items() if owner in owners}
+        self._orphans = {owner: height for owner, height in self._orphans.items() if owner in owners}
         findings = self._findings
         self._findings = Findings()
         return findings
@@ -98,47 +122,117 @@ class Auditor:
         try:
             if not sample.response.startswith((b"{", b"[")):
                 with self._holding(owner, sample):
-                    response = await offload(
-                        _MAX_COMPRESSION * len(sample.response), inflated, sample.response
-                    )
-                sample = replace(sample, response=response)
+                    sample = await offload(_MAX_COMPRESSION * len(sample.response), inflated, sample)
             with self._holding(owner, sample) as size:
                 ask = partial(self._ask, sample, pool, owner)
                 audit = Audit(node=node, pool=pool, members=members, ask=ask, random=self._random, size=size)
                 await self._audit_calls(sample, owner, audit)
         except (_NoRoom, RecursionError):
-            self._record(sample.pool, Outcome.SKIPPED)
+            self._count(sample.pool, Outcome.SKIPPED)
 
     async def _audit_calls(self, sample: Sample, owner: str, audit: Audit) -> None:
-        claims = await offload(audit.size, claims_of, sample, audit.pool.method_key)
+        claims = await offload(audit.size, claims_of, sample, audit.pool.kind, audit.pool.method_key)
         postponed = []
         for claim in claims:
             if self._random.randrange(sample.weight):
                 continue
             self._add_credit(owner, CREDIT_PER_CALL)
-            verdict = await self._verdict(owner, audit, claim)
-            if verdict is Outcome.INCONCLUSIVE and self._may_retry(owner):
-                postponed.append(claim)
+            choice = self._random.random()
+            verdict = await self._first_verdict(sample, owner, audit, claims, claim, choice)
+            if self._may_retry(owner, verdict):
+                postponed.append((claim, choice, verdict.testimony))
             else:
-                self._record(sample.pool, verdict)
-        if postponed:
-            await asyncio.sleep(RETRY_DELAY)
-        for claim in postponed:
-            verdict = Outcome.INCONCLUSIVE
-            if self._credits.get(owner, 0) > 0:
-                verdict = await _without_finality(audit).run(claim)
-            self._record(sample.pool, verdict)
+                self._record(sample.pool, owner, claim, verdict)
+        if not postponed:
+            return
+        later = await self._later(sample.pool, audit)
+        for claim, choice, first in postponed:
+            verdict = Verdict(Outcome.INCONCLUSIVE)
+            if first or self._credits.get(owner, 0) > 0:
+                verdict = await later.run(claim, choice)
+            if verdict.outcome is Outcome.UNVERIFIABLE and self._is_excused(audit, first, verdict.testimony):
+                verdict = Verdict(Outcome.INCONCLUSIVE)
+            self._record(sample.pool, owner, claim, verdict)
 
-    async def _verdict(self, owner: str, audit: Audit, claim: Claim) -> Lie | Outcome:
-        if not await offload(audit.size, checks_of, claim, audit.pool, audit.node):
-            return Outcome.UNCHECKABLE
+    async def _first_verdict(
+        self, sample: Sample, owner: str, audit: Audit, claims: list[Claim], claim: Claim, choice: float
+    ) -> Verdict:
+        if not await offload(audit.size, audit.can_check, claim):
+            return Verdict(Outcome.UNCHECKABLE)
         if self._credits.get(owner, 0) <= 0 or owner in self._findings.lies:
-            return Outcome.SKIPPED
-        return await audit.run(claim)
+            return Verdict(Outcome.SKIPPED)
+        if claim.result is not UNREADABLE:
+            return await audit.run(claim, choice)
+        if sample.is_truncated and not await self._is_small(sample, owner, audit, claims):
+            return Verdict(Outcome.UNCHECKABLE)
+        return Verdict(Outcome.UNVERIFIABLE, Testimony(Stance.CANNOT_VERIFY, "the response cannot be read"))
 
-    def _may_retry(self, owner: str) -> bool:
-        """New samples take precedence, for both credit and memory."""
-        return self._credits.get(owner, 0) > 0 and self._held_bytes.total() < MAX_HELD_BYTES // 4
+    async def _is_small(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> bool:
+        """Whether an honest response to this whole request is far below the size at which samples are truncated."""
+        trusted = list(filter(audit.members.trust.is_trusted, audit.witnesses()))
+        calls = len(json.loads(sample.request)) if sample.request.lstrip().startswith(b"[") else 1
+        if not trusted or len(claims) != calls or not all(map(audit.can_check, claims)):
+            return False
+        size = 0
+        for claim in claims:
+            body = await self._fetch(sample, audit.pool, owner, trusted[0], claim.query)
+            size += len(body or b"")
+            if body is None or size > SPARE_BYTES:
+                return False
+            # A witness that lacks a list or a block does not show how large that is.
+            is_one_item = all(
+                each.rule.subject and each.rule.items is None for each in items_of(claim, audit.pool)
+            )
+            if not is_one_item and not _result_of(body, audit.pool):
+                return False
+        return True
+
+    def _may_retry(self, owner: str, verdict: Verdict) -> bool:
+        """New samples take precedence, for both credit and memory. But a node must not escape by being costly to check."""
+        has_credit = verdict.testimony is not None or self._credits.get(owner, 0) > 0
+        has_room = self._held_bytes[owner] < (MAX_HELD_BYTES // 2 - self._held_bytes.total()) // 2
+        return verdict.outcome is Outcome.INCONCLUSIVE and has_credit and has_room
+
+    async def _later(self, name: str, audit: Audit) -> Audit:
+        """Waits until the witnesses have what the node had. Only then is it the last attempt, at which a claim can count
+        as unverifiable."""
+        witnesses = audit.witnesses()
+
+        def lowest(pool: AuditedPool) -> int:
+            return min((pool.coverage(each).height or 0 for each in witnesses), default=0)
+
+        await asyncio.sleep(RETRY_DELAY)
+        pool = self._pools.get(name, audit.pool)
+        target = pool.coverage(audit.node).height
+        for _ in range(MAX_RETRY_DELAYS):
+            if target is None or lowest(pool) > target:
+                break
+            await asyncio.sleep(RETRY_DELAY)
+            pool = self._pools.get(name, pool)
+        # A node that claims to be far ahead must not postpone this forever.
+        has_caught_up = target is None or lowest(pool) >= target or lowest(pool) > lowest(audit.pool)
+        # The node's chain may no longer be the one that its response came from.
+        coverage = msgspec.structs.replace(pool.coverage(audit.node), last_final=-1)
+        pool = msgspec.structs.replace(pool, nodes={**pool.nodes, audit.node: coverage})
+        return replace(audit, pool=pool, last_attempt=has_caught_up)
+
+    def _is_excused(self, audit: Audit, first: Testimony | None, last: Testimony | None) -> bool:
+        """Data that keeps changing cannot be compared. And an honest node may be on an orphaned block for a moment, however
+        often clients ask for that."""
+        assert last is not None
+        if first is not None and first.difference != last.difference:
+            return True
+        head = audit.pool.coverage(audit.node).height
+        if last.height is None or head is None or last.height <= audit.pool.coverage(audit.node).last_final:
+            return False
+        owner = audit.members.trust.owners[audit.node]
+        if (
+            abs(last.height - self._orphans.get(owner, -MAX_FORK_DEPTH)) < MAX_FORK_DEPTH
+            and abs(last.height - head) < MAX_FORK_DEPTH
+        ):
+            return True
+        self._orphans[owner] = last.height
+        return False
 
     def _add_credit(self, owner: str, calls: float) -> None:
         """An audit that has begun may run into debt."""
@@ -158,39 +252,56 @@ class Auditor:
             self._held_bytes -= Counter({owner: held})
 
     async def _ask(self, sample: Sample, pool: AuditedPool, owner: str, node: str, query: Query) -> Any:
+        body = await self._fetch(sample, pool, owner, node, query)
+        return None if body is None else await offload(len(body), _result_of, body, pool)
+
+    async def _fetch(
+        self, sample: Sample, pool: AuditedPool, owner: str, node: str, query: Query
+    ) -> bytes | None:
         server = self._members_of(sample.pool).servers.get(node)
         if server is None:
             return None
         self._add_credit(owner, -1)
-        is_json_rpc = pool.method_key == "method"
         body = ""
-        if is_json_rpc:
+        if pool.method_key == "method":
             body = compact({"jsonrpc": "2.0", "id": 1, "method": query.method, "params": query.params})
         elif pool.method_key:
             body = compact({pool.method_key: query.method, **query.params})
         max_bytes = 3 * len(sample.response) + SPARE_BYTES
         headers = {**pool.headers, **server_headers(sample.pool, server), "accept": "application/json"}
         response = await self._nodes.request(node, query.target or "/", headers, body.encode(), max_bytes)
-        if response is None:
-            return None
-        document = await offload(len(response[1]), decode, response[1])
-        return dig(document, "result") if is_json_rpc else document
+        return None if response is None else response[1]
 
-    def _record(self, pool: str, verdict: Lie | Outcome) -> None:
-        if isinstance(verdict, Lie):
-            self._findings.lies.setdefault(verdict.owner, verdict)
-            verdict = Outcome.LIE
+    def _record(self, pool: str, owner: str, claim: Claim, verdict: Verdict) -> None:
+        findings = self._findings
+        self._count(pool, verdict.outcome)
+        if verdict.lie:
+            findings.lies.setdefault(owner, verdict.lie)
+        text = ""
+        if verdict.testimony:
+            text = excerpt(
+                f"{compact(claim.call.partition(' ')[0])}: {verdict.testimony.difference}",
+                limit=MAX_TEXT_CHARS,
+            )
+        if verdict.contested:
+            findings.contested.setdefault(pool, {}).update(dict.fromkeys(verdict.contested, text))
+        if verdict.outcome in {Outcome.CONFIRMED, Outcome.UNVERIFIABLE}:
+            is_confirmed = verdict.outcome is Outcome.CONFIRMED
+            tally = Tally(confirmed=1) if is_confirmed else Tally(unverifiable=1, example=text)
+            tallies = findings.tallies.setdefault(pool, {})
+            tallies[owner] = tallies.get(owner, Tally()).plus(tally)
+
+    def _count(self, pool: str, outcome: Outcome) -> None:
         counts = self._findings.counts.setdefault(pool, {})
-        counts[verdict] = counts.get(verdict, 0) + 1
+        counts[outcome] = counts.get(outcome, 0) + 1
 
 
 class _NoRoom(Exception):
     pass
 
 
-def _without_finality(audit: Audit) -> Audit:
-    """For a late attempt: the node's chain may no longer be the one that its response came from."""
-    coverage = msgspec.structs.replace(audit.pool.coverage(audit.node), last_final=-1)
-    return replace(
-        audit, pool=msgspec.structs.replace(audit.pool, nodes={**audit.pool.nodes, audit.node: coverage})
-    )
+def _result_of(body: bytes, pool: AuditedPool) -> Any:
+    document = decode(body, pool.kind)
+    if document is UNREADABLE:
+        return None
+    return dig(document, "result") if pool.method_key == "method" else document

@@ -1,40 +1,66 @@
-"""Finds contradictions between two results. Pure.
+"""Compares a node's result with a witness's. Pure.
 
 The cache's `is_same` asks whether one result can replace the other, and in doubt says no. Here doubt must favour the
-node, so only values that both results have can differ.
+node, so only values that both results have can contradict each other.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from enum import IntEnum
 from itertools import zip_longest
-from typing import Any
+from typing import Any, NamedTuple
 
-from nodegate.nodes.kinds.audits import KindAudits
+from nodegate.common.placeholders import dig
+from nodegate.nodes.kinds.differences import Differences, normal
 from nodegate.relay.audits.samples import compact
 
 MAX_EXCERPT_CHARS = 600
 MAX_VALUE_CHARS = 80
 
 
+class Stance(IntEnum):
+    """What a witness says about a claim, from the best to the worst for the claim's node."""
+
+    CONFIRMS = 0
+    CONFIRMS_PART = 1  # it lacks some of the fields
+    CANNOT_VERIFY = (
+        2  # it should be able to confirm an honest node's claim, but proves nothing against this one
+    )
+    CONTRADICTS = 3
+
+
+class Finding(NamedTuple):
+    stance: Stance
+    text: str = ""
+
+
+_EQUAL = Finding(Stance.CONFIRMS)
+
+
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """Compares only `fields`. Strings that match `unknown` count as missing."""
+    """Compares only `fields`, and allows for the `differences` of correct nodes."""
 
-    kind: KindAudits
+    differences: Differences
     fields: frozenset[str]
-    unknown: str | None = None
 
-    def known(self, value: Any) -> Any:
-        """The part of the value that can be compared; None if there is none."""
+    def known(self, value: Any, name: str = "") -> Any:
+        """The part of the value that can be compared; None if there is none. `name` is that of its field."""
         if isinstance(value, dict):
-            parts = ((name, self._known_field(value, name)) for name in value if name in self.fields)
-            return {name: part for name, part in parts if part is not None} or None
+            names = (each for each in value if each in self.fields)
+            parts = (
+                (each, self.list_in(value, each) if value[each] == [] else self.known(value[each], each))
+                for each in names
+                if not self.differences.proves_nothing(name, each)
+            )
+            return {each: part for each, part in parts if part is not None} or None
         if isinstance(value, list):
-            return [self.known(each) for each in value] or None
-        if isinstance(value, str) and self.unknown is not None and re.fullmatch(self.unknown, value):
+            return [self.known(each, name) for each in value] or None
+        placeholder = self.differences.placeholders.get(name)
+        if isinstance(value, str) and placeholder is not None and re.fullmatch(placeholder, value):
             return None
         return value
 
@@ -42,53 +68,71 @@ class Comparison:
         """A record's list, unless it may have been pruned."""
         if not isinstance(record, dict) or not isinstance(items := record.get(name), list):
             return None
-        if items or normal(record.get(self.kind.empty_if_zero.get(name))) == normal(0):
+        if items or name in self.differences.never_pruned:
             return items
-        return None
+        return items if normal(record.get(self.differences.empty_if_zero.get(name))) == normal(0) else None
 
-    def _known_field(self, record: dict[str, Any], name: str) -> Any:
-        if record[name] == []:
-            return self.list_in(record, name)
-        value = self.known(record[name])
-        if name in self.kind.unordered and isinstance(value, list):
-            return sorted(value, key=lambda each: compact(normal(each)))
-        return value
-
-
-def normal(value: Any) -> Any:
-    """The value in one notation: node software differs in case, in padding, and in how it writes numbers."""
-    if isinstance(value, dict):
-        return {name: normal(each) for name, each in value.items()}
-    if isinstance(value, list):
-        return [normal(each) for each in value]
-    if isinstance(value, str) and re.fullmatch("-?[0-9]{1,40}", value):
-        value = int(value)
-    if isinstance(value, int):
-        value = hex(value)
-    if isinstance(value, str) and value.startswith(("0x", "0X")):
-        return "0x" + value[2:].lower().lstrip("0")
-    return value
-
-
-def differences(claimed: Any, expected: Any, path: str = "result") -> Iterator[str]:
-    """Describes each contradiction between the `known` parts of two values."""
-    if claimed == expected:
-        return
-    if isinstance(claimed, dict) and isinstance(expected, dict):
-        for name in claimed:
-            yield from differences(claimed[name], expected.get(name), f"{path}.{name}")
-    elif isinstance(claimed, list) and isinstance(expected, list):
-        if len(claimed) != len(expected):
-            yield f"{path} has {len(claimed)} items instead of {len(expected)}"
-        for index, (mine, theirs) in enumerate(zip(claimed, expected, strict=False)):
-            yield from differences(mine, theirs, f"{path}.{index}")
-    elif (
-        isinstance(claimed, str | int)
-        and isinstance(expected, str | int)
-        and normal(claimed) != normal(expected)
-    ):
+    def compare(self, claimed: Any, expected: Any, path: str = "result") -> Finding:
+        """The worst finding about the `known` parts of two values."""
+        if claimed is None or claimed == expected:
+            return _EQUAL
+        if expected is None:
+            return Finding(Stance.CONFIRMS_PART)
+        if isinstance(claimed, dict) and isinstance(expected, dict):
+            return _worst(
+                self.compare(claimed[name], expected.get(name), f"{path}.{name}") for name in claimed
+            )
+        if isinstance(claimed, list) and isinstance(expected, list):
+            return _worst(self._compare_lists(claimed, expected, path))
+        if normal(claimed) == normal(expected):
+            return _EQUAL
         first, second = excerpts(claimed, expected, MAX_VALUE_CHARS)
-        yield f"{path} is {first} instead of {second}"
+        # Versions of a node may render one value in different shapes.
+        has_other_shape = isinstance(claimed, dict | list) or isinstance(expected, dict | list)
+        stance = Stance.CANNOT_VERIFY if has_other_shape else Stance.CONTRADICTS
+        return Finding(stance, f"{path} is {first} instead of {second}")
+
+    def _compare_lists(self, claimed: list[Any], expected: list[Any], path: str) -> Iterator[Finding]:
+        name = path.rpartition(".")[2]
+        if key := self.differences.keyed.get(name):
+            by_key = {key_of(each, key): each for each in expected}
+            counterparts = [by_key.get(key_of(each, key)) for each in claimed]
+        elif len(claimed) != len(expected):
+            yield Finding(Stance.CONTRADICTS, f"{path} has {len(claimed)} items instead of {len(expected)}")
+            return
+        elif name in self.differences.unordered:
+            counterparts = self._in_order_of(claimed, expected)
+        else:
+            counterparts = expected
+        for index, (mine, theirs) in enumerate(zip(claimed, counterparts, strict=False)):
+            yield self.compare(mine, theirs, f"{path}.{index}")
+
+    def _in_order_of(self, claimed: list[Any], expected: list[Any]) -> list[Any]:
+        """The best counterpart of each claimed item, up to the first that has none."""
+        left = list(expected)
+        ordered: list[Any] = []
+        for item in claimed:
+            fitting = (each for each in left if self.compare(item, each).stance < Stance.CANNOT_VERIFY)
+            counterpart = item if item in left else next(fitting, None)
+            if counterpart is None:
+                return [*ordered, next((each for each in left if each not in claimed), left[0])]
+            left.remove(counterpart)
+            ordered.append(counterpart)
+        return ordered
+
+
+def _worst(findings: Iterable[Finding]) -> Finding:
+    worst = _EQUAL
+    for finding in findings:
+        if finding.stance is Stance.CONTRADICTS:
+            return finding
+        if finding.stance > worst.stance:
+            worst = finding
+    return worst
+
+
+def key_of(item: Any, path: str) -> str:
+    return compact(normal(dig(item, path)))
 
 
 def excerpts(first: Any, second: Any, limit: int = MAX_EXCERPT_CHARS) -> tuple[str, str]:

@@ -1,18 +1,25 @@
-"""Checks one claim against one witness, by the rules of `nodes/kinds/data/audits.toml`. Pure: it yields its queries."""
+"""Checks one claim against one witness. Pure: it yields its queries.
+
+Only the request and the witness decide what is compared. Whatever the suspect omits, or says about itself, can turn a
+proven lie into a claim that cannot be verified. It cannot turn the check off.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Generator
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from typing import Any
 
 from nodegate.common.placeholders import dig
-from nodegate.nodes.kinds.audits import Rule, Source, audits_of
+from nodegate.nodes.kinds.audits import Source
+from nodegate.nodes.kinds.differences import normal
 from nodegate.nodes.kinds.fields import optional_quantity
-from nodegate.relay.audits.comparison import Comparison, differences, excerpt, excerpts, normal
+from nodegate.relay.audits.comparison import Finding, Stance, excerpt, excerpts
+from nodegate.relay.audits.items import Items, items_of, query_of
 from nodegate.relay.audits.messages import AuditedPool, Coverage
-from nodegate.relay.audits.samples import Claim, compact
+from nodegate.relay.audits.samples import UNREADABLE, Claim, compact
 from nodegate.relay.cache.evidence import Query
 
 PRUNING_MARGIN = 32
@@ -21,32 +28,34 @@ PRUNING_MARGIN = 32
 UNPRUNED_BLOCKS = 100
 """The newest blocks, which a node keeps unless it is known to have pruned them."""
 
-_ZERO = "0x0*"
-_IDENTIFIER = re.compile(r"\w{1,100}", re.ASCII)
+
+class Party(Enum):
+    SUSPECT = auto()
+    WITNESS = auto()
 
 
 @dataclass(frozen=True, slots=True)
 class Testimony:
-    """Without a `difference`, the witness agrees. With `needs_same_chain`, a fork would explain the difference."""
+    """With `needs_same_chain`, a fork would explain the `difference`. With `needs_state`, that party's pruning would.
+    `height` is that of the claim's block, if it names one."""
 
+    stance: Stance
     difference: str = ""
     responses: tuple[str, str] = ("", "")
     needs_same_chain: bool = False
+    needs_state: Party | None = None
+    height: int | None = None
 
 
 Examination = Generator[Query, Any, Testimony | None]
 """It is sent the witness's result for each query, or None. It returns None if the witness cannot tell."""
 
+_MAY_BE_LISTED = Testimony(Stance.CONFIRMS_PART)
+"""The witness has the item's block, which lists it or has been pruned. That does not confirm the item's content."""
 
-def checks_of(claim: Claim, pool: AuditedPool, *nodes: str) -> list[Check]:
-    """The checks of the claim that all these nodes can take part in."""
-    call = claim.call
-    coverages = [pool.coverage(node) for node in nodes]
-    checks = (
-        Check(claim, rule, optional_quantity(match.groupdict().get("height")), pool, coverages)
-        for rule in audits_of(pool.kind).rules
-        if (match := rule.match(call))
-    )
+
+def checks_of(claim: Claim, pool: AuditedPool, suspect: Coverage, witness: Coverage) -> list[Check]:
+    checks = (Check(claim, items, suspect, witness) for items in items_of(claim, pool))
     return [check for check in checks if check.is_possible]
 
 
@@ -56,171 +65,212 @@ def examine(claim: Claim, checks: list[Check], choice: float) -> Examination:
         return None
     result = yield claim.query
     if result == claim.result:
-        return Testimony()
-    agreement = None
+        return Testimony(Stance.CONFIRMS)
+    testimonies = []
     for check in checks:
-        testimony = yield from check.against(result, choice)
-        if testimony and testimony.difference:
-            return testimony
-        agreement = agreement or testimony
-    return agreement
+        if testimony := (yield from check.against(result, choice)):
+            testimonies.append(testimony)
+            if testimony.stance is Stance.CONTRADICTS:
+                break
+    return max(testimonies, key=lambda each: each.stance, default=None)
 
 
 class Check:
-    """One rule for one claim. `height` is the block that the call names by its number."""
+    """One rule for one claim."""
 
-    def __init__(
-        self, claim: Claim, rule: Rule, height: int | None, pool: AuditedPool, coverages: list[Coverage]
-    ) -> None:
+    def __init__(self, claim: Claim, items: Items, suspect: Coverage, witness: Coverage) -> None:
         self._claim = claim
-        self._rule = rule
-        self._height = height
-        self._coverages = coverages
-        kind = audits_of(pool.kind)
-        self._ignored = kind.ignored.get(pool.chain, frozenset())
-        unknown = rule.unknown
-        if rule.reads_state and not all(_has_state(each, height) for each in coverages):
-            unknown = _ZERO  # some nodes return that for pruned state
-        self._comparison = Comparison(
-            kind, kind.fields.get(rule.fields, frozenset()) - self._ignored, unknown
-        )
+        self._items = items
+        self._rule = items.rule
+        self._comparison = items.comparison
+        self._differences = items.comparison.differences
+        self._suspect = suspect
+        self._witness = witness
 
     @property
     def is_possible(self) -> bool:
-        if self._rule.reads_state and not all(each.honours_block for each in self._coverages):
+        result = self._claim.result
+        height = self._items.height
+        if self._rule.reads_state and (self._suspect.ignores_block or not self._witness.honours_block):
             return False
-        if self._height is not None and not self._rule.anchor and not self._is_final(self._height):
+        if height is not None and not self._rule.anchor and not self._witness.has_final(height):
             return False
-        if self._may_be_shifted(self._claim.result):
+        if result is UNREADABLE:
+            return True
+        if self._may_be_shifted(result) or self._may_be_pruned(result, self._suspect):
             return False
-        return any(map(self._is_claim, self._items(self._claim.result)))
+        return any(self._items.content(each) is not None for each in self._items.of(result))
 
     def against(self, result: Any, choice: float) -> Examination:
-        if self._may_be_shifted(result):
+        if self._may_be_shifted(result) or self._may_be_pruned(result, self._witness):
             return None
-        items = self._items(self._claim.result)
-        others = self._items(result)
-        if self._rule.is_set:
-            keys = set(map(self._key, others))
-            open_items = [item for item in items if self._key(item) not in keys]
-        elif len(items) != len(others):
-            open_items = items
-        else:
-            open_items = []
-            for item, other in zip(items, others, strict=True):
-                testimony = self._compare(item, other)
-                if testimony is None:
-                    open_items.append(item)
-                elif testimony.difference:
-                    return testimony
-        open_items = list(filter(self._is_claim, open_items))
-        if not open_items:
-            return Testimony()
-        item = open_items[int(choice * len(open_items))]
-        for source in self._rule.sources:
-            if testimony := (yield from self._look_up(item, source)):
+        worst = Testimony(Stance.CONFIRMS)
+        open_pairs = []
+        for item, other in self._items.pairs(self._claim.result, result):
+            testimony = self._compare(item, other, is_same_subject=bool(self._rule.subject))
+            if testimony is None:
+                open_pairs.append((item, other))
+            elif testimony.stance is Stance.CONTRADICTS:
                 return testimony
-        return None
+            elif testimony.stance > worst.stance:
+                worst = testimony
+        if not open_pairs:
+            return worst
+        traced = yield from self._trace(*open_pairs[int(choice * len(open_pairs))])
+        if traced is None:
+            return worst if worst.stance is Stance.CANNOT_VERIFY else None
+        return max(traced, worst, key=lambda each: each.stance)
 
-    def _compare(self, item: Any, other: Any) -> Testimony | None:
-        mine = self._comparison.known(item)
-        theirs = self._comparison.known(other)
-        if mine is None or theirs is None:
+    def _compare(self, item: Any, other: Any, *, is_same_subject: bool) -> Testimony | None:
+        """None if the witness's item does not decide about this one."""
+        mine = self._items.content(item)
+        theirs = self._items.content(other)
+        if theirs is None:
             return None
-        subject = self._rule.subject
-        has_other_subject = subject and any(differences(dig(item, subject), dig(other, subject)))
-        is_determined = self._has_same_anchor(item, other) if self._rule.anchor else self._height is None
-        if not (is_determined or has_other_subject or self._is_final(self._height)):
+        finding = self._comparison.compare(mine, theirs)
+        if finding.stance is Stance.CONFIRMS:
+            return Testimony(Stance.CONFIRMS)
+        testimony = Testimony(finding.stance, finding.text, excerpts(mine, theirs))
+        if self._rule.reads_state:
+            testimony = self._about_state(testimony, mine, theirs)
+        return self._if_determined(testimony, item, other, is_same_subject=is_same_subject)
+
+    def _if_determined(
+        self, testimony: Testimony, item: Any, other: Any, *, is_same_subject: bool
+    ) -> Testimony | None:
+        """The testimony, if an honest node's item must be like the witness's `other`."""
+        items = self._items
+        height = items.height
+        is_fixed = items.has_same_anchor(item, other) if self._rule.anchor else height is None
+        if is_fixed or items.has_other_subject(item, other):
+            return testimony
+        # Some chains have one transaction in two blocks.
+        is_elsewhere = items.anchor(item) and items.height_of(item) not in {None, items.height_of(other)}
+        if height is None and is_same_subject and not is_elsewhere:
+            height = items.height_of(other)
+        if height is None or not self._witness.has_final(height):
             return None
-        if difference := next(differences(mine, theirs), ""):
-            needs_same_chain = not (is_determined or has_other_subject)
-            return Testimony(difference, excerpts(mine, theirs), needs_same_chain)
-        return Testimony()
+        return self._at_final_block(testimony, height)
+
+    def _at_final_block(self, testimony: Testimony, height: int) -> Testimony:
+        if testimony.stance is not Stance.CONTRADICTS:
+            return testimony
+        if self._suspect.has_final(height):
+            return replace(testimony, needs_same_chain=True)
+        return replace(testimony, stance=Stance.CANNOT_VERIFY, height=height)
+
+    # Items that the witness has not returned
+
+    def _trace(self, item: Any, other: Any) -> Examination:
+        sources = self._rule.sources
+        usable = [each for each in sources if not self._differences.proves_nothing("", each.field)]
+        for source in usable:
+            if testimony := (yield from self._look_up(item, source)):
+                return None if testimony is _MAY_BE_LISTED else testimony
+        if len(usable) < len(sources) or self._may_be_unknown(item, other):
+            return None
+        finding = Finding(Stance.CANNOT_VERIFY, "the witness does not know it")
+        if (theirs := self._items.content(other)) is not None:
+            finding = self._comparison.compare(self._items.content(item), theirs)
+        if finding.stance < Stance.CANNOT_VERIFY:
+            return None
+        return Testimony(Stance.CANNOT_VERIFY, finding.text, height=self._items.height_of(item))
+
+    def _may_be_unknown(self, item: Any, other: Any) -> bool:
+        """Whether a client can ask an honest node for such an item, which an up-to-date witness cannot find."""
+        rule = self._rule
+        has_anchor = self._items.anchor(item) is not None
+        if not rule.sources:
+            return has_anchor or self._items.content(other) is None
+        height = self._items.height_of(item)
+        if rule.may_be_unknown or (rule.may_be_pending and not has_anchor and height is None):
+            return True
+        can_be_looked_up = all(self._query(item, source) for source in rule.sources)
+        return can_be_looked_up and height is not None and height <= self._witness.last_final  # pruned
+
+    def _query(self, item: Any, source: Source) -> Query | None:
+        if not isinstance(item, dict) or (source.member and not isinstance(dig(item, source.member), str)):
+            return None
+        return query_of(source, {**item, "params": self._claim.query.params})
 
     def _look_up(self, item: Any, source: Source) -> Examination:
-        params = [self._argument(template, item) for template in source.params]
-        if None in params or source.field in self._ignored:
+        query = self._query(item, source)
+        height = self._items.height_of(item)
+        if query is None or (source.by_height and (height is None or height > self._witness.last_final)):
             return None
-        if source.height and not self._is_final(optional_quantity(dig(item, source.height))):
-            return None
-        query = Query(method=source.method, params=params)
         record = yield query
+        if source.shape:
+            record = {name: dig(record, path) for name, path in source.shape.items()}
         if not source.field:
-            return self._compare(item, record)
-        testimony = self._find(item, source, Claim(query, record))
-        return testimony and replace(testimony, needs_same_chain=bool(source.height))
-
-    def _find(self, item: Any, source: Source, found: Claim) -> Testimony | None:
-        """Whether the witness's record lists the item."""
-        listed = self._comparison.list_in(found.result, source.field)
-        mine = self._comparison.known(item)
+            return self._compare(item, record, is_same_subject=True)
+        listed = self._comparison.list_in(record, source.field)
         if listed is None:
-            return None
+            return _MAY_BE_LISTED if source.member and isinstance(record, dict) else None
+        difference = f"it is not among the {source.field} of {Claim(query, record).call}"
         if source.member:
-            member = dig(item, source.member)
-            has_only_ids = all(isinstance(each, str) for each in (member, *listed))
-            if not has_only_ids or normal(member) in normal(listed):
-                return None  # being listed does not confirm the item's content
-        elif not self._has_same_anchor(item, found.result):
-            return None
-        else:
-            listed = [self._comparison.known(each) for each in listed]
-            if not all(any(differences(mine, each)) for each in listed):
-                return Testimony()
-        difference = f"it is not among the {source.field} of {found.call}"
-        return Testimony(difference, (excerpt(compact(mine)), excerpt(compact({source.field: listed}))))
+            return self._find_member(item, source, listed, difference)
+        return self._find_item(item, record, listed, difference)
 
-    def _argument(self, template: Any, item: Any) -> Any:
-        """None unless it is a flag or an identifier: the suspect must not dictate what witnesses are asked."""
-        if not isinstance(template, str):
-            return template
-        value = dig({**item, "params": self._claim.query.params}, template.strip("{}"))
-        if isinstance(value, bool) or (isinstance(value, str) and _IDENTIFIER.fullmatch(value)):
-            return value
-        return None
+    def _find_member(self, item: Any, source: Source, listed: list[Any], difference: str) -> Testimony:
+        if not all(isinstance(each, str) for each in listed) or normal(item[source.member]) in normal(listed):
+            return _MAY_BE_LISTED
+        testimony = self._unlisted(item, listed, difference)
+        if source.by_height:
+            return self._at_final_block(testimony, self._items.height_of(item) or 0)
+        return testimony
 
-    def _items(self, result: Any) -> list[Any]:
-        if self._rule.items is None:
-            return [result]
-        items = dig(result, self._rule.items)
-        return items if isinstance(items, list) else []
+    def _find_item(self, item: Any, record: Any, listed: list[Any], difference: str) -> Testimony | None:
+        mine = self._items.content(item)
+        listed = [self._comparison.known(each) for each in listed]
+        best = min(
+            (self._comparison.compare(mine, each).stance for each in listed), default=Stance.CONTRADICTS
+        )
+        if best < Stance.CANNOT_VERIFY:
+            return Testimony(best)
+        testimony = replace(self._unlisted(item, listed, difference), stance=best)
+        return self._if_determined(testimony, item, record, is_same_subject=True)
+
+    def _unlisted(self, item: Any, listed: list[Any], difference: str) -> Testimony:
+        responses = (excerpt(compact(self._items.content(item))), excerpt(compact(listed)))
+        return Testimony(Stance.CONTRADICTS, difference, responses)
+
+    # What pruned nodes return
+
+    def _is_pruned_state(self, result: Any) -> bool:
+        pattern = self._differences.pruned_state
+        if not self._rule.reads_state or pattern is None or not isinstance(result, str):
+            return False
+        return re.fullmatch(pattern, result) is not None
+
+    def _may_be_pruned(self, result: Any, node: Coverage) -> bool:
+        """Whether the result may stand for state that the node does not claim to have."""
+        if not self._is_pruned_state(result) or node.pruned == 0:
+            return False
+        return node.pruned is None or (self._items.height or 0) <= node.pruned + PRUNING_MARGIN
+
+    def _about_state(self, testimony: Testimony, mine: Any, theirs: Any) -> Testimony:
+        """A node's claim to have old state does not show that it has."""
+        if not self._suspect.honours_block:  # it has not been probed, or evades that
+            testimony = replace(testimony, stance=Stance.CANNOT_VERIFY)
+        if (self._items.height or 0) > max(
+            0, (self._witness.height or self._witness.last_final) - UNPRUNED_BLOCKS
+        ):
+            return testimony
+        if self._is_pruned_state(mine):
+            return replace(testimony, needs_state=Party.SUSPECT)
+        if self._is_pruned_state(theirs):
+            return replace(testimony, needs_state=Party.WITNESS)
+        return testimony
 
     def _may_be_shifted(self, result: Any) -> bool:
-        """See `Page`. A node may have pruned much since it was probed, but not its newest blocks."""
-        page = self._rule.page
-        if page is None or dig(result, page.continues) is True:
+        """See `Differences.shifted_page`. A node may have pruned much since it was probed, but not its newest blocks."""
+        page = self._differences.shifted_page
+        if page is None or not self._rule.may_be_shifted or dig(result, page.continues) is True:
             return False
-        lowest = min(
-            (optional_quantity(dig(item, page.height)) or 0 for item in self._items(result)), default=0
-        )
+        heights = (optional_quantity(dig(item, page.height)) or 0 for item in self._items.of(result))
+        lowest = min(heights, default=0)
         return not all(
             lowest
             > max(each.last_final - UNPRUNED_BLOCKS, each.pruned + PRUNING_MARGIN if each.pruned else 0)
-            for each in self._coverages
+            for each in (self._suspect, self._witness)
         )
-
-    def _anchor(self, item: Any) -> list[Any] | None:
-        """None for a pending item, which has no block hash or one of zeros."""
-        values = [dig(item, path) for path in self._rule.anchor]
-        if any(value in (None, "", [], "0x" + "0" * 64) for value in values):
-            return None
-        return list(map(normal, values))
-
-    def _has_same_anchor(self, item: Any, other: Any) -> bool:
-        return self._anchor(item) is not None and self._anchor(item) == self._anchor(other)
-
-    def _is_claim(self, item: Any) -> bool:
-        return self._anchor(item) is not None and self._comparison.known(item) is not None
-
-    def _key(self, item: Any) -> str:
-        return compact([self._anchor(item), normal(self._comparison.known(item))])
-
-    def _is_final(self, height: int | None) -> bool:
-        """Never block 0, which some nodes take for their earliest or latest block."""
-        return height is not None and all(0 < height <= each.last_final for each in self._coverages)
-
-
-def _has_state(coverage: Coverage, height: int | None) -> bool:
-    if coverage.pruned is None or height is None:
-        return False
-    return coverage.pruned == 0 or height > coverage.pruned + PRUNING_MARGIN

@@ -6,26 +6,36 @@ import json
 import re
 import zlib
 from collections import Counter
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any
-
-import msgspec
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from functools import cache, partial
+from http import HTTPStatus
+from typing import Any, Final
 
 from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
+from nodegate.nodes.kinds.audits import audits_of, names_of
 from nodegate.relay.cache.evidence import Query
+
+UNREADABLE: Final = object()
+"""In place of a result: a client may find one in the response, but audits cannot tell which."""
 
 _CALL_KEYS = frozenset({"jsonrpc", "id", "method", "params"})
 
 _PLAIN_ID = re.compile(r"0|[1-9][0-9]{0,14}|(?![-+0-9.eE]+$)[\w:.-]{1,64}", re.ASCII)
 """Node software may round or rewrite another id, so that it becomes that of another call."""
 
+_INTEGER_ID = re.compile(r"(-?[0-9]{1,20})(?:\.0)?")
+
+_JSON_TYPES = frozenset({"", "*/*", "application/json", "text/plain"})
 _GZIP_OR_ZLIB = 32 + zlib.MAX_WBITS
+_GZIP_MAGIC = b"\x1f\x8b"
+_MAX_GZIP_MEMBERS = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """A request and its response. It was `weight` times as likely to be copied as a single call."""
+    """A request and its response. It was `weight` times as likely to be copied as a single call. `expects_json`: an
+    honest node's response with this status, to this request, is JSON. `is_truncated`: it was too large to keep."""
 
     pool: str
     server: str
@@ -34,6 +44,8 @@ class Sample:
     target: str
     request: bytes
     response: bytes
+    expects_json: bool = True
+    is_truncated: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,10 +66,13 @@ def compact(value: Any) -> str:
     return json.dumps(value, sort_keys=True, separators=(",", ":"))
 
 
-def parse_sample(message: bytes) -> Sample:
-    """Raises ValueError."""
+def parse_sample(message: bytes, headers: Mapping[str, str]) -> Sample:
+    """Raises ValueError. The previous release's HAProxy workers send no headers."""
     line, _, bodies = message.partition(b"\n")
     pool, server, weight, length, http_method, target = line.decode("latin-1").split(" ", 5)
+    status = int(headers.get("x-status", 0))
+    has_document = status // 100 == 2 and status not in {HTTPStatus.NO_CONTENT, HTTPStatus.PARTIAL_CONTENT}
+    accepted = {each.partition(";")[0].strip().lower() for each in headers.get("x-accept", "").split(",")}
     return Sample(
         pool=pool,
         server=server,
@@ -66,28 +81,64 @@ def parse_sample(message: bytes) -> Sample:
         target=target,
         request=bodies[: int(length)],
         response=bodies[int(length) :],
+        expects_json=has_document and (http_method == "POST" or accepted <= _JSON_TYPES),
+        is_truncated="x-truncated" in headers,
     )
 
 
-def inflated(body: bytes) -> bytes:
-    """The body without its compression, if it has any; cut off at the size limit."""
-    with suppress(zlib.error):
-        return zlib.decompressobj(_GZIP_OR_ZLIB).decompress(body, MAX_SAMPLE_BYTES)
-    return body
+def inflated(sample: Sample) -> Sample:
+    """The sample without its response's compression, if that has any."""
+    rest = sample.response
+    body = b""
+    try:
+        for _ in range(_MAX_GZIP_MEMBERS):
+            inflater = zlib.decompressobj(_GZIP_OR_ZLIB)
+            body += inflater.decompress(rest, MAX_SAMPLE_BYTES - len(body))
+            if len(body) == MAX_SAMPLE_BYTES:
+                return replace(sample, response=b"", is_truncated=True)
+            rest = inflater.unused_data
+            if not rest.startswith(_GZIP_MAGIC):
+                break
+    except zlib.error:
+        return sample
+    return replace(sample, response=body)
 
 
-def decode(body: bytes) -> Any:
-    """None unless it is JSON. As lenient as clients are, or a stray byte would hide a lie."""
-    with suppress(ValueError, RecursionError):
-        return msgspec.json.decode(body)
-    with suppress(ValueError, RecursionError):
-        return json.JSONDecoder(strict=False).raw_decode(body.decode("utf-8-sig", "replace").lstrip())[0]
-    return None
+def decode(body: bytes, kind: str) -> Any:
+    """`UNREADABLE` unless it is JSON. As lenient as clients are, or a stray byte would hide a lie."""
+    fold = str if audits_of(kind).is_case_sensitive else str.casefold
+    decoder = json.JSONDecoder(
+        strict=False, object_pairs_hook=partial(_as_clients_read, _spellings(kind, fold), fold)
+    )
+    try:
+        return decoder.raw_decode(body.decode(json.detect_encoding(body), "replace").lstrip())[0]
+    except (ValueError, RecursionError):
+        return UNREADABLE
 
 
-def claims_of(sample: Sample, method_key: str | None) -> list[Claim]:
+@cache
+def _spellings(kind: str, fold: Callable[[str], str]) -> dict[str, str]:
+    return {fold(name): name for name in (*names_of(kind), "id", "result")}
+
+
+def _as_clients_read(
+    spellings: Mapping[str, str], fold: Callable[[str], str], pairs: list[tuple[str, Any]]
+) -> dict[str, Any]:
+    """Parsers differ in which of two equal names they take."""
+    record: dict[str, Any] = {}
+    for name, value in pairs:
+        audited = spellings.get(fold(name))
+        if audited and record.get(audited, value) != value:
+            raise ValueError("a name has two values")
+        record[audited or name] = value
+    return record
+
+
+def claims_of(sample: Sample, kind: str, method_key: str | None) -> list[Claim]:
     """The claims of a sample whose response is inflated. None come from a request that nodes may read differently."""
-    response = decode(sample.response)
+    response = decode(sample.response, kind)
+    if response is UNREADABLE and not sample.expects_json:
+        return []
     if method_key is None:
         return (
             [Claim(Query(method="", target=sample.target), response)] if sample.http_method == "GET" else []
@@ -99,30 +150,49 @@ def claims_of(sample: Sample, method_key: str | None) -> list[Claim]:
     if isinstance(request, list):
         return _batch_claims(request, response)
     if method_key == "method":
-        return _call_claims(request, response)
+        return [claim for _, result in _results(response, 1) for claim in _call_claims(request, result)]
     if not isinstance(request, dict):
         return []
     return [Claim(Query(method=str(request.pop(method_key, "")), params=request), response)]
 
 
-def _batch_claims(calls: list[Any], responses: Any) -> list[Claim]:
-    ids = [str(call.get("id")) if isinstance(call, dict) else "" for call in calls]
-    if not isinstance(responses, list) or not all(map(_PLAIN_ID.fullmatch, ids)):
-        return []
-    # A node with 32-bit ids may return the same one for two calls.
-    ids = [str(int(name) % 2**32) if name.isdecimal() else name for name in ids]
-    counts = Counter(ids)
-    by_id = {str(call.get("id")): call for name, call in zip(ids, calls, strict=True) if counts[name] == 1}
-    objects = [each for each in responses if isinstance(each, dict)][: 2 * len(calls)]
-    return [claim for each in objects for claim in _call_claims(by_id.get(str(each.get("id"))), each)]
+def _results(response: Any, calls: int) -> list[tuple[str | None, Any]]:
+    """The ids and results in a JSON-RPC response, or one that is unreadable. Clients take a list for a single response,
+    and the other way round."""
+    objects = response if isinstance(response, list) else [response]
+    results = [each for each in objects if isinstance(each, dict) and "result" in each]
+    if response is UNREADABLE or len(results) > 2 * calls:
+        return [(None, UNREADABLE)]
+    return [(_id_of(each), each["result"]) for each in results]
 
 
-def _call_claims(call: Any, response: Any) -> list[Claim]:
-    if not isinstance(call, dict) or not isinstance(response, dict) or not call.keys() <= _CALL_KEYS:
+def _id_of(message: Mapping[str, Any]) -> str:
+    """A node with 32-bit ids may return the same one for two calls."""
+    name = str(message.get("id"))
+    number = _INTEGER_ID.fullmatch(name)
+    return str(int(number[1]) % 2**32) if number else name
+
+
+def _batch_claims(calls: list[Any], response: Any) -> list[Claim]:
+    if not all(isinstance(call, dict) and _PLAIN_ID.fullmatch(str(call.get("id"))) for call in calls):
         return []
-    return [
-        Claim(Query(method=str(call.get("method")), params=call.get("params", [])), response.get("result"))
-    ]
+    counts = Counter(map(_id_of, calls))
+    by_id: dict[str | None, Any] = {_id_of(call): call for call in calls if counts[_id_of(call)] == 1}
+    results = _results(response, len(calls))
+    # No node software rewrites numbers beyond recognition. A client may still assign such a result by its position.
+    has_strays = all(map(str.isdecimal, counts)) and any(name not in counts for name, _ in results)
+    if has_strays or response is UNREADABLE:
+        return [claim for call in calls for claim in _call_claims(call, UNREADABLE)]
+    return [claim for name, result in results for claim in _call_claims(by_id.get(name), result)]
+
+
+def _call_claims(call: Any, result: Any) -> list[Claim]:
+    """A notification, which has no id, gets an empty response."""
+    if not isinstance(call, dict) or not call.keys() <= _CALL_KEYS:
+        return []
+    if result is UNREADABLE and call.get("id") is None:
+        return []
+    return [Claim(Query(method=str(call.get("method")), params=call.get("params", [])), result)]
 
 
 def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

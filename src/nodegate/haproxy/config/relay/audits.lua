@@ -9,7 +9,6 @@ do
   local MAX_HELD_BYTES = 64 * 1024 * 1024 -- in one thread
   local OVERHEAD_BYTES = 64 * 1024 -- counted for each copy, which also bounds their number
   local SEND_TIMEOUT_MS = 5 * 1000
-  local PARTIAL_CONTENT = 206
   local CLIENT_FRONTENDS = { clients = true, forwarded = true, calls = true, history = true }
 
   local held_bytes, held_by_server = 0, {}
@@ -37,7 +36,18 @@ do
     self.size = self.size + bytes
     held_bytes = held_bytes + bytes
     held_by_server[self.server] = (held_by_server[self.server] or 0) + bytes
-    if self.size > Sample.max_bytes or held_by_server[self.server] > MAX_HELD_BYTES - held_bytes then self:release() end
+    if held_by_server[self.server] > MAX_HELD_BYTES - held_bytes then self:release() end
+  end
+
+  function Sample:send()
+    local body = table.concat(self.chunks)
+    self.chunks = nil
+    self.headers["content-length"] = { tostring(#body) }
+    core.register_task(function()
+      local client = core.httpclient()
+      pcall(client.put, client, { url = "http://relay/samples", dst = Sample.destination, timeout = SEND_TIMEOUT_MS, headers = self.headers, body = body })
+      self:release()
+    end)
   end
 
   -- This precedes the backend's rules, which rewrite the path.
@@ -49,6 +59,7 @@ do
     self.weight = math.max(1, calls)
     if math.random(Sample.sampled) > self.weight then return end
     self.line = f:method() .. " " .. (f:pathq() or "/")
+    self.accept = f:req_fhdr("accept")
     self.chunks = { body }
     if #body < (f:req_body_size() or 0) then -- a large body, which the relay has admitted within its own memory budget
       self.chunks = {}
@@ -59,9 +70,9 @@ do
   function Sample:http_headers(txn, message)
     if not (self.chunks and message:is_resp()) then return end
     self.server = txn.f:srv_name()
-    local status = txn.f:status()
-    if not self.server or status // 100 ~= 2 or status == PARTIAL_CONTENT then return self:release() end
     local body = table.concat(self.chunks)
+    if not self.server or #body > Sample.max_bytes // 2 then return self:release() end
+    self.headers = { ["x-status"] = { tostring(txn.f:status()) }, ["x-accept"] = self.accept and { self.accept } }
     local head = table.concat({ txn:get_var(Var.POOL), self.server, self.weight, #body, self.line }, " ")
     self.chunks = { head, "\n", body }
     self:hold(OVERHEAD_BYTES + #body)
@@ -73,18 +84,15 @@ do
     if not chunk then return end
     table.insert(self.chunks, chunk)
     if self.server then self:hold(#chunk) end
+    if self.chunks and self.size > Sample.max_bytes then -- or a node could hide a lie by padding it
+      self.chunks = { table.unpack(self.chunks, 1, 3) } -- the head and the request
+      self.headers["x-truncated"] = { "1" }
+      self:send()
+    end
   end
 
   function Sample:http_end(_, message)
-    if not (self.chunks and self.server and message:is_resp()) then return end
-    local body = table.concat(self.chunks)
-    self.chunks = nil
-    core.register_task(function()
-      local client = core.httpclient()
-      local headers = { ["content-length"] = { tostring(#body) } }
-      pcall(client.put, client, { url = "http://relay/samples", dst = Sample.destination, timeout = SEND_TIMEOUT_MS, headers = headers, body = body })
-      self:release()
-    end)
+    if self.chunks and self.server and message:is_resp() then self:send() end
   end
 
   function Sample:end_analyze(_, channel)

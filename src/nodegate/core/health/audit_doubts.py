@@ -1,0 +1,110 @@
+"""What audits have found without proving a lie. See docs/concepts/audits.md.
+
+An owner whose responses often cannot be verified is reported and deprioritised. A trusted node that most established
+owners contradict is only reported.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from statistics import median_low
+
+from nodegate.common.model import Consensus, Instant
+from nodegate.common.model.suspensions import Tally
+from nodegate.common.model.trust import Trust
+from nodegate.core.facts import ReconcileFacts
+
+DECAY_SECONDS = 600.0
+"""After this long, an audit weighs 1/e in its owner's tally, and a trusted node is no longer reported."""
+
+MIN_UNVERIFIABLE = 5.5
+MIN_SHARE = 0.05
+MIN_FACTOR = 4
+"""An owner is evasive with about six recent unverifiable responses, if they are this share of its audits, and that is
+this multiple of the other owners' median share."""
+
+MIN_WEIGHT = 1.0
+"""A deprioritised owner gets few audits. It stays evasive until its unverifiable ones weigh less than this, or their
+share has halved."""
+
+FORGOTTEN_WEIGHT = 0.01
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditDoubts:
+    """One pool `at` that time: the owners' `tallies`, and those of them that are `evasive`. `contested` has the trusted
+    nodes that most owners have contradicted: when, and how."""
+
+    at: float = 0.0
+    tallies: Mapping[str, Tally] = field(default_factory=dict)
+    evasive: frozenset[str] = frozenset()
+    contested: Mapping[str, tuple[Instant, str]] = field(default_factory=dict)
+
+    def after(self, counted: Mapping[str, Tally], contested: Mapping[str, str], now: Instant) -> AuditDoubts:
+        weight = self._weight(now)
+        tallies = {
+            owner: self.tallies.get(owner, Tally()).plus(counted.get(owner, Tally()), weight)
+            for owner in self.tallies.keys() | counted.keys()
+        }
+        tallies = {
+            owner: each
+            for owner, each in tallies.items()
+            if each.confirmed + each.unverifiable > FORGOTTEN_WEIGHT
+        }
+        evasive = {owner for owner in self.evasive if _stays_evasive(tallies.get(owner, Tally()))}
+        evasive.update(owner for owner in counted if _is_evasive(owner, tallies))
+        return AuditDoubts(
+            at=now,
+            tallies=tallies,
+            evasive=frozenset(evasive),
+            contested=self._contested(now) | {node: (now, text) for node, text in contested.items()},
+        )
+
+    def apply(self, consensus: Consensus, trust: Trust, now: Instant) -> Consensus:
+        """Add these as doubts, which raise an alert. The nodes of evasive owners also count as outvoted."""
+        texts = {
+            node: f"most established owners contradict it, so nobody is suspended; check your own nodes ({text})"
+            for node, (_, text) in self._contested(now).items()
+            if node in trust.trusted
+        }
+        evasive = {}
+        for node, owner in trust.owners.items():
+            if (
+                owner in self.evasive
+                and (tally := self.tallies[owner]).unverifiable * self._weight(now) >= MIN_WEIGHT
+            ):
+                evasive[node] = f"audits cannot verify the responses of its owner {owner} ({tally.example})"
+        doubts = {node: (text, *consensus.doubts.get(node, ())) for node, text in (texts | evasive).items()}
+        others = {node: each for node, each in consensus.doubts.items() if node not in doubts}
+        return replace(consensus, doubts=doubts | others, outvoted={**consensus.outvoted, **evasive})
+
+    def _weight(self, now: Instant) -> float:
+        return math.exp(min(0.0, self.at - now) / DECAY_SECONDS)
+
+    def _contested(self, now: Instant) -> dict[str, tuple[Instant, str]]:
+        return {node: each for node, each in self.contested.items() if now - each[0] < DECAY_SECONDS}
+
+
+def _is_evasive(owner: str, tallies: Mapping[str, Tally]) -> bool:
+    own = tallies.get(owner, Tally())
+    if own.unverifiable < MIN_UNVERIFIABLE or own.share < MIN_SHARE:
+        return False
+    others = [each.share for name, each in tallies.items() if name != owner]
+    return own.share >= MIN_FACTOR * median_low(others or [0.0])
+
+
+def _stays_evasive(tally: Tally) -> bool:
+    return tally.unverifiable >= MIN_WEIGHT and tally.share >= MIN_SHARE / 2
+
+
+def with_audit_doubts(facts: ReconcileFacts, by_pool: Mapping[str, AuditDoubts]) -> ReconcileFacts:
+    views = {
+        pool: replace(view, consensus=doubts.apply(view.consensus, view.trust, facts.now))
+        for pool, doubts in by_pool.items()
+        if (doubts.evasive or doubts.contested) and (view := facts.health.pools.get(pool))
+    }
+    if not views:
+        return facts
+    return replace(facts, health=replace(facts.health, pools={**facts.health.pools, **views}))

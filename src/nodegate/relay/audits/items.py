@@ -1,0 +1,118 @@
+"""Reads the items of a call's results by one rule of `nodes/kinds/data/audits.toml`. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from nodegate.common.placeholders import dig
+from nodegate.nodes.kinds.audits import Lookup, Rule, audits_of
+from nodegate.nodes.kinds.differences import differences_of, normal
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.relay.audits.comparison import Comparison, key_of
+from nodegate.relay.audits.messages import AuditedPool
+from nodegate.relay.audits.samples import Claim, compact
+from nodegate.relay.cache.evidence import Query
+
+_IDENTIFIER = re.compile(r"\w{1,100}", re.ASCII)
+_ZERO_HASH = "0x" + "0" * 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Items:
+    """A `rule` for one call, which may name the items' block by its number (`height`) or its hash (`named_anchor`)."""
+
+    rule: Rule
+    comparison: Comparison
+    height: int | None
+    named_anchor: str | None
+
+    def of(self, result: Any) -> list[Any]:
+        items = [result] if self.rule.items is None else dig(result, self.rule.items)
+        if not isinstance(items, list):
+            return []
+        if self.named_anchor is None:
+            return items
+        return [each | {self.rule.anchor[0]: self.named_anchor} for each in items if isinstance(each, dict)]
+
+    def pairs(self, claimed: Any, witnessed: Any) -> Iterator[tuple[Any, Any]]:
+        """Each item that claims something, with the witness's counterpart or None."""
+        items = self.of(claimed)
+        others = self.of(witnessed)
+        if self.rule.is_set:
+            by_key = {self._key(each): each for each in others}
+            others = [by_key.get(self._key(each)) for each in items]
+        elif len(others) != len(items):
+            others = [None] * len(items)
+        return (pair for pair in zip(items, others, strict=True) if self.content(pair[0]) is not None)
+
+    def content(self, item: Any) -> Any:
+        """What can be compared; None if the node lacks the item. Then it may still repeat the item's subject."""
+        if any(dig(item, path) in values for path, values in self.rule.absent.items()):
+            return None
+        known = self.comparison.known(item, self.rule.items or "")
+        if isinstance(known, dict) and known.keys() == {self.rule.subject}:
+            return None
+        return known
+
+    def anchor(self, item: Any) -> list[Any] | None:
+        """None if the item lacks a part of it. A pending item has no block hash, or one of zeros."""
+        values = [dig(item, path) for path in self.rule.anchor]
+        if any(value in (None, "", [], _ZERO_HASH) for value in values):
+            return None
+        return list(map(normal, values))
+
+    def has_same_anchor(self, item: Any, other: Any) -> bool:
+        return self.anchor(item) is not None and self.anchor(item) == self.anchor(other)
+
+    def has_other_subject(self, item: Any, other: Any) -> bool:
+        subject = self.rule.subject
+        if not subject or dig(item, subject) is None or dig(other, subject) is None:
+            return False
+        return key_of(item, subject) != key_of(other, subject)
+
+    def height_of(self, item: Any) -> int | None:
+        return optional_quantity(dig(item, self.rule.height)) if self.rule.height else None
+
+    def _key(self, item: Any) -> str:
+        if self.rule.subject:
+            return key_of(item, self.rule.subject)
+        return compact([self.anchor(item), normal(self.content(item))])
+
+
+def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
+    """The rules that apply to the claim's call."""
+    call = claim.call
+    audits = audits_of(pool.kind)
+    found: dict[str, Items] = {}
+    for rule in audits.rules:
+        if rule.fields not in found and (match := rule.match(call)):
+            fields = audits.fields.get(rule.fields, frozenset())
+            found[rule.fields] = Items(
+                rule=rule,
+                comparison=Comparison(differences_of(pool.kind, pool.chain), fields),
+                height=optional_quantity(match.groupdict().get("height")),
+                named_anchor=match.groupdict().get("anchor"),
+            )
+    return list(found.values())
+
+
+def query_of(lookup: Lookup, values: Mapping[str, Any], *further: Any) -> Query | None:
+    """The lookup with these `values` in its placeholders, and `further` arguments. None unless each is a flag, a number or an identifier: a
+    third party must not dictate what witnesses are asked."""
+    params = [_argument(each, values) if isinstance(each, str) else each for each in lookup.params]
+    return None if None in params else Query(method=lookup.method, params=[*params, *further])
+
+
+def _argument(template: str, values: Mapping[str, Any]) -> Any:
+    path, _, notation = template.strip("{}").partition(":")
+    value = dig(values, path)
+    if value == _ZERO_HASH:  # some nodes take it for a block's number
+        return None
+    if notation == "number":
+        return optional_quantity(value)
+    if isinstance(value, bool) or (isinstance(value, str) and _IDENTIFIER.fullmatch(value)):
+        return value
+    return None
