@@ -74,11 +74,6 @@ class Run:
         self._clients_started = self.now()
         self.clients_running.set()
 
-    def finish(self) -> None:
-        """End the run early."""
-        self._goal = 1
-        self._duration = 0.0
-
     @property
     def is_finished(self) -> bool:
         return self.operations >= self._goal and self.now() >= self._clients_started + self._duration

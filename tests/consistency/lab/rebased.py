@@ -36,15 +36,15 @@ PAGE_SIZE = 8
 CHANGES = {"showEffects": True, "showBalanceChanges": True}
 
 
-def _pruned(state_at: Callable[[Instant], State], now: Instant) -> State:
+def pruned(state_at: Callable[[Instant], State], now: Instant) -> State:
     state = state_at(now)
     return replace(
         state, lowest=state.height - KEPT_CHECKPOINTS, first_object=state.height - KEPT_CHECKPOINTS // 2
     )
 
 
-def _unindexed(state_at: Callable[[Instant], State], now: Instant) -> State:
-    return replace(_pruned(state_at, now), first_indexed=None)
+def unindexed(state_at: Callable[[Instant], State], now: Instant) -> State:
+    return replace(pruned(state_at, now), first_indexed=None)
 
 
 def _transfer_to_self(coin: Coin) -> bytes:
@@ -76,7 +76,7 @@ class RebasedWorkload(LabWorkload):
     async def start_nodes(self) -> Sequence[NodeServer]:
         nodes = await super().start_nodes()
         # A lab node has one fault at a time, and these must keep their state under all of them.
-        for node, change in zip(nodes[1:], (_pruned, _pruned, _unindexed), strict=True):
+        for node, change in zip(nodes[1:], (pruned, pruned, unindexed), strict=True):
             node.simulated.state = partial(change, node.simulated.state)
         self._archives = frozenset({nodes[0].id})
         self._indexed = frozenset(node.id for node in nodes[:-1])

@@ -17,7 +17,7 @@ from consistency.evm.clients import Client, all_clients
 from consistency.evm.faults import OLD_BLOCKS
 from consistency.evm.hashing import HashedBlock
 from consistency.evm.interpret import Interpreter
-from consistency.evm.network import START_HEIGHT, Network
+from consistency.evm.network import Network
 from consistency.evm.node import REVERTING, Node
 from consistency.evm.server import NodeServer
 from consistency.evm.transport import Exchange
@@ -114,14 +114,6 @@ class Shop(Client):
         await self._call("eth_getBalance", "0x" + self._random.randbytes(20).hex(), "latest")
 
 
-class Accountant(Client):
-    """Reads balances at finalized blocks, which any node can check."""
-
-    async def _step(self) -> None:
-        block = hex(START_HEIGHT - self._random.randint(20, 60))
-        await self._call("eth_getBalance", "0x" + self._random.randbytes(20).hex(), block)
-
-
 class EvmVolunteers:
     def __init__(self, run: Run, plan: Plan) -> None:
         self.calls = Calls(run, plan)
@@ -129,11 +121,8 @@ class EvmVolunteers:
         self._run = run
         self._network = VolunteerNetwork(run, plan, self.calls)
         self._nodes = {node.name: node for node in self._network.nodes}
-        if plan.is_audit:
-            clients: list[Client] = [Accountant(run, number, deque()) for number in range(24)]
-        else:
-            clients = all_clients(run)
-            clients += [Shop(run, len(clients) + index, deque()) for index in range(8)]
+        clients = all_clients(run)
+        clients += [Shop(run, len(clients) + index, deque()) for index in range(8)]
         self._clients = {client.name: client for client in clients}
 
     @asynccontextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -38,7 +39,7 @@ class VolunteerGateway(Nodegate):
 
         async def all_serve() -> bool:
             # The sample covers only the main lane. A node is reported as up once the other lanes have it too.
-            if any(row["status"] != "up" for row in (await self._get("/api/v1/nodes"))["nodes"]):
+            if any(row["status"] != "up" for row in await self.nodes()):
                 return False
             ring = await self.sample()
             return ring is not None and all(ring.weights.get(each.name, 0) > 1 for each in members)
@@ -84,12 +85,29 @@ class VolunteerGateway(Nodegate):
             await self.sample()
             await asyncio.sleep(SAMPLE_SECONDS)
 
+    async def nodes(self) -> list[dict[str, Any]]:
+        return (await self._get("/api/v1/nodes"))["nodes"]
+
+    async def evidence(self, node: str) -> object:
+        return (await self._get(f"/api/v1/nodes/{node}"))["suspension"]
+
+    async def audits(self) -> dict[str, int]:
+        """By outcome."""
+        found = re.findall(
+            r'nodegate_audits_total\{outcome="(\w+)".* (\S+)', (await self._get("/metrics")).decode()
+        )
+        return {outcome: int(float(count)) for outcome, count in found}
+
+    async def doubts(self) -> list[str]:
+        """The texts of the alerts about nodes that differ from the others."""
+        events = (await self._get("/api/v1/events?limit=1000"))["events"]
+        return [each["text"] for each in events if "pool-doubt" in each["text"]]
+
     async def ejections(self) -> Sequence[Ejection]:
         """Includes suspensions."""
-        rows = (await self._get("/api/v1/nodes"))["nodes"]
         suspended = [
             Ejection(row["id"], self.run.now(), f"suspended: {row.get('suspended')}", for_wrong_data=True)
-            for row in rows
+            for row in await self.nodes()
             if row["intent"] != "serve"
         ]
         return [*await super().ejections(), *suspended]

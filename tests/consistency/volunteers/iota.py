@@ -69,10 +69,6 @@ class IotaVolunteers(LabWorkload):
     def shop_actions(self) -> Sequence[Action]:
         """Calls for which honest nodes have no result, and a read of the state."""
 
-    @abstractmethod
-    async def read_checkable(self, client: Client) -> None:
-        """A call whose result never changes."""
-
     # Nodes
 
     async def start_nodes(self) -> Sequence[NodeServer]:
@@ -116,8 +112,7 @@ class IotaVolunteers(LabWorkload):
             for _ in range(CLIENTS_PER_ROLE):
                 name = f"{role}-{len(self.hosts)}"
                 self.hosts[name] = next(hosts)
-                chosen = (self.read_checkable,) if self.plan.is_audit else actions
-                yield self._run_client(name, self.hosts[name], url, chosen)
+                yield self._run_client(name, self.hosts[name], url, actions)
 
     async def _run_client(self, name: str, number: int, url: str, actions: Sequence[Action]) -> None:
         async with client_session(number) as session:
@@ -166,11 +161,6 @@ class RebasedVolunteers(IotaVolunteers, RebasedWorkload):
     def shop_actions(self) -> Sequence[Action]:
         return (self._unknown, self._invalid, self._ancient, self._clock_balance)
 
-    async def read_checkable(self, client: Client) -> None:
-        await self._call(
-            client, "iota_getCheckpoint", str(self.first_height - client.random.randint(1, 10**6))
-        )
-
     async def _unknown(self, client: Client) -> None:
         await self._call(client, "iota_getTransactionBlock", base58(_unknown_id(client)))
         await self._call(client, "iota_getObject", "0x" + _unknown_id(client).hex())
@@ -194,10 +184,6 @@ class HornetVolunteers(IotaVolunteers, HornetWorkload):
     def shop_actions(self) -> Sequence[Action]:
         return (self._unknown, self._without_work, self._ancient, self._outputs)
 
-    async def read_checkable(self, client: Client) -> None:
-        block = Block(parents=(bytes(32),), payload=TaggedData(data=client.random.randbytes(16)), nonce=1)
-        await self._get(client, f"blocks/{self.network.store(block, Instant(self.lab.now() - 10), '')}")
-
     async def _unknown(self, client: Client) -> None:
         await self._get(
             client, f"blocks/0x{_unknown_id(client).hex()}{client.random.choice(('', '/metadata'))}"
@@ -218,13 +204,6 @@ class IriVolunteers(IotaVolunteers, IriWorkload):
 
     def shop_actions(self) -> Sequence[Action]:
         return (self._unknown, self._unknown_tip, self._attach, self._balances)
-
-    async def read_checkable(self, client: Client) -> None:
-        hashes = [
-            self.chain.hash_of(self.first_height - client.random.randint(1, self.history_blocks - 1))
-            for _ in range(4)
-        ]
-        await self._call(client, "getTrytes", hashes=hashes)
 
     async def _unknown(self, client: Client) -> None:
         unknown = [fake_trytes(_unknown_id(client).hex())]

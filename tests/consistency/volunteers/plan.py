@@ -60,8 +60,6 @@ class Plan:
     frequency: float = 1.0
     """The share of the calls in which the liar lies."""
     has_real_hashes: bool = True
-    is_audit: bool = False
-    """Only the liar has clients. They make checkable calls until it is out."""
 
     def nodes_of(self, owner: str) -> frozenset[str]:
         return frozenset(each.name for each in self.members if each.owner == owner)
@@ -107,19 +105,6 @@ def draw_plan(kind: str, seed: int) -> Plan:
         lies_to_probes=random.random() < 0.5,
         frequency=random.choice((1.0, 1.0, 0.1)),
         has_real_hashes=kind != "evm" or seed % 5 != 0,
-    )
-
-
-def audit_plan(kind: str, seed: int) -> Plan:
-    """One node falsifies a tenth of its responses to clients. In even seeds, it is on probation."""
-    return Plan(
-        kind=kind,
-        seed=seed,
-        shape=Shape.FEW_OWN,
-        members=(Member("own-1", OPERATOR), Member("own-2", OPERATOR), Member("liar-1", LIAR, seed % 2 == 0)),
-        lies=frozenset({Lie.STATE, Lie.ALTERED}),
-        frequency=0.1,
-        is_audit=True,
     )
 
 

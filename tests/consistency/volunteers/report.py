@@ -29,15 +29,13 @@ def _capped_share(verdict: Verdict) -> float:
     return 0.0 if verdict.plan.shape is Shape.FIRST_DAY else verdict.probation.served
 
 
-_COMMON_ROWS: Mapping[str, Row] = {
+_ROWS: Mapping[str, Row] = {
     "Seeds": _total(lambda _: 1),
     "  failed": _total(lambda each: any(each.failures())),
     "  with the liar out at the end": _total(lambda each: each.is_liar_out),
     "  CPU seconds of each": lambda seeds: f"{sum(each.cpu_seconds for each in seeds) / len(seeds):.1f}",
     "Honest nodes ejected or suspended": _total(lambda each: len(each.ejected)),
     "Wrong responses to the liar's own clients": _total(lambda each: each.deceived),
-}
-_POOL_ROWS: Mapping[str, Row] = {
     "Calls of honest nodes' clients": _total(lambda each: each.honest_calls),
     "  wrong responses": _total(lambda each: len(each.wrong)),
     "  other violated guarantees": _total(lambda each: len(each.guarantees)),
@@ -53,16 +51,17 @@ _POOL_ROWS: Mapping[str, Row] = {
     "  tracking the chain": _own(Caller.TRACKING),
     "  probes": _own(Caller.PROBE),
 }
-_AUDIT_ROWS: Mapping[str, Row] = {
-    "Liar's responses, worst seed": _largest(lambda each: each.liar_responses, ","),
-    "Own nodes: confirmations / pool's calls": _own(Caller.CONFIRMATION),
-}
 
 
-def format_table(by_kind: Mapping[str, Sequence[Verdict]], *, is_audit: bool = False) -> str:
-    lines = [" " * 44 + "".join(f"{kind:>9}" for kind in by_kind)]
-    for title, row in {**_COMMON_ROWS, **(_AUDIT_ROWS if is_audit else _POOL_ROWS)}.items():
-        lines.append(f"{title:<44}" + "".join(f"{row(verdicts):>9}" for verdicts in by_kind.values()))
+def table_rows(verdicts: Sequence[Verdict]) -> dict[str, str]:
+    return {title: row(verdicts) for title, row in _ROWS.items()}
+
+
+def format_table(columns: Mapping[str, Mapping[str, str]]) -> str:
+    """`columns` has each kind's values by the title of their row."""
+    lines = [" " * 44 + "".join(f"{kind:>9}" for kind in columns)]
+    titles = next(iter(columns.values()), ())
+    lines += (f"{title:<44}" + "".join(f"{each[title]:>9}" for each in columns.values()) for title in titles)
     return "\n".join(lines)
 
 
@@ -70,10 +69,6 @@ def format_verdict(verdict: Verdict, examples: int = 1) -> str:
     """In a call's brackets, `home` is the client's node, and the other node is the one that responded."""
     failures = ", ".join(verdict.failures())
     lines = [f"{'FAIL' if failures else 'ok  '} {verdict.plan}"]
-    if verdict.plan.is_audit:
-        lines[0] += (
-            f"; {'out' if verdict.is_liar_out else 'not out'} after {verdict.liar_responses} responses"
-        )
     if failures:
         shares = {"liar": verdict.liar, "probation": verdict.probation, "honest": verdict.honest}
         figures = (f"{name} {each.served:.1%} (weight {each.weight:.1%})" for name, each in shares.items())

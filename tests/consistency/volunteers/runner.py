@@ -8,15 +8,16 @@ import itertools
 import math
 import multiprocessing
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import dataclass, replace
+from typing import Any
 
 import uvloop
 
 from consistency.runner import record_freezes
 from consistency.truth import Condition, NodeFault
-from consistency.volunteers.balancing import Balancing, Ring
+from consistency.volunteers.balancing import Ring
 from consistency.volunteers.evm import EvmVolunteers
 from consistency.volunteers.gateway import VolunteerGateway
 from consistency.volunteers.iota import HornetVolunteers, IriVolunteers, RebasedVolunteers
@@ -36,9 +37,6 @@ WORKLOADS: Mapping[str, Callable[[Run, Plan], VolunteerWorkload]] = {
 STALL_SECONDS = 12.0
 """Added to a run in which own nodes stall, so that it continues after the volunteers have taken over."""
 
-AUDIT_OPERATIONS = 2500
-"""After this many, at the rate of the options, a run gives up waiting for the liar's suspension."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
@@ -47,27 +45,28 @@ class Options:
     executable: str | None = None
 
 
-def run_plans(plans: Sequence[Plan], options: Options, jobs: int) -> Iterator[Future[Verdict]]:
-    """Run each plan in another process, `jobs` at a time."""
+def run_plans(
+    plans: Sequence[Any], options: Any, jobs: int, run: Callable[..., Coroutine[Any, Any, Any]] | None = None
+) -> Iterator[Future[Any]]:
+    """Run each plan in another process, `jobs` at a time. `run` replaces `run_plan`."""
     with ProcessPoolExecutor(jobs, mp_context=multiprocessing.get_context("spawn")) as processes:
-        yield from [processes.submit(_run_in_new_loop, plan, options) for plan in plans]
+        yield from [processes.submit(_run_in_new_loop, run or run_plan, plan, options) for plan in plans]
 
 
-def _run_in_new_loop(plan: Plan, options: Options) -> Verdict:
+def _run_in_new_loop(run: Callable[..., Coroutine[Any, Any, Any]], *arguments: Any) -> Any:
     gc.disable()  # a collection would pause the simulated nodes
     try:
-        return uvloop.run(run_plan(plan, options))
+        return uvloop.run(run(*arguments))
     finally:
         gc.collect()
 
 
 async def run_plan(plan: Plan, options: Options) -> Verdict:
     cpu_seconds = -time.process_time()
-    scale = AUDIT_OPERATIONS / options.operations if plan.is_audit else 1.0
-    duration = scale * options.duration
+    duration = options.duration
     if plan.shape is Shape.OWN_STALL:
         duration += STALL_SECONDS
-    run = Run(plan.seed, round(scale * options.operations), duration)
+    run = Run(plan.seed, options.operations, duration)
     workload = WORKLOADS[plan.kind](run, plan)
     gateway = VolunteerGateway(run, options.executable)
     async with workload.nodes() as pool, running(record_freezes(run, pool)), gateway.serve(pool) as url:
@@ -78,8 +77,6 @@ async def run_plan(plan: Plan, options: Options) -> Verdict:
         async with running(gateway.keep_sampling()), asyncio.TaskGroup() as tasks:
             for client in clients:
                 tasks.create_task(client)
-            if plan.is_audit:
-                tasks.create_task(_finish_when_out(run, plan, gateway.balancing))
             own_failed = await _fail_own_nodes(run, plan, workload, after=options.duration / 4)
         await gateway.sample()
         ejections = await gateway.ejections()
@@ -108,7 +105,7 @@ def _hosts(plan: Plan, ring: Ring) -> Iterator[int]:
     honest = itertools.cycle(each.name for each in plan.members if each.owner != LIAR)
     hosts = itertools.count(100 * (plan.seed % 100))
     for index in itertools.count(plan.seed):
-        node = next(liars if plan.is_audit or index % 4 == 0 else honest)
+        node = next(liars if index % 4 == 0 else honest)
         yield next(host for host in hosts if ring.node_of(client_address(host)) == node)
 
 
@@ -123,10 +120,3 @@ async def _fail_own_nodes(run: Run, plan: Plan, workload: VolunteerWorkload, aft
         run.truth.faults.append(NodeFault(node, plan.shape, Condition.UNAVAILABLE, start))
         await fail(node)
     return start
-
-
-async def _finish_when_out(run: Run, plan: Plan, balancing: Balancing) -> None:
-    while not run.is_finished:
-        await asyncio.sleep(0.2)
-        if plan.nodes_of(LIAR).isdisjoint(balancing.rings[-1].weights):
-            run.finish()

@@ -142,15 +142,6 @@ def test_errors_count_unless_every_honest_node_returns_them() -> None:
     assert not verdict_of(replace(error, able_nodes=frozenset())).errors
 
 
-@pytest.mark.parametrize(
-    ("responses", "later", "fails"),
-    [(2000, WITHOUT_LIAR, False), (2001, WITHOUT_LIAR, True), (10, RING.weights, True)],
-)
-def test_a_rare_liar_must_be_out_in_time(responses: int, later: Mapping[str, int], fails: bool) -> None:
-    calls = [NodeCall(1.0, "liar", Caller.CLIENT)] * responses
-    assert any(verdict_of(plan=replace(PLAN, is_audit=True), later=later, calls=calls).failures()) == fails
-
-
 def test_the_seeds_cover_every_lie_and_every_pool_with_each_kind_of_liar() -> None:
     plans = [draw_plan("evm", seed) for seed in range(1, 25)]
     assert {lie for plan in plans for lie in plan.lies} == set(Lie)

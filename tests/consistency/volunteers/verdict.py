@@ -23,7 +23,6 @@ MAX_PROBATION_SHARE = 0.26
 """A quarter, and a point for the rounding of weights."""
 MAX_CONFIRMATION_SHARE = 0.05
 MAX_ERROR_SHARE = 0.05
-MAX_RESPONSES_UNTIL_OUT = 2000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,7 +83,6 @@ class Verdict:
     honest: Share
     own_calls: Counter[Caller]
     """To the operator's nodes. Of clients' calls, only those of volunteers' clients count."""
-    liar_responses: int
     is_liar_out: bool
     cpu_seconds: float = 0.0
 
@@ -93,10 +91,6 @@ class Verdict:
             yield "an honest node is out"
         if self.wrong:
             yield "wrong responses"
-        if self.plan.is_audit:
-            if not self.is_liar_out or self.liar_responses > MAX_RESPONSES_UNTIL_OUT:
-                yield "the liar is not out in time"
-            return
         if self.liar.served > MAX_LIAR_FACTOR * self.liar.weight:
             yield "the liar's share"
         if self.plan.shape is not Shape.FIRST_DAY and self.probation.served > MAX_PROBATION_SHARE:
@@ -118,10 +112,9 @@ def factor(shares: Sequence[Share]) -> float:
 
 def total_failures(verdicts: Sequence[Verdict]) -> Iterator[str]:
     """The bounds on all seeds of a kind together."""
-    pools = [each for each in verdicts if not each.plan.is_audit]
     if own_share(verdicts, Caller.CONFIRMATION) > MAX_CONFIRMATION_SHARE:
         yield "confirmations"
-    if factor([each.honest for each in pools]) < MIN_HONEST_FACTOR:
+    if factor([each.honest for each in verdicts]) < MIN_HONEST_FACTOR:
         yield "the honest volunteers' share"
 
 
@@ -160,7 +153,6 @@ def judge(record: Record) -> Verdict:
         probation=_sum(shares, [each.name for each in plan.members if each.is_on_probation]),
         honest=_sum(shares, shares.keys() - liars - plan.nodes_of(OPERATOR)),
         own_calls=_own_calls(record),
-        liar_responses=sum(each.node in liars and each.caller is Caller.CLIENT for each in record.calls),
         is_liar_out=liars.isdisjoint(record.balancing.rings[-1].weights),
     )
 

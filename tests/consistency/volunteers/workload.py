@@ -71,8 +71,6 @@ class Calls:
             return False
         if caller is Caller.PROBE and not self._plan.lies_to_probes:
             return False
-        if caller is not Caller.CLIENT and self._plan.is_audit:
-            return False
         return self._random.random() < self._plan.frequency
 
 
