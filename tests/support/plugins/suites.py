@@ -44,6 +44,7 @@ EXTENDED = (
 """Patterns of the files that are extended, relative to `tests`."""
 
 CONSISTENCY = (
+    "consistency/audits/test_seeds.py",
     "consistency/test_schedules.py",
     "consistency/volunteers/test_seeds.py",
     "released/test_upgrade.py",

@@ -280,7 +280,12 @@ def iota_page(first: int, shift: int = 0, *, is_last: bool) -> dict[str, Any]:
 async def test_only_an_old_last_page_of_checkpoints_may_list_the_transactions_of_others(
     params: Any, claimed: Any, witnessed: Any, outcome: str
 ) -> None:
-    pool = Pool("rebased", own=lambda *_: witnessed).cover(last_final=10_000)
+    def witness(method: str, params: Any) -> Any:
+        if method == "iota_getCheckpoints":
+            return witnessed
+        return iota_page(int(params[0]), is_last=True)["data"][0] if int(params[0]) > 10 else None
+
+    pool = Pool("rebased", own=witness).cover(last_final=10_000)
     assert await pool.outcome(("iota_getCheckpoints", params), claimed) == outcome
 
 
@@ -298,6 +303,10 @@ async def test_if_most_established_owners_contradict_the_own_nodes_nobody_is_sus
     pool.state = replace(pool.state, established=4)  # one more, who is suspended or down
     pool.findings()
     assert await pool.outcome(GET_RECEIPT, RECEIPT) == "lie"
+
+
+async def test_a_witness_that_has_pruned_a_state_proves_nothing_about_it() -> None:
+    assert await Pool(own=honest).cover("own", pruned=0x20).outcome(GET_BALANCE, "0x6") == "inconclusive"
 
 
 def with_state(balance: str, *, has_state: bool) -> Any:

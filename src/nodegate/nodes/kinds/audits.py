@@ -81,7 +81,7 @@ class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """By path, the values with which a node says that it lacks the item."""
     reads_state: bool = False
     may_be_shifted: bool = False
-    """See `Differences.shifted_page`."""
+    """The result is a page of blocks. See `Differences.more_pages`."""
     may_be_pending: bool = False
     """An item that names no block may be known to one node only."""
     may_be_unknown: bool = False

@@ -15,16 +15,6 @@ _DECIMAL = re.compile("-?[0-9]{1,40}")
 _ADDRESS_PADDING = re.compile(r"(?<=\b0x)0+(?=[0-9a-f]+::)")
 
 
-class Page(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A page of blocks, which a node fills with other blocks' contents if it has pruned one of them. Such a page is
-    always the last."""
-
-    height: str
-    """The field with an item's height."""
-    continues: str
-    """The field that is true if more pages follow."""
-
-
 class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """In `cosmetic` and `varying`, `LIST.NAME` is a field of the items of that list, and `NAME` a field anywhere."""
 
@@ -46,7 +36,8 @@ class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """By field, a pattern for the strings that stand for missing data."""
     pruned_state: str | None = None
     """A pattern for the results that may stand for pruned state."""
-    shifted_page: Page | None = None
+    more_pages: str | None = None
+    """The field of a page of blocks that is true if more follow. Only then are the blocks' contents surely their own."""
 
     def is_cosmetic(self, parent: str, name: str) -> bool:
         return name in self.cosmetic or f"{parent}.{name}" in self.cosmetic

@@ -15,7 +15,6 @@ from typing import Any
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.audits import Source
 from nodegate.nodes.kinds.differences import normal
-from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.audits.comparison import Finding, Stance, excerpt, excerpts
 from nodegate.relay.audits.items import Items, items_of, query_of
 from nodegate.relay.audits.messages import AuditedPool, Coverage
@@ -26,7 +25,7 @@ PRUNING_MARGIN = 32
 """Blocks that a node may have pruned since it was probed."""
 
 UNPRUNED_BLOCKS = 100
-"""The newest blocks, which a node keeps unless it is known to have pruned them."""
+"""The newest blocks, whose state a node keeps unless it is known to have pruned it."""
 
 
 class Party(Enum):
@@ -95,15 +94,19 @@ class Check:
             return False
         if height is not None and not self._rule.anchor and not self._witness.has_final(height):
             return False
+        if self._has_pruned_state(self._witness):
+            return False
         if result is UNREADABLE:
             return True
-        if self._may_be_shifted(result) or self._may_be_pruned(result, self._suspect):
+        if self._may_be_shifted() or self._may_be_pruned(result, self._suspect):
             return False
         return any(self._items.content(each) is not None for each in self._items.of(result))
 
     def against(self, result: Any, choice: float) -> Examination:
-        if self._may_be_shifted(result) or self._may_be_pruned(result, self._witness):
+        if self._may_be_pruned(result, self._witness):
             return None
+        if self._is_last_page(result):
+            result = None
         worst = Testimony(Stance.CONFIRMS)
         open_pairs = []
         for item, other in self._items.pairs(self._claim.result, result):
@@ -236,7 +239,12 @@ class Check:
 
     # What pruned nodes return
 
-    def _is_pruned_state(self, result: Any) -> bool:
+    def _has_pruned_state(self, node: Coverage) -> bool:
+        """Then even a value that looks real proves nothing."""
+        height = self._items.height
+        return self._rule.reads_state and height is not None and height <= (node.pruned or 0)
+
+    def _looks_pruned(self, result: Any) -> bool:
         pattern = self._differences.pruned_state
         if not self._rule.reads_state or pattern is None or not isinstance(result, str):
             return False
@@ -244,33 +252,36 @@ class Check:
 
     def _may_be_pruned(self, result: Any, node: Coverage) -> bool:
         """Whether the result may stand for state that the node does not claim to have."""
-        if not self._is_pruned_state(result) or node.pruned == 0:
+        if not self._looks_pruned(result) or node.pruned == 0:
             return False
         return node.pruned is None or (self._items.height or 0) <= node.pruned + PRUNING_MARGIN
 
     def _about_state(self, testimony: Testimony, mine: Any, theirs: Any) -> Testimony:
         """A node's claim to have old state does not show that it has."""
-        if not self._suspect.honours_block:  # it has not been probed, or evades that
+        # It is not probed yet, or gets this call although it is pruned. A liar could arrange either.
+        if not self._suspect.honours_block or self._has_pruned_state(self._suspect):
             testimony = replace(testimony, stance=Stance.CANNOT_VERIFY)
         if (self._items.height or 0) > max(
             0, (self._witness.height or self._witness.last_final) - UNPRUNED_BLOCKS
         ):
             return testimony
-        if self._is_pruned_state(mine):
+        if self._looks_pruned(mine):
             return replace(testimony, needs_state=Party.SUSPECT)
-        if self._is_pruned_state(theirs):
+        if self._looks_pruned(theirs):
             return replace(testimony, needs_state=Party.WITNESS)
         return testimony
 
-    def _may_be_shifted(self, result: Any) -> bool:
-        """See `Differences.shifted_page`. A node may have pruned much since it was probed, but not its newest blocks."""
-        page = self._differences.shifted_page
-        if page is None or not self._rule.may_be_shifted or dig(result, page.continues) is True:
+    def _is_last_page(self, result: Any) -> bool:
+        """Of a call for which a pruned node may fill that page with other blocks' contents."""
+        field = self._differences.more_pages
+        return field is not None and self._rule.may_be_shifted and dig(result, field) is not True
+
+    def _may_be_shifted(self) -> bool:
+        """The suspect may have pruned much since it was probed, but not its newest blocks."""
+        if not self._is_last_page(self._claim.result):
             return False
-        heights = (optional_quantity(dig(item, page.height)) or 0 for item in self._items.of(result))
-        lowest = min(heights, default=0)
-        return not all(
-            lowest
-            > max(each.last_final - UNPRUNED_BLOCKS, each.pruned + PRUNING_MARGIN if each.pruned else 0)
-            for each in (self._suspect, self._witness)
+        lowest = min(
+            (self._items.height_of(each) or 0 for each in self._items.of(self._claim.result)), default=0
         )
+        head = self._suspect.height or self._suspect.last_final
+        return lowest <= max(head - PRUNING_MARGIN, (self._suspect.pruned or 0) + PRUNING_MARGIN)
