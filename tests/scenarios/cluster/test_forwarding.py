@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import ssl
 from collections.abc import AsyncIterator
@@ -16,14 +17,21 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind
+from nodegate.common.model import ChangeKind, Instant
+from nodegate.common.ports import Clock
+from nodegate.gateway.cluster import members
+from nodegate.gateway.cluster.homes import Homes
 from nodegate.gateway.cluster.peers_tls import derive_pem
-from nodegate.haproxy.config.cluster import forwarding, peers_port
+from nodegate.gateway.cluster.standing import Standing
+from nodegate.haproxy.config.cluster import forwarding, peers_port, standings
+from nodegate.haproxy.config.firewall.counters import KEY_BANS
 from nodegate.haproxy.config.firewall.sharing import HOMES, PeerGateway, Sharing, gateway_number
 from nodegate.haproxy.contract.headers import CHARGED, CLIENT
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from support import free_port, until
+from nodegate.haproxy.runtime.standings import StandingsTable
+from support import TEST_TIMEOUT, free_port, until
 from support.cluster.haproxy_peers import secured, until_learned
+from support.daemon.daemon_double import SetClock
 from support.dataplane.dataplane_support import http, resting
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
 from support.dataplane.rpc_nodes import NONCE, encoded, rpc
@@ -48,6 +56,38 @@ class Member(PolicyRig):
         (reply,) = await RuntimeSocket(self.driver.paths.runtime_socket).send([text])
         return reply
 
+    async def check(self, certificate: Path | None) -> int | None:
+        """The status that a check of release 0.6.0 gets on the peers port; None if the connection fails."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        context.set_alpn_protocols([peers_port.ALPN])
+        if certificate:
+            context.load_cert_chain(certificate)
+        with suppress(aiohttp.ClientError):
+            async with (
+                aiohttp.ClientSession() as session,
+                session.get(f"https://{self.sharing.listen}/", ssl=context) as response,
+            ):
+                return response.status
+        return None
+
+    def homes(self, standing: Standing, clock: Clock) -> Homes:
+        """The part of a new daemon that judges the other gateway."""
+        others = {
+            each.name: members.Member(id=each.name, address="", port=1, started_at=Instant(1))
+            for each in self.sharing.others
+        }
+        return Homes(
+            table=StandingsTable(self.driver.paths),
+            me=self.sharing.me,
+            started=1,
+            members=lambda: others,
+            standing=lambda: standing,
+            incarnation=lambda: self.driver.pid,
+            clock=clock,
+        )
+
     async def until_home(self, client: str, home: str) -> None:
         async def is_known() -> bool:
             return f"gpt0={gateway_number(home)}" in await self.command(
@@ -70,17 +110,17 @@ async def cluster(folder: Path, status: str = "UP") -> AsyncIterator[list[Member
     peers = [PeerGateway(name=name, address=f"127.0.0.1:{free_port()}") for name in "ab"]
     common = secured(folder)
     async with AsyncExitStack() as stack:
-        members = []
+        both = []
         for me, other in (peers, peers[::-1]):
             member = Member(replace(common, me=me.name, listen=me.address, others=(other,)))
             await stack.enter_async_context(member)
             response = http(encoded({"jsonrpc": "2.0", "id": NONCE["id"], "result": me.name}))
             await member.serve(me.name, lambda _, response=response: response)
-            members.append(member)
-        assert await members[0].served_by() == "a"
-        await members[1].until_home(WALLET, "a")
-        await members[1].until_peer(status)
-        yield members
+            both.append(member)
+        assert await both[0].served_by() == "a"
+        await both[1].until_home(WALLET, "a")
+        await both[1].until_peer(status)
+        yield both
 
 
 async def test_the_home_serves_counts_and_logs_its_clients_requests(tmp_path: Path) -> None:
@@ -188,6 +228,85 @@ async def test_a_frozen_home_holds_a_request_only_until_its_checks_fail(tmp_path
             os.kill(a.driver.pid, signal.SIGCONT)
 
 
+async def until_judged(judge: Homes, other: Homes, clock: SetClock, *excluded: str) -> None:
+    async def is_judged() -> bool:
+        clock.forward(1)
+        await other.update()
+        await judge.update()
+        return judge.excluded == set(excluded)
+
+    await until(is_judged, what=f"{excluded} are excluded")
+
+
+async def test_an_excluded_home_loses_its_clients_and_their_websockets(tmp_path: Path) -> None:
+    clock = SetClock()
+    async with (
+        cluster(tmp_path) as (a, b),
+        aiohttp.ClientSession(headers={"X-Forwarded-For": WALLET}) as session,
+    ):
+        assert await a.served_by(by="192.0.2.2") == "a"
+        assert await b.served_by(by="192.0.2.3") == "b"
+        url = f"http://127.0.0.1:{b.port}/"
+        in_old_worker = await session.ws_connect(url)
+        await until_learned(b.driver.paths.runtime_socket)
+        await b.reload()
+        forwarded = await session.ws_connect(url)
+        own = await session.ws_connect(url, headers={"X-Forwarded-For": "192.0.2.3"})
+
+        await until_judged(b.homes(Standing.CONNECTED, clock), a.homes(Standing.CUT_OFF, clock), clock, "a")
+        for socket in (in_old_worker, forwarded):
+            assert (await socket.receive(TEST_TIMEOUT)).type is aiohttp.WSMsgType.CLOSED
+        await own.send_json(NONCE)
+        assert (await own.receive_json())["result"] == "b"
+        await own.close()
+        assert await b.served_by() == "b"
+        await a.until_home(WALLET, "b")
+        assert await a.served_by() == "b"
+
+        await until_learned(b.driver.paths.runtime_socket)
+        await b.reload()
+        await until_learned(b.driver.paths.runtime_socket)
+        restarted = b.homes(Standing.CONNECTED, clock)
+        await restarted.update()
+        assert restarted.excluded == {"a"}
+        await until_judged(restarted, a.homes(Standing.CONNECTED, clock), clock)
+        assert await b.served_by(by="192.0.2.2") == "a"
+
+
+async def test_a_dead_daemons_exclusions_and_lease_expire(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(standings, "GRACE", 0.5)
+    monkeypatch.setattr(standings, "EXCLUSION_LIFETIME", 0.5)
+    clock = SetClock()
+    async with cluster(tmp_path) as (a, b):
+        assert await b.served_by(by="192.0.2.2") == "b"
+        await until_judged(b.homes(Standing.CONNECTED, clock), a.homes(Standing.CUT_OFF, clock), clock, "a")
+
+        async def has_no_lease() -> bool:
+            return await b.check(tmp_path / "peers.pem") == 503
+
+        await until(has_no_lease, what="release 0.6.0 no longer forwards to it")
+        assert await b.served_by() == "a"
+
+        async def first_check() -> list[str]:
+            return re.findall(r",(L7\w+),", await a.command(f"show stat {forwarding.CHECKS_BACKEND} 4 -1"))
+
+        await a.reload()
+        assert await until(first_check) == ["L7OK"]  # this release's daemons decide for themselves
+
+
+async def test_a_gateway_does_not_forward_a_client_that_it_has_banned(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as (a, b):
+        assert await a.served_by(by="192.0.2.3", X_Api_Key=SECRET) == "a"
+        await b.until_home("key:backend", "a")
+        ban = await b.driver.firewall.ban(WALLET, 60)
+        await b.command(f"set table {KEY_BANS} key key:backend data.gpt0 {int(ban.until)}")
+        assert rule(await b.ask(encoded(NONCE), WALLET)) == "banned"
+        assert rule(await b.ask(encoded(NONCE), "192.0.2.3", X_Api_Key=SECRET)) == "banned"
+        await until(lambda: len(b.lines()) == 2, what="the sender has logged both refusals")
+
+
 async def test_a_far_gateway_shares_tables_but_gets_no_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -198,25 +317,10 @@ async def test_a_far_gateway_shares_tables_but_gets_no_requests(
 
 
 async def test_the_peers_port_takes_requests_only_with_the_clusters_certificate(tmp_path: Path) -> None:
-    async def status_with(certificate: Path | None) -> int | None:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-        context.set_alpn_protocols([peers_port.ALPN])
-        if certificate:
-            context.load_cert_chain(certificate)
-        with suppress(aiohttp.ClientError):
-            async with (
-                aiohttp.ClientSession() as session,
-                session.get(f"https://{a.sharing.listen}/", ssl=context) as response,
-            ):
-                return response.status
-        return None
-
     foreign = tmp_path / "foreign.pem"
     foreign.write_bytes(derive_pem(b"another secret"))
     async with cluster(tmp_path) as (a, _):
-        assert [await status_with(each) for each in (tmp_path / "peers.pem", foreign, None)] == [
+        assert [await a.check(each) for each in (tmp_path / "peers.pem", foreign, None)] == [
             200,
             None,
             None,

@@ -38,6 +38,9 @@ class GatewayRow(View):
     disagrees: Mapping[str, str] | None = Field(
         None, description="nodes with a different status there, by id, at most 100; null: probes not shared"
     )
+    excluded: bool = Field(
+        False, description="it is dead or cut off, so this gateway forwards no client to it"
+    )
 
 
 class GatewaysDocument(View):

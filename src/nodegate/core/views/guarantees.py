@@ -31,5 +31,7 @@ def guarantee_notes(
             f"{_EFFECT} {', '.join(names)}: the peers port there is closed or too far away, "
             "or that gateway does not forward clients"
         )
+    if names := [row.name for row in others if row.excluded]:
+        yield f"{_EFFECT} {', '.join(names)}: the cluster's changes do not take effect there"
     if names := [row.name for row in others if row.differs]:
         yield f"monotonic reads do not follow a client to {', '.join(names)}: the policies differ"

@@ -25,6 +25,7 @@ from nodegate.gateway.cluster.bans import SharedBans
 from nodegate.gateway.cluster.confirmations import Confirmations, Rule, unconfirmed_warning
 from nodegate.gateway.cluster.exchange import Exchange, shared_secret
 from nodegate.gateway.cluster.first_sync import FirstSync
+from nodegate.gateway.cluster.homes import Homes
 from nodegate.gateway.cluster.joining import Joining
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.lease_membership import LeaseMembership
@@ -49,8 +50,10 @@ from nodegate.gateway.cluster.policies import SharedPolicies
 from nodegate.gateway.cluster.records import ALERTS, CHAINS, USAGE, GatewayRecords, shared_usage, usage_json
 from nodegate.gateway.cluster.replication import Replication
 from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, owner, rendezvous_rank
+from nodegate.gateway.cluster.standing import Standing
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
+from nodegate.haproxy.runtime.standings import StandingsTable
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
@@ -66,6 +69,8 @@ NO_FINGERPRINT = "-"
 """`Member.peers_tls` of a gateway with an operator's certificate, or without the secret so far."""
 PARTITIONED_RANK = 15
 """Rank of a gateway that cannot reach the lease holder: it defers to the holder for a long but finite time."""
+STALLED_AFTER = 15.0
+"""Seconds without a reconciliation after which changes no longer reach HAProxy. An idle gateway has one every five."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -74,7 +79,7 @@ class Cluster:
 
     `store` is the shared store, and `shared` has its keys if it is external. `add_observation` and `probe_soon` belong to
     the prober. `own_usage` returns this gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of
-    its pools. `stage_policy` stores a document for a kind without a pool."""
+    its pools. `stage_policy` stores a document for a kind without a pool. `standings` is in this gateway's HAProxy."""
 
     context: GatewayContext
     store: ConsulClient | ReplicatedKeys | KubernetesKeys
@@ -84,13 +89,14 @@ class Cluster:
     own_alerts: Callable[[], bytes | None]
     chains: ChainMemory
     stage_policy: Callable[[str, Document | None], Awaitable[None]]
+    standings: StandingsTable
     shared: RecoveringKeys | None = None
 
     def __post_init__(self) -> None:
         context = self.context
         self._settings = context.settings.cluster
         self.me = self._settings.name or default_name(socket.gethostname(), context.directory)
-        self._started_at = context.clock.now()
+        self._started_at = Instant(round(context.clock.now(), 3))
         self._gateways = self._known_gateways(MEMBERS_FILE)
         self.first_sync = FirstSync(context.directory, context.settings.registry)
         self._joining: Joining | None = None
@@ -124,7 +130,7 @@ class Cluster:
             keys,
             me=self.me,
             living=self.live_gateways,
-            incarnation=lambda: (running := context.snapshot().running) and running.pid,
+            incarnation=self._haproxy_pid,
             audited=context.bans,
             clock=shared_clock,
             file=context.directory / "pending-bans.json",
@@ -163,6 +169,15 @@ class Cluster:
                 statuses=self._assessments.not_up,
                 clock=context.clock,
             )
+        self._homes = Homes(
+            table=self.standings,
+            me=self.me,
+            started=int(self._started_at),
+            members=lambda: self._gateways.members,
+            standing=self.standing,
+            incarnation=self._haproxy_pid,
+            clock=context.clock,
+        )
         context.policies = self.policies
         context.firewall = self.firewall
         context.gateways = self.document
@@ -198,6 +213,8 @@ class Cluster:
             jobs["lease"] = self._lease.follow
         if self._certificate is not None:
             jobs["peers certificate"] = self._certificate.follow
+        if self._settings.peers is not None and self._settings.forward_clients:
+            jobs["homes"] = self._homes.follow
         jobs |= {
             "shared policies": self.policies.follow,
             "shared bans": self.firewall.follow,
@@ -241,6 +258,16 @@ class Cluster:
         if self._usage.fault:
             return "the cluster's store is unreachable, or has no quorum"
         return ""
+
+    def standing(self) -> Standing:
+        """Whether the cluster's changes reach this gateway's HAProxy."""
+        snapshot = self.context.snapshot()
+        is_reconciling = snapshot.passes and self.context.clock.now() - snapshot.at < STALLED_AFTER
+        if not is_reconciling or snapshot.awaits_cluster or snapshot.haproxy_error or snapshot.registry_error:
+            return Standing.CUT_OFF
+        if self._replica is not None:
+            return self._replica.standing
+        return Standing.CONNECTED if self._usage.is_current else Standing.CUT_OFF
 
     async def secret(self) -> bytes:
         """The cluster secret. Raises like `shared_secret`."""
@@ -319,6 +346,10 @@ class Cluster:
         return GatewaysDocument(
             me=self.me, gateways=rows, faults=self.faults, warning=warning, probes_left_to_others=skipped
         )
+
+    def _haproxy_pid(self) -> int | None:
+        running = self.context.snapshot().running
+        return None if running is None else running.pid
 
     def _certificate_faults(self) -> list[str]:
         if self._certificate is None:
@@ -475,6 +506,7 @@ class Cluster:
             kind_files_differ=differing_kind_files(_kind_files(), member.kind_files),
             fault=member.fault or None,
             disagrees=disagrees,
+            excluded=name in self._homes.excluded,
         )
 
     def _describe(self) -> Member:
@@ -490,7 +522,7 @@ class Cluster:
             peers=advertised(cluster.peers),
             peers_tls=(fingerprint or NO_FINGERPRINT) if cluster.peers else "",
             exchange=advertised(cluster.exchange),
-            started_at=Instant(round(self._started_at, 3)),
+            started_at=self._started_at,
             policies=self._policy_versions(),
             kind_files=_kind_files(),
             fault="; ".join(self.policies.shared_faults),

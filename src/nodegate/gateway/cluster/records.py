@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field
 from functools import lru_cache
+from math import inf
 from typing import Annotated, Any, TypeVar
 from urllib.parse import quote, unquote
 
@@ -81,6 +82,7 @@ def read_record(record_type: type[R], key: str, value: bytes) -> R:
 
 SYNC_INTERVAL = 2.0
 """Seconds between syncs of the per-gateway records."""
+OVERDUE_AFTER = 2.5 * SYNC_INTERVAL
 
 
 @dataclass(eq=False)
@@ -98,12 +100,19 @@ class GatewayRecords:
     others: Mapping[str, bytes] = field(default_factory=dict)
     fault: str | None = None
     tried: bool = False
+    _synced_at: float = -inf
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the syncs succeed. It notices a store that hangs before the request's timeout does."""
+        return self.fault is None and asyncio.get_running_loop().time() - self._synced_at < OVERDUE_AFTER
 
     async def follow(self) -> None:
         while True:
             try:
                 await self._sync()
                 self.fault = None
+                self._synced_at = asyncio.get_running_loop().time()
             except NodegateError as error:
                 self.fault = f"{self.what} cannot be read: {error}"
             self.tried = True

@@ -28,6 +28,7 @@ from nodegate.core.views.cluster import SCALED_AWAY
 from nodegate.gateway.cluster.link import Link, is_cancelled, sync_peer_tasks
 from nodegate.gateway.cluster.members import Member, member_of, meta_of
 from nodegate.gateway.cluster.membership import KnownGateways
+from nodegate.gateway.cluster.standing import Standing, standing_among
 from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.registry.replicated.keys import MAX_CHANGE_BYTES, KeyChange, ReplicatedKeys
 
@@ -142,6 +143,10 @@ class Replication:
         if (2 * len(heard), min(expected) in heard) > (len(expected), False):
             return ""
         return f"this gateway reaches only {len(heard)} of {len(expected)} gateways, including itself"
+
+    @property
+    def standing(self) -> Standing:
+        return standing_among(len(self._heard()), len(self._expected()))
 
     def require_state(self) -> None:
         """Raises Unavailable unless this copy has the cluster's state, or all gateways are known to be new."""

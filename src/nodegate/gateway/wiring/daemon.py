@@ -49,6 +49,7 @@ from nodegate.gateway.wiring.jobs import Run, watch_access_log, watch_certificat
 from nodegate.haproxy.contract.paths import GUARD
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.haproxy.runtime.standings import StandingsTable
 from nodegate.haproxy.runtime.watchdog import watch
 from nodegate.monitoring.alerting.service import Alerting, make_alerting
 from nodegate.monitoring.alerting.sharing import EMPTY_RECORD, PeerAlerts, peer_alerts_of
@@ -268,6 +269,7 @@ class Daemon:
             own_usage=lambda: self.quotas.own,
             chains=self.chains,
             stage_policy=self.policies.stage,
+            standings=StandingsTable(self.driver.paths),
             own_alerts=self.alerting.record if self.settings.cluster.share_alerts else lambda: EMPTY_RECORD,
         )
         self.reconciler.sharing = cluster.sharing

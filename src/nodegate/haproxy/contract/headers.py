@@ -128,6 +128,9 @@ POLICY_VERSION = "x-nodegate-policy-version"
 HOME_KEY = "x-nodegate-home-key"
 """To another gateway: the client and pool whose home it is."""
 
+JUDGES_HOMES = "x-nodegate-judges-homes"
+"""In a check of another gateway: the sender decides itself whether that gateway is dead or cut off."""
+
 EVENT_STREAM = "x-nodegate-event-stream"
 """To the relay: the request opens an event stream, which has to outlive its node."""
 

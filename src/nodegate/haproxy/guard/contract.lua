@@ -227,6 +227,7 @@ local Header = {
   WORKER = "x-nodegate-worker",
   POLICY_VERSION = "x-nodegate-policy-version",
   HOME_KEY = "x-nodegate-home-key",
+  JUDGES_HOMES = "x-nodegate-judges-homes",
   EVENT_STREAM = "x-nodegate-event-stream",
   GRPC = "x-nodegate-grpc",
   HISTORY_RETRY = "x-nodegate-history-retry",

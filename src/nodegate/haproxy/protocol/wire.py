@@ -36,7 +36,7 @@ _WARNING_SEVERITY = 4  # syslog's warning; 3 is an error
 _UNWRITABLE = re.compile(r"[\x00-\x1f\x7f]|<<")
 _MAP_WORD = re.compile(r"[!-~]+")
 _MAP_VALUE = re.compile(r"[!-~]+(?: [!-~]+)*")
-_TABLE = re.compile(r"[a-z0-9_]+")
+_TABLE = re.compile(r"([a-z]+/)?[a-z0-9_]+")
 
 
 # ---- commands ------------------------------------------------------------------------------------------

@@ -21,7 +21,7 @@ from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
 
-from nodegate.common.errors import Malformed, Unavailable
+from nodegate.common.errors import Unavailable
 from nodegate.common.model.api_keys import (
     NOTIFICATIONS,
     POOL_SEPARATOR,
@@ -34,11 +34,12 @@ from nodegate.common.model.api_keys import (
 from nodegate.common.systemfile.private import write_private
 from nodegate.haproxy.config.firewall.counters import TUNNELS
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.haproxy.protocol import reports, wire
+from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.streams import SHOW_STREAMS
 from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 from nodegate.haproxy.runtime.store import make_private
 from nodegate.haproxy.runtime.tables import read_counter
+from nodegate.haproxy.runtime.workers import all_workers
 
 PART_RECORDS = 5000
 """Records in one `UsagePart`, at most. Compressed, they take 60 KiB, and under 400 even with random names of the greatest length."""
@@ -119,13 +120,8 @@ class KeyFiles:
 
     async def close_tunnels(self, names: Collection[str]) -> None:
         """Close the event streams of these keys, and their WebSockets that go directly to a node. The relay closes the others."""
-        await _close_tunnels(self._runtime, names)
-        master = RuntimeSocket(self._paths.master_socket)
-        try:
-            for pid in reports.parse_processes(await master.ask(wire.SHOW_PROCESSES)).old_workers:
-                await _close_tunnels(WorkerSocket(master, pid), names)
-        except Malformed as error:  # the master is reloading
-            raise Unavailable(str(error)) from error
+        async for worker in all_workers(self._runtime, RuntimeSocket(self._paths.master_socket)):
+            await _close_tunnels(worker, names)
 
 
 async def _close_tunnels(worker: RuntimeSocket | WorkerSocket, names: Collection[str]) -> None:

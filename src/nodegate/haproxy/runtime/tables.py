@@ -139,6 +139,11 @@ def read_counter(reply: str, name: str) -> dict[str, int]:
     return {key: _counter(row, name) for key, row in _entries(reply)}
 
 
+def read_remaining(reply: str) -> dict[str, float]:
+    """The seconds until each key in the reply to `show table` expires."""
+    return {entry["key"]: int(entry["exp"]) / 1000 for entry in _ENTRY.finditer(reply)}
+
+
 def client_id(client: str) -> str:
     """The normal form of an address, `key:NAME` or `key:NAME/ADDRESS`. Raises Malformed."""
     if not is_key_client(client):

@@ -32,4 +32,5 @@ def test_each_obstacle_is_named() -> None:
     assert notes({}).endswith("cluster.peers is not set")
     assert notes({**PEERS, "forward_clients": False}).endswith("cluster.forward_clients is off")
     assert "to b: the peers port" in notes(PEERS, "b") == notes(PEERS, peers=None)
+    assert notes(PEERS, excluded=True).endswith("to b: the cluster's changes do not take effect there")
     assert notes(PEERS, differs=("evm",)).endswith("to b: the policies differ")

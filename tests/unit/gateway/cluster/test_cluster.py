@@ -29,6 +29,8 @@ from nodegate.gateway.cluster.cluster import PARTITIONED_RANK, Cluster
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.daemon.chains import ChainMemory
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.runtime.standings import StandingsTable
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from support import free_port, running, until
 from support.daemon.daemon_double import T0, DaemonDouble, MemoryPolicies, SetClock, a_verdict, an_iri
@@ -73,6 +75,7 @@ class Gateway:
             own_alerts=name.encode,
             chains=ChainMemory(folder / name / "chains.json"),
             stage_policy=AsyncMock(),
+            standings=StandingsTable(Paths(directory=folder / name)),
         )
 
     def row(self, name: str) -> GatewayRow:

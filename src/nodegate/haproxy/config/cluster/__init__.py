@@ -1,1 +1,1 @@
-"""Several gateways that act as one: the peers port, forwarding a client to its home gateway, and the exchange of tips."""
+"""Several gateways that act as one: the peers port, forwarding clients to their homes, the daemons' standings, and tips."""

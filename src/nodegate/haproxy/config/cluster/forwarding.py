@@ -2,7 +2,8 @@
 
 The first gateway that serves a client claims it in a replicated table. Another gateway only validates the request and
 passes it on, so the home alone limits, bills and logs it. A request that the home declines, or that cannot reach it, is
-retried on the sender's own listener for forwarded requests. See docs/concepts/home-gateways.md.
+retried on the sender's own listener for forwarded requests. A gateway that is dead or cut off is nobody's home
+(`standings`). See docs/concepts/home-gateways.md.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ from http import HTTPStatus
 from nodegate.common.model.lanes import MAIN_LANE, SUBSCRIPTIONS_LANE, backend_name
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.affinity import has_affinity
+from nodegate.haproxy.config.cluster import standings
 from nodegate.haproxy.config.cluster.peers_port import ALPN, IDLE_TIMEOUT
+from nodegate.haproxy.config.firewall import bans
 from nodegate.haproxy.config.firewall.counters import TRACK_HOME
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
-from nodegate.haproxy.config.firewall.sharing import HOMES, gateway_number
+from nodegate.haproxy.config.firewall.sharing import HOMES, PeerGateway, gateway_number
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -37,6 +40,7 @@ from nodegate.haproxy.contract.headers import (
     CLIENT,
     HOME_KEY,
     ID,
+    JUDGES_HOMES,
     PEER,
     POLICY_VERSION,
     PREFIX,
@@ -92,10 +96,14 @@ def _policies(gateway: GatewaySpec) -> list[EnforcedPolicy]:
     return [policy for policy in gateway.policies if policy.name in names]
 
 
-def _peers(gateway: GatewaySpec) -> dict[int, str]:
-    """The other gateways' addresses by their numbers."""
+def server_of(gateway_name: str) -> str:
+    """The name of another gateway's server in each backend."""
+    return f"{_PEER_SERVER}{gateway_number(gateway_name)}"
+
+
+def _peers(gateway: GatewaySpec) -> list[PeerGateway]:
     others = (other for other in gateway.guarded.sharing.others if other.tls)
-    return dict(sorted((gateway_number(other.name), other.address) for other in others))
+    return sorted(others, key=lambda other: gateway_number(other.name))
 
 
 # ---- The gateway that a client has reached
@@ -117,13 +125,20 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
         "http-request", f"set-var({Var.HOME_KEY},ifexists)", f"{from_guard(Part.UNCROWDED_KEY)},{in_pool}"
     )
     yield from _lookup_lines()
-    for number in _peers(gateway):
-        server = f"{_PEER_SERVER}{number}"
-        is_home = (*cond(f"var({Var.HOME})", "eq", number), *cond(f"srv_is_up({CHECKS_BACKEND}/{server})"))
-        yield set_var(Var.HOME_SERVER, f"str({server})", *is_home)
     is_elsewhere = if_found(Var.HOME_SERVER)
+    unset = words("http-request", f"unset-var({Var.HOME_SERVER})", "if")
+    for peer in _peers(gateway):
+        server = server_of(peer.name)
+        is_home = cond(f"var({Var.HOME})", "eq", gateway_number(peer.name))
+        yield set_var(
+            Var.HOME_SERVER, f"str({server})", *is_home, *cond(f"srv_is_up({CHECKS_BACKEND}/{server})")
+        )
+        yield (*unset, *is_home, *standings.if_excluded(gateway.guarded.sharing.me, peer.name))
     yield from _claim_lines(gateway, *unless_found(Var.HOME_SERVER))
-    stay = words("http-request", f"unset-var({Var.HOME_SERVER})", "if", *is_elsewhere)
+    stay = (*unset, *is_elsewhere)
+    # The home may not have the ban, so this gateway's own rules refuse the client.
+    for is_banned in (bans.if_address_banned(gateway), *bans.key_ban_conditions()):
+        yield (*stay, *is_banned)
     # HAProxy cannot retry a large request, so the home must not decline it. Its policy is compared here instead.
     yield set_var(Var.SENDER_VERSION, _VERSION, *is_elsewhere)
     is_same = cond(f"var({Var.HOME_KEY}),table_gpt(1,{HOMES}),sub({Var.SENDER_VERSION})", "eq", 0)
@@ -175,10 +190,11 @@ def _backend_name(policy: EnforcedPolicy, *, is_repeatable: bool) -> str:
     return f"{BACKEND}{'repeatable' if is_repeatable else 'once'}.{policy.name}"
 
 
-def _peer_server(gateway: GatewaySpec, number: int, address: str) -> Words:
+def _peer_server(gateway: GatewaySpec, peer: PeerGateway) -> Words:
     """`server-template`, because `server` lines are reserved for nodes."""
     tls = gateway.guarded.sharing.tls
-    return words("server-template", _PEER_SERVER, f"{number}-{number}", address, *tls, "alpn", ALPN)
+    number = gateway_number(peer.name)
+    return words("server-template", _PEER_SERVER, f"{number}-{number}", peer.address, *tls, "alpn", ALPN)
 
 
 def _checks_backend(gateway: GatewaySpec) -> Backend:
@@ -186,8 +202,9 @@ def _checks_backend(gateway: GatewaySpec) -> Backend:
     check = words("check", "check-alpn", ALPN, "inter", "1s", "fall", 3, "rise", 2)
     lines = (
         words("option", "httpchk"),
+        words("http-check", "send", "hdr", JUDGES_HOMES, 1),
         words("timeout", "check", "2s"),
-        *((*_peer_server(gateway, *peer), *check) for peer in _peers(gateway).items()),
+        *((*_peer_server(gateway, peer), *check) for peer in _peers(gateway)),
     )
     return Backend(name=CHECKS_BACKEND, lines=lines)
 
@@ -221,14 +238,14 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
     ]
     # A machine that has lost power acknowledges nothing. Its reads are retried before the checks end them.
     early_retry = ("tcp-ut", "1500ms") if is_repeatable else ()
-    for number, address in _peers(gateway).items():
+    for peer in _peers(gateway):
         tracking = (
             "track",
-            f"{CHECKS_BACKEND}/{_PEER_SERVER}{number}",
+            f"{CHECKS_BACKEND}/{server_of(peer.name)}",
             "on-marked-down",
             "shutdown-sessions",
         )
-        lines.append((*_peer_server(gateway, number, address), "backup", *tracking, *early_retry, *protocol))
+        lines.append((*_peer_server(gateway, peer), "backup", *tracking, *early_retry, *protocol))
     return Backend(name=_backend_name(policy, is_repeatable=is_repeatable), lines=tuple(lines))
 
 
@@ -238,7 +255,12 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
 def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """The first rules of `FRONTEND`, before the internal headers are removed. The sender's own retry gets no `HOME_KEY`, so
     it is neither declined nor claimed."""
-    yield from _respond(HTTPStatus.OK.value, "!", *cond(f"req.hdr({ROUTE})", "-m", "found"))  # a check
+    is_check = ("!", *cond(f"req.hdr({ROUTE})", "-m", "found"))
+    # Release 0.6.0 forwards to every gateway that passes its checks.
+    is_trusting = ("!", *cond(f"req.hdr({JUDGES_HOMES})", "-m", "found"))
+    has_no_lease = standings.if_lease_has_expired(gateway.guarded.sharing.me)
+    yield from _respond(HTTPStatus.SERVICE_UNAVAILABLE.value, *is_check, *is_trusting, *has_no_lease)
+    yield from _respond(HTTPStatus.OK.value, *is_check)
     yield set_var(
         Var.HOME_KEY, f"req.fhdr({HOME_KEY})", *cond(f"req.hdr({SERVER})", "-m", "beg", _PEER_SERVER)
     )

@@ -33,6 +33,12 @@ TIPS = f"{SECTION}/tips"
 
 TIP_COLUMNS = 5
 
+STANDINGS = f"{SECTION}/standings"
+"""The table of the daemons' heartbeats, and of the gateways that are nobody's home (`cluster.standings`)."""
+
+STANDINGS_EXPIRY = 86_400
+"""Seconds. An entry's age is derived from it, so it must be the same in all releases."""
+
 SUFFIX_SEPARATOR = "@"
 """Separates an account from the gateway that wrote the entry. Accounts never contain it."""
 
@@ -127,11 +133,13 @@ def _gateways(sharing: Sharing, paths: Paths) -> Peers:
     if sharing.forwards:  # `cluster.peers_port` listens, and ends TLS
         _, *homes = stick_table(144, "200k", "1h", "gpt(2)")
         _, *tips = stick_table(144, "20k", "10s", f"gpt({TIP_COLUMNS})")
+        _, *standings = stick_table(48, "20k", f"{STANDINGS_EXPIRY}s", "gpt0,gpc0")
         lines = [
             words("bind", paths.tables_socket, "mode", "600"),
             words("server", sharing.me),
             words("table", HOMES.partition("/")[2], *homes),
             words("table", TIPS.partition("/")[2], *tips),
+            words("table", STANDINGS.partition("/")[2], *standings),
         ]
     else:
         lines = [words("bind", sharing.listen, *tls), words("server", sharing.me, *tls)]

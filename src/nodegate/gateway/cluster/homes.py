@@ -1,0 +1,82 @@
+"""Reports this gateway's standing to the others, and keeps clients away from those that are dead or cut off."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from nodegate.common.errors import NodegateError
+from nodegate.common.ports import Clock
+from nodegate.gateway.cluster.members import Member
+from nodegate.gateway.cluster.standing import Standing, Verdict, judge, keeps_lease
+from nodegate.haproxy.runtime.standings import StandingsTable
+
+log = logging.getLogger("nodegate.cluster")
+
+HEARTBEAT_INTERVAL = 1.0
+"""Seconds."""
+
+
+@dataclass(eq=False, kw_only=True)
+class Homes:
+    """For the gateway `me`, whose daemon `started` at that second. `members` returns the known gateways by name, and
+    `incarnation` changes when HAProxy has a new worker."""
+
+    table: StandingsTable
+    me: str
+    started: int
+    members: Callable[[], Mapping[str, Member]]
+    standing: Callable[[], Standing]
+    incarnation: Callable[[], object]
+    clock: Clock
+    _verdicts: dict[str, Verdict] = field(default_factory=dict)
+    _released: object = None
+    """The worker and the excluded gateways when no connection led to them."""
+
+    @property
+    def excluded(self) -> frozenset[str]:
+        return frozenset(name for name, verdict in self._verdicts.items() if verdict.is_excluded)
+
+    async def follow(self) -> None:
+        while True:
+            try:
+                await self.update()
+            except NodegateError as error:  # the reconciler reports what is wrong with HAProxy
+                log.debug("the gateways' standings cannot be exchanged: %s", error)
+            await asyncio.sleep(HEARTBEAT_INTERVAL)
+
+    async def update(self) -> None:
+        """One round. Raises NodegateError."""
+        others = {name: member for name, member in self.members().items() if name != self.me}
+        heartbeats, in_table = await self.table.read(self.me, others)
+        own = self.standing()
+        now = self.clock.now()
+        # A new daemon continues with the exclusions of its predecessor.
+        before = {name: self._verdicts.get(name, Verdict(name in in_table)) for name in others}
+        self._verdicts = {
+            name: judge(before[name], own, member, heartbeats.get(name), now)
+            for name, member in others.items()
+        }
+        _log_changes(before, self._verdicts)
+        excluded = self.excluded
+        await self.table.write(
+            self.me,
+            standing=own.value,
+            started=self.started,
+            renews_lease=keeps_lease(own, heartbeats.values()),
+            exclusions={name: name in excluded for name in excluded | in_table},
+        )
+        # A new worker may have forwarded a WebSocket before it had the table.
+        state = self.incarnation(), excluded
+        if state != self._released and (not excluded or await self.table.close_websockets(excluded)):
+            self._released = state
+
+
+def _log_changes(before: Mapping[str, Verdict], after: Mapping[str, Verdict]) -> None:
+    for name, verdict in after.items():
+        if verdict.is_excluded and not before[name].is_excluded:
+            log.warning("gateway %s is dead or cut off, so no client is forwarded to it", name)
+        elif before[name].is_excluded and not verdict.is_excluded:
+            log.info("clients are forwarded to gateway %s again", name)
