@@ -46,7 +46,7 @@ def standing_among(heard: int, expected: int) -> Standing:
 
 
 def is_behind(own: Standing, other: Member, heartbeat: Heartbeat | None) -> bool | None:
-    """Whether the `other` gateway misses changes that this one gets. None if this one cannot tell."""
+    """Whether the `other` gateway misses changes that this one gets. None if that is unknown."""
     if heartbeat is not None and heartbeat.age < SILENT_AFTER:
         if heartbeat.standing != own:
             return heartbeat.standing < own
@@ -55,7 +55,7 @@ def is_behind(own: Standing, other: Member, heartbeat: Heartbeat | None) -> bool
         return own is Standing.HALF and not other.alive  # both halves accept changes
     if _is_from(other, heartbeat):
         return True
-    # Release 0.6.0 writes no heartbeats. The list of members tells only a gateway that is not cut off itself.
+    # Release 0.6.0 writes no heartbeats. The list of members is reliable only if this gateway is not cut off.
     if other.alive:
         return False
     return None if own is Standing.CUT_OFF else True
