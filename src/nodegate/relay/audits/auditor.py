@@ -220,7 +220,7 @@ class Auditor:
         """Data that keeps changing cannot be compared. And an honest node may be on an orphaned block for a moment, however
         often clients ask for that."""
         assert last is not None
-        if first is not None and first.difference != last.difference:
+        if first is not None and last.version and first.version != last.version:
             return True
         head = audit.pool.coverage(audit.node).height
         if last.height is None or head is None or last.height <= audit.pool.coverage(audit.node).last_final:

@@ -36,7 +36,8 @@ class Party(Enum):
 @dataclass(frozen=True, slots=True)
 class Testimony:
     """With `needs_same_chain`, a fork would explain the `difference`. With `needs_state`, that party's pruning would.
-    `height` is that of the claim's block, if it names one."""
+    `height` is that of the claim's block, if it names one. `version` is that of the witness's item, if the claim is about
+    another version of something that may change."""
 
     stance: Stance
     difference: str = ""
@@ -44,6 +45,7 @@ class Testimony:
     needs_same_chain: bool = False
     needs_state: Party | None = None
     height: int | None = None
+    version: str = ""
 
 
 Examination = Generator[Query, Any, Testimony | None]
@@ -177,7 +179,9 @@ class Check:
             finding = self._comparison.compare(self._items.content(item), theirs)
         if finding.stance < Stance.CANNOT_VERIFY:
             return None
-        return Testimony(Stance.CANNOT_VERIFY, finding.text, height=self._items.height_of(item))
+        if self._rule.height or self._items.anchor(item) is None:
+            return Testimony(Stance.CANNOT_VERIFY, finding.text, height=self._items.height_of(item))
+        return Testimony(Stance.CANNOT_VERIFY, finding.text, version=compact(self._items.anchor(other)))
 
     def _may_be_unknown(self, item: Any, other: Any) -> bool:
         """Whether a client can ask an honest node for such an item, which an up-to-date witness cannot find."""
