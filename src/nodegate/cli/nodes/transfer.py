@@ -22,7 +22,7 @@ from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.nodes.changing import warn_duplicate_addresses
 from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
-from nodegate.common.model import Intent
+from nodegate.common.model import Intent, Ownership
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.text import UnusableFile, read_bytes, text_of
 from nodegate.gateway.daemon.clock import SteadyClock
@@ -79,11 +79,21 @@ def export_nodes(
         else:
             rows = daemon.nodes(pool=pool).nodes
             written_as = choose_format(format_name, FORMATS) or format_of(str(to) if to else "x.json")
+            if written_as == "plain":
+                rows = _without_suspended(rows)
             text = format_nodes(map(record_of, rows), written_as)
     if to is None or str(to) == "-":
         sys.stdout.write(text)
     else:
         write(to, text)
+
+
+def _without_suspended(rows: Sequence[NodeRow]) -> tuple[NodeRow, ...]:
+    """For a format without intents, from which a suspended node would serve again."""
+    for row in rows:
+        if row.suspended:
+            output.note(f"{row.id}: its owner is suspended; it is left out")
+    return tuple(row for row in rows if not row.suspended)
 
 
 def _for_consul(daemon: AdminClient, pool: str | None, tag_prefix: str) -> str:
@@ -92,7 +102,7 @@ def _for_consul(daemon: AdminClient, pool: str | None, tag_prefix: str) -> str:
     from nodegate.core.views.nodes import record_of
     from nodegate.nodes.registry.consul.convert import service_definitions
 
-    nodes = [record_of(row) for row in daemon.nodes(pool=pool).nodes]
+    nodes = [record_of(row) for row in _without_suspended(daemon.nodes(pool=pool).nodes)]
     routes = daemon.text("/api/routes", raw="", all="")
     document = service_definitions(nodes, routes, RegistrySettings(), ProbeSettings(), tag_prefix)
     for node in nodes:
@@ -184,9 +194,25 @@ def import_nodes(
                 )
         except BadDocument as error:
             raise BadDocument(_with_line(fault, document) for fault in error.faults) from error
+        left = [*left, *_suspension_notes(nodes, known)]
     rows = zip(outcome.nodes, nodes, strict=True)
     warn_duplicate_addresses([node.node() for row, node in rows if row.outcome == OUTCOMES[0]], known)
     _print_outcome(outcome, left, options, dry_run=dry_run)
+
+
+def _suspension_notes(listed: Sequence[NodeDocument], known: Sequence[NodeRow]) -> list[str]:
+    from nodegate.common.model.trust import owner_of
+
+    suspended = [row for row in known if row.suspended]
+    return [
+        f"{node.id} is drained, because its owner is suspended; `nodegate nodes serve` lifts that"
+        for node in (document.node() for document in listed)
+        if node.intent is Intent.SERVE
+        and node.ownership in {None, Ownership.THIRD_PARTY}
+        and any(
+            row.id == node.id or (node.is_third_party and row.owner == owner_of(node)) for row in suspended
+        )
+    ]
 
 
 ParsedNodes = tuple["Sequence[NodeDocument]", "Sequence[str]", "Document"]

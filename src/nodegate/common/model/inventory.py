@@ -10,11 +10,19 @@ from typing import NamedTuple
 from nodegate.common.model.times import Instant
 from nodegate.common.model.usage import Provider
 from nodegate.common.routes import Route
+from nodegate.common.spelling import says_no, says_third_party
 
 Scalar = str | int | float | bool
 
 FEATURES_OPTION = "features"
 """The option, of every kind, that declares features which a node does not report."""
+
+OWNER_LABEL = "volunteer"
+"""Third parties' nodes with the same value have one owner. Labels are used because all releases in a cluster read them."""
+
+PROBATION_LABEL = "probation"
+PROBATION_PASSED = "passed"
+"""With this value of that label, a third party's node is *established*. Without it, the node is on probation."""
 
 
 class Intent(StrEnum):
@@ -101,11 +109,23 @@ class Node:
             return self.ownership
         if self.address is not None and self.source is Source.REGISTRY:  # as the registration page writes it
             return Ownership.THIRD_PARTY
+        if self.has_third_party_labels:
+            return Ownership.THIRD_PARTY
         if self.provider is not None:
             return Ownership.PROVIDER
         if self.key is not None:
             return None
         return Ownership.OWN
+
+    @property
+    def has_third_party_labels(self) -> bool:
+        """In TOML, an `ownership` below the table of labels becomes a label, so that counts too."""
+        labels = self.labels
+        return (
+            (OWNER_LABEL in labels and not says_no(labels[OWNER_LABEL]))
+            or labels.get(PROBATION_LABEL) == PROBATION_PASSED
+            or ("ownership" in labels and says_third_party(labels["ownership"]))
+        )
 
     @property
     def is_provider(self) -> bool:

@@ -14,14 +14,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from nodegate.common.addresses import limit_key_of, url_host_port
-from nodegate.common.model.inventory import Intent, Node
-
-OWNER_LABEL = "volunteer"
-"""Third parties' nodes with the same value have one owner. Labels are used because all releases in a cluster read them."""
-
-PROBATION_LABEL = "probation"
-PROBATION_PASSED = "passed"
-"""With this value of that label, a third party's node is *established*. Without it, the node is on probation."""
+from nodegate.common.model.inventory import OWNER_LABEL, PROBATION_LABEL, PROBATION_PASSED, Intent, Node
 
 MIN_OWNERS = 2
 """Independent owners that confirm a claim."""

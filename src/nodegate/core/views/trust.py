@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
+from itertools import islice
 
 from nodegate.common.model import Intent, Node
-from nodegate.common.model.trust import OWNER_LABEL
+from nodegate.common.settings.ownership import label_faults
 from nodegate.common.settings.sections import ClusterSettings
 from nodegate.core.health.formats import listed
 
 MAX_NAMED_NODES = 10
 
 
-def trust_notes(nodes: Iterable[Node], cluster: ClusterSettings) -> Iterator[str]:
+def trust_notes(nodes: Collection[Node], cluster: ClusterSettings) -> Iterator[str]:
+    for node, message in islice(label_faults(nodes), MAX_NAMED_NODES):
+        yield f"node {node.id}: {message}"
+    if names := [node.id for node in nodes if _is_third_party_by_labels(node)]:
+        yield (
+            "only their labels mark these nodes as third parties', which are not trusted: "
+            f"{listed(names, limit=MAX_NAMED_NODES)}; state their ownership"
+        )
     if names := [node.id for node in nodes if _is_third_party_by_address(node)]:
         yield (
             "only a pinned address marks these nodes as third parties', which are not trusted: "
@@ -26,7 +34,11 @@ def trust_notes(nodes: Iterable[Node], cluster: ClusterSettings) -> Iterator[str
         )
 
 
+def _is_third_party_by_labels(node: Node) -> bool:
+    return node.ownership is None and node.address is None and node.has_third_party_labels
+
+
 def _is_third_party_by_address(node: Node) -> bool:
     """The registration page pins addresses too, but it labels its nodes with their owners."""
-    is_implied = node.ownership is None and OWNER_LABEL not in node.labels
+    is_implied = node.ownership is None and not node.has_third_party_labels
     return node.is_third_party and is_implied and node.intent is not Intent.REMOVE

@@ -13,12 +13,13 @@ from typing import Literal
 from pydantic import ValidationError
 
 from nodegate.common.addresses import bracketed, is_address
-from nodegate.common.model import Intent, Node, Ownership, Provider, Scalar, Source, provider_of
+from nodegate.common.model import OWNER_LABEL, Intent, Node, Ownership, Provider, Scalar, Source, provider_of
 from nodegate.common.settings import NAME, ProviderSettings, checked_url, provider_value
 from nodegate.common.settings.checks import checked_node_url
 from nodegate.common.settings.fabio import FabioSettings
 from nodegate.common.settings.labels import checked_labels, pop_labels
 from nodegate.common.settings.nodes import check_key_usage, checked_headers, checked_key
+from nodegate.common.settings.ownership import check_foreign_keys, parse_ownership
 from nodegate.nodes.catalog import CRITICAL, Instance
 from nodegate.nodes.fabio import tags
 from nodegate.nodes.fabio.options import UPSTREAM
@@ -268,15 +269,14 @@ def _node(
     named = https and name and re.fullmatch(r"[0-9.]+|.*:.*", name) is None and is_address(instance.address)
     tier = instance.meta.get(f"{META_PREFIX}tier", "")
     provider = None
-    labels = {}
     try:
-        ownership = _pop_ownership(own_meta(instance))
+        ownership = _ownership(instance, kind, pool)
+        labels = _labels(instance, errors, label)
     except ValueError as error:  # without the statement, the node would be trusted as an own one
         errors.append(f"{label}: {error}")
         return None
     try:
         provider = pop_provider(own_meta(instance))
-        labels = checked_labels(pop_labels(own_meta(instance)))
     except ValueError as error:
         errors.append(f"{label}: {error}")
     scheme = "https" if https else "http"
@@ -304,6 +304,18 @@ def _node(
         provider=provider,
         labels=labels,
     )
+
+
+def _labels(instance: Instance, errors: list[str], label: str) -> dict[str, str]:
+    """Invalid labels are reported and dropped. Raises ValueError if the owner would be lost with them."""
+    labels = pop_labels(own_meta(instance))
+    try:
+        return checked_labels(labels)
+    except ValueError as error:
+        if OWNER_LABEL in map(str.lower, labels):
+            raise
+        errors.append(f"{label}: {error}")
+        return {}
 
 
 def _from_meta(
@@ -393,14 +405,20 @@ def pop_provider(meta: dict[str, str]) -> Provider | None:
     return provider_of(found.model_dump())
 
 
-def _pop_ownership(meta: dict[str, str]) -> Ownership | None:
-    """Remove the ownership from `meta` and parse it. Raises ValueError."""
-    text = meta.pop("ownership", None)
-    if text is None:
-        return None
-    if text not in tuple(Ownership):
-        raise ValueError(f"meta {META_PREFIX}ownership: {text!r} is not one of {', '.join(Ownership)}")
-    return Ownership(text)
+def _ownership(instance: Instance, kind: str, pool: str) -> Ownership | None:
+    """Raises ValueError, also if only a tag or another meta key marks a third party. Fabio's plain services are
+    exempt from that, because their tags are for other programs."""
+    key = f"{META_PREFIX}ownership"
+    if key in instance.meta:
+        try:
+            return parse_ownership(instance.meta[key])
+        except ValueError as error:
+            raise ValueError(f"meta {key}: {error}") from error
+    if kind != "http" and f"{META_PREFIX}label_{OWNER_LABEL}" not in instance.meta:
+        pairs = (tag.partition("=") for tag in instance.tags if tag != pool)
+        tagged = ((name, text if equals else "yes") for name, equals, text in pairs)
+        check_foreign_keys((*instance.meta.items(), *tagged), f"the meta {key}")
+    return None
 
 
 _BOUNDS = {"weight": (0, 256), "maxconn": (1, 1_000_000), "tier": (1, 9)}
@@ -431,7 +449,8 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
     for key, text in (("kind", kind), ("pool", pool)):
         if NAME.fullmatch(text) is None:
             raise ValueError(f"meta {META_PREFIX}{key}: {text!r} is not a valid name")
-    ownership = _pop_ownership(meta)
+    meta.pop("ownership", None)
+    ownership = _ownership(instance, kind, pool)
     provider = pop_provider(meta)
     labels = checked_labels(pop_labels(meta))
     headers, secret = _parse_credentials(url, meta.pop("headers", None), meta.pop("key", None))

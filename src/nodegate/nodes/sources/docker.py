@@ -17,7 +17,14 @@ from nodegate.common.redaction import without_login
 from nodegate.common.settings import SourceSettings
 from nodegate.common.settings.checks import split_url
 from nodegate.nodes.consul.client import describe_error
-from nodegate.nodes.sources.workload import LABEL_PREFIX, Port, checked_port, node_at, own_labels
+from nodegate.nodes.sources.workload import (
+    LABEL_PREFIX,
+    Port,
+    checked_port,
+    node_at,
+    own_labels,
+    ownership_fault,
+)
 
 RELIST_INTERVAL = 30.0
 """Seconds until containers are listed again without an event; network changes emit no container events."""
@@ -118,6 +125,8 @@ class DockerSource:
             return {"id": name, "fault": str(error)}
         ports = {Port(one["PrivatePort"]) for one in container.get("Ports") or () if one["Type"] == "tcp"}
         node = node_at(name, address, ports, labels, port=self._port, kind=self._kind)
+        if fault := ownership_fault(container.get("Labels") or {}):
+            return {**node, "fault": fault}
         if container["Id"] in self._stopping:
             return {**node, "intent": "drain"}
         return node

@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from nodegate.common.addresses import host_port
+from nodegate.common.model import OWNER_LABEL
 from nodegate.common.settings import SourceSettings
 from nodegate.common.settings.labels import FIELD_PREFIX, pop_labels
+from nodegate.common.settings.ownership import check_foreign_keys
 from nodegate.nodes.kinds import adapters, conventions_of
 
 LABEL_PREFIX = "nodegate."
@@ -67,6 +69,16 @@ def own_labels(labels: Mapping[str, str]) -> dict[str, str]:
         for key, text in labels.items()
         if key.startswith(LABEL_PREFIX) and text
     }
+
+
+def ownership_fault(labels: Mapping[str, str]) -> str:
+    """An error message if one of a workload's labels marks a third party, but is not nodegate's; otherwise ""."""
+    if own_labels(labels).keys().isdisjoint({"ownership", FIELD_PREFIX + OWNER_LABEL}):
+        try:
+            check_foreign_keys(labels.items(), f"the label {LABEL_PREFIX}ownership")
+        except ValueError as error:
+            return str(error)
+    return ""
 
 
 def node_at(

@@ -12,6 +12,7 @@ from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused
 from nodegate.common.model import Intent, Inventory, Node
 from nodegate.common.model.trust import owner_of
 from nodegate.common.ports import Registry
+from nodegate.common.settings.ownership import label_faults
 from nodegate.context import GatewayContext
 from nodegate.monitoring.telemetry.logs import LogEvent, record
 from nodegate.nodes.registry.records.node import document_of, new_node, revise
@@ -43,6 +44,7 @@ async def declare(context: GatewayContext, fields: Mapping[str, object], *, by: 
             reason = f"is taken by {taken.url}"
         raise Conflict(f"the id {node.id!r} {reason}; give this node another `id`")
     _check_pool_conflicts(node, inventory, context)
+    _check_labels(node, inventory)
     stored = await context.registry.put(node)
     log_change(stored.id, {"url": stored.url, "kind": stored.kind, "pool": stored.pool}, by=by)
     return stored
@@ -71,6 +73,8 @@ async def change(
             return node
         _must_not_remove_declared(revised)
         _check_pool_conflicts(revised, inventory, context)
+        if revised.labels != node.labels:
+            _check_labels(revised, inventory)
         stored = await context.registry.put(revised)
         log_change(node_id, {name: document_of(stored).get(name) for name in changes}, by=by)
         return stored
@@ -153,6 +157,11 @@ def _check_pool_conflicts(node: Node, inventory: Inventory, context: GatewayCont
     fault = conflicts(node, inventory, context.settings)
     if fault is not None:
         raise BadDocument([fault])
+
+
+def _check_labels(node: Node, inventory: Inventory) -> None:
+    for _, message in label_faults([node], (other for other in inventory.nodes if other.id != node.id)):
+        raise BadDocument.at("node", message, key="labels")
 
 
 def log_intent(text: str, *, log: logging.Logger = log, **fields: object) -> None:

@@ -203,7 +203,14 @@ async def import_nodes(context: Context, body: ImportBody) -> ImportDocument:
     """Adds all nodes of a list, or none. A node that already exists, by id or else by URL, is changed only with
     `update`. A 422 response lists every error with its position, such as `nodes[3].kind`."""
     inventory = await context.registry.read()
-    steps = await asyncio.to_thread(import_steps, body.nodes, inventory, context.settings, update=body.update)
+    steps = await asyncio.to_thread(
+        import_steps,
+        body.nodes,
+        inventory,
+        context.settings,
+        update=body.update,
+        suspended=context.snapshot().suspensions,
+    )
     if not body.dry_run:
         await _apply_import(context, [step for step in steps if step.writes])
     return ImportDocument(nodes=tuple(map(_row, steps)))

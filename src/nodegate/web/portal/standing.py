@@ -8,9 +8,8 @@ from collections.abc import Sequence
 from functools import partial
 
 from nodegate.common.errors import NodegateError
-from nodegate.common.model import Intent, Node, Snapshot
+from nodegate.common.model import OWNER_LABEL, PROBATION_LABEL, PROBATION_PASSED, Intent, Node, Snapshot
 from nodegate.common.model.suspensions import Suspension
-from nodegate.common.model.trust import OWNER_LABEL, PROBATION_LABEL, PROBATION_PASSED
 from nodegate.core.views.nodes import suspension_of
 from nodegate.web.portal import queries
 from nodegate.web.portal.parts import PortalParts

@@ -142,7 +142,7 @@ def _extra_meta(node: Node) -> dict[str, str]:
     if node.maxconn is not None:
         meta[f"{META_PREFIX}maxconn"] = str(node.maxconn)
     meta |= {META_PREFIX + FIELD_PREFIX + name: value for name, value in node.labels.items()}
-    if node.ownership is not None:
+    if node.ownership is not None:  # `definition` states a third party's in any case
         meta[f"{META_PREFIX}ownership"] = node.ownership.value
     if node.tier != 1:
         meta[f"{META_PREFIX}tier"] = str(node.tier)

@@ -10,9 +10,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from nodegate.common.addresses import host_port, split_host_port, url_port, with_query
-from nodegate.common.model import Node, NodeHealth, Status
+from nodegate.common.model import OWNER_LABEL, PROBATION_LABEL, Node, NodeHealth, Ownership, Status
 from nodegate.common.ports import Adapter
 from nodegate.common.settings import ProbeSettings, RegistrySettings, Settings
+from nodegate.common.settings.labels import FIELD_PREFIX
 from nodegate.nodes.fabio.instance import META_PREFIX, OPTION_PATH
 from nodegate.nodes.kinds import single_question
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, check_id
@@ -83,7 +84,16 @@ def _meta(node: Node, scheme: str, path: str) -> dict[str, str]:
     }
     if path:
         meta[f"{META_PREFIX}path"] = path[:MAX_META_CHARS]
-    return dict(sorted(meta.items())[:60])
+    return dict(sorted(meta.items())[:57]) | _trust_meta(node)
+
+
+def _trust_meta(node: Node) -> dict[str, str]:
+    """Whoever imports the service would otherwise take a third party's node for an own one."""
+    if not node.is_third_party:
+        return {}
+    labels = (name for name in (OWNER_LABEL, PROBATION_LABEL) if name in node.labels)
+    meta = {META_PREFIX + FIELD_PREFIX + name: node.labels[name] for name in labels}
+    return meta | {f"{META_PREFIX}ownership": Ownership.THIRD_PARTY.value}
 
 
 def _fits(key: str, text: str) -> bool:

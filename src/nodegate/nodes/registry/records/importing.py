@@ -1,22 +1,33 @@
 """Plans the import of a node list, and formats lists for `nodes export`. Pure.
 
-`json` has every field, `toml` the tables of nodegate.toml, and `plain` only a `KIND URL` line per node."""
+`json` has every field, `toml` the tables of nodegate.toml, and `plain` only a `KIND URL` line per node, with the
+ownership and owner of a third party."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Literal, get_args
+from urllib.parse import quote
 
 import tomlkit
 
 from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
-from nodegate.common.model import Intent, Inventory, Node, Source
+from nodegate.common.model import OWNER_LABEL, Intent, Inventory, Node, Ownership, Source
+from nodegate.common.model.trust import owner_of
 from nodegate.common.settings import Settings
-from nodegate.nodes.registry.records.node import FIELDS, NodeDocument, document_of, kind_faults, revise
+from nodegate.common.settings.ownership import label_faults
+from nodegate.nodes.registry.records.node import (
+    FIELDS,
+    NodeDocument,
+    document_of,
+    kind_faults,
+    portable,
+    revise,
+)
 from nodegate.nodes.registry.records.pools import conflicts
 
 _DECLARED = {
@@ -55,11 +66,12 @@ def import_steps(
     settings: Settings,
     *,
     update: bool,
+    suspended: Container[str] = (),
 ) -> tuple[ImportStep, ...]:
     """Plan one step for each of `nodes`, in order. Existing nodes are changed only with `update`.
 
-    Nodes are matched by id or, if the list has none, by URL. Fields that the list omits keep their values. Raises
-    BadDocument with the errors of all invalid nodes, keyed by path: `nodes[3].kind`."""
+    Nodes are matched by id or, if the list has none, by URL. Fields that the list omits keep their values. The nodes
+    of `suspended` owners are drained. Raises BadDocument with the errors of all invalid nodes, keyed by path: `nodes[3].kind`."""
     by_id = {node.id: node for node in inventory.nodes}
     by_url = {node.url: node for node in inventory.nodes}
     document = Document(file="list", data={}, lines={})
@@ -72,23 +84,43 @@ def import_steps(
             known = by_url.get(node.url)
         if known is None:
             faults += kind_faults(node, document, ("nodes", number))
+            if node.intent is Intent.SERVE and _is_suspended(node, suspended):
+                node = replace(node, intent=Intent.DRAIN)
             steps.append(ImportStep(outcome=ImportStatus.ADDED, node=node))
             continue
         try:
-            steps.append(_update_step(known, given, update=update))
+            steps.append(_update_step(known, given, update=update, suspended=_is_suspended(known, suspended)))
         except BadDocument as error:
             faults += [_at(number, fault) for fault in error.faults]
             steps.append(ImportStep(outcome=ImportStatus.UNCHANGED, node=known))
     faults += _pool_conflicts(steps, inventory, settings)
+    faults += _label_conflicts(steps, inventory)
     if faults:
         raise BadDocument(faults)
     return tuple(steps)
 
 
-def _update_step(known: Node, given: NodeDocument, *, update: bool) -> ImportStep:
+def _is_suspended(node: Node, owners: Container[str]) -> bool:
+    return node.is_third_party and owner_of(node) in owners
+
+
+def _keeping_trust(known: Node, listed: Node, *, suspended: bool) -> Node:
+    """The `listed` version of a third party's node. TOML's defaults and JSON's nulls are no decision to trust it, to
+    give it another owner, or to end its suspension."""
+    if listed.ownership not in {None, Ownership.THIRD_PARTY}:
+        return listed
+    owner = {name: value for name, value in known.labels.items() if name == OWNER_LABEL}
+    intent = known.intent if suspended and listed.intent is Intent.SERVE else listed.intent
+    return replace(listed, ownership=known.ownership, labels={**owner, **listed.labels}, intent=intent)
+
+
+def _update_step(known: Node, given: NodeDocument, *, update: bool, suspended: bool) -> ImportStep:
     """Plan the step for an existing node. Raises BadDocument."""
     before = document_of(known)
-    wanted = document_of(given.node())
+    listed = given.node()
+    if known.is_third_party:
+        listed = _keeping_trust(known, listed, suspended=suspended)
+    wanted = document_of(listed)
     if known.key is not None and given.key == known.secret.value:
         wanted["key"] = known.key  # the same key, given literally
     defaults = {name: field.default for name, field in NodeDocument.model_fields.items()}
@@ -133,6 +165,19 @@ def _pool_conflicts(steps: Sequence[ImportStep], inventory: Inventory, settings:
     return faults
 
 
+def _label_conflicts(steps: Sequence[ImportStep], inventory: Inventory) -> list[Fault]:
+    numbers = {
+        step.node.id: number
+        for number, step in enumerate(steps)
+        if step.writes and (step.former is None or "labels" in step.changes)
+    }
+    others = (node for node in inventory.nodes if node.id not in numbers)
+    return [
+        _at(numbers[node.id], Fault(file="list", line=None, key="labels", message=message))
+        for node, message in label_faults([steps[number].node for number in numbers.values()], others)
+    ]
+
+
 def _at(number: int, fault: Fault) -> Fault:
     return replace(fault, key=f"nodes[{number}].{fault.key}")
 
@@ -158,18 +203,27 @@ def format_of(filename: str) -> Format:
 
 
 def format_nodes(nodes: Iterable[Node], format: Format) -> str:
-    """Format the nodes for `read_list`. JSON and TOML keep all but source and version; plain only kind and URL."""
-    documents = [document_of(node) for node in nodes]
+    """Format the nodes for `read_list`. JSON and TOML keep all but source and version."""
+    if format == "plain":
+        return "".join(map(_plain_line, nodes))
+    documents = [document_of(portable(node)) for node in nodes]
     if format == "toml":
         text = tomlkit.dumps({"nodes": list(map(_without_defaults, documents))})
         return text.replace("\n\n[nodes.", "\n[nodes.")
-    if format == "plain":
-        return "".join(f"{document['kind']} {document['url']}\n" for document in documents)
     complete = [
         document | {name: _DEFAULTS[name] for name in _DEFAULTS if name not in document}
         for document in documents
     ]
     return json.dumps({"nodes": complete}, ensure_ascii=False, allow_nan=False, indent=2) + "\n"
+
+
+def _plain_line(node: Node) -> str:
+    words = [node.kind, node.url]
+    if node.is_third_party:
+        words.append(Ownership.THIRD_PARTY)
+        if OWNER_LABEL in node.labels:
+            words.append(f"{OWNER_LABEL}={quote(node.labels[OWNER_LABEL], safe='@')}")
+    return " ".join(words) + "\n"
 
 
 def _without_defaults(document: dict[str, Any]) -> dict[str, Any]:

@@ -14,9 +14,10 @@ from pydantic import AfterValidator, ConfigDict, Field, ValidationError, field_v
 from nodegate.common.documents import Document, KeyPath, faults_of, validate
 from nodegate.common.errors import BadDocument, Fault, Malformed
 from nodegate.common.kind_names import unknown_kind_message
-from nodegate.common.model import Intent, Node, Provider, Source, provider_of
+from nodegate.common.model import Intent, Node, Ownership, Provider, Source, provider_of
 from nodegate.common.settings import Name, ProviderSettings, Scalar, Settings
 from nodegate.common.settings.nodes import KEY, NodeSettings
+from nodegate.common.settings.ownership import parse_ownership
 from nodegate.nodes.kinds import adapters, option_faults
 from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.records.strictjson import strict_json
@@ -69,6 +70,11 @@ class TextNodeDocument(NodeDocument):
 
     model_config = ConfigDict(strict=False, coerce_numbers_to_str=True)
 
+    @field_validator("ownership", mode="before")
+    @classmethod
+    def _in_any_spelling(cls, value: object) -> Ownership | None:
+        return None if value is None else parse_ownership(str(value))
+
 
 _NODE_FIELDS = tuple(field.name for field in fields(Node))
 FIELDS = tuple(name for name in _NODE_FIELDS if name in NodeDocument.model_fields)
@@ -106,6 +112,13 @@ def document_of(node: Node) -> dict[str, Any]:
     }
 
 
+def portable(node: Node) -> Node:
+    """A third party's node with its ownership stated. What only implies it does not survive every format and source."""
+    if node.is_third_party:
+        return replace(node, ownership=Ownership.THIRD_PARTY)
+    return node
+
+
 def _provider_document(provider: Provider) -> dict[str, Any]:
     return ProviderSettings(**asdict(provider)).model_dump(mode="json", exclude_defaults=True)
 
@@ -125,7 +138,8 @@ def new_node(
 
 
 def revise(node: Node, changes: Mapping[str, object]) -> Node:
-    """Apply `changes`, replacing all `options`, keeping source and version. Raises BadDocument, also for a new id."""
+    """Apply `changes`, replacing all `options`, keeping source and version. Raises BadDocument, also for a new id.
+    A third party's node becomes trusted only if `changes` state another ownership."""
     before = document_of(node)
     if "url" in changes:
         before.pop("address", None)  # it belonged to the old URL
@@ -140,6 +154,11 @@ def revise(node: Node, changes: Mapping[str, object]) -> Node:
     if fixed:
         raise BadDocument(fixed)
     revised = validate(NodeDocument, document).node(source=node.source, version=node.version)
+    if node.is_third_party and revised.ownership is None and not revised.is_third_party:
+        if node.ownership is not None:
+            message = "without it, this third party's node would be trusted; if you mean that, set it to own"
+            raise BadDocument([document.fault(("ownership",), message)])
+        revised = replace(revised, ownership=Ownership.THIRD_PARTY)
     if revised.key == node.key:
         revised = replace(revised, secret=node.secret)
     if "intent" not in changes:

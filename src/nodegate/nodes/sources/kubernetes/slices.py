@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from nodegate.nodes.sources.workload import Port, node_at, own_labels
+from nodegate.common.spelling import folded
+from nodegate.nodes.sources.workload import Port, node_at, own_labels, ownership_fault
 
 
 @dataclass(slots=True)
@@ -14,6 +15,7 @@ class _Pod:
     name: str
     address: str
     terminating: bool = False
+    fault: str = ""
     ports: set[Port] = field(default_factory=set)
     labels: dict[str, str] = field(default_factory=dict)
 
@@ -30,13 +32,14 @@ def nodes_of(
     slices: Iterable[Mapping[str, Any]], *, port: str, kind: str | None
 ) -> list[Mapping[str, object]]:
     """The pods of all `slices`. Readiness is ignored, since probes find out more. If Services disagree about a pod,
-    the first by name wins, and IPv4 is preferred. Raises KeyError, IndexError, TypeError or AttributeError for an
-    invalid EndpointSlice."""
+    the first by name wins, except that it cannot make a third party trusted. IPv4 is preferred. Raises KeyError,
+    IndexError, TypeError or AttributeError for an invalid EndpointSlice."""
     pods: dict[str, _Pod] = {}
     for one in sorted(slices, key=lambda one: (one.get("addressType") == "IPv6", one["metadata"]["name"])):
         metadata = one["metadata"]
         ports = _ports(one)
         labels = own_labels(metadata.get("labels") or {})
+        fault = ownership_fault(metadata.get("labels") or {})
         for endpoint in one.get("endpoints") or ():
             target = endpoint.get("targetRef") or {}
             address = endpoint["addresses"][0]
@@ -47,10 +50,15 @@ def nodes_of(
             pod.terminating |= (endpoint.get("conditions") or {}).get("terminating") is True
             pod.ports |= ports
             pod.labels = {**labels, **pod.labels}
+            if folded(labels.get("ownership", "own")) not in {"own", "provider"}:
+                pod.labels["ownership"] = labels["ownership"]
+            pod.fault = pod.fault or fault
     nodes: dict[object, Mapping[str, object]] = {}
     # A StatefulSet's pod has the same name as its predecessor, which may still be terminating.
     for pod in sorted(pods.values(), key=lambda pod: (pod.name, not pod.terminating)):
         node = node_at(pod.name, pod.address, pod.ports, pod.labels, port=port, kind=kind)
+        if pod.fault:
+            node["fault"] = pod.fault
         if pod.terminating:
             node["intent"] = "drain"
         nodes[node["id"]] = node

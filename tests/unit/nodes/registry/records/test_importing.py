@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from contract.nodes import AnyOptions, installed, nodes, same
 from nodegate.common.errors import BadDocument, Fault
-from nodegate.common.model import Instant, Intent, Inventory, Node, Secret, Source
+from nodegate.common.model import Instant, Intent, Inventory, Node, Ownership, Secret, Source
 from nodegate.common.settings import NodeSettings, Settings, default_id
 from nodegate.nodes.registry.records.importing import (
     FORMATS,
@@ -25,7 +25,7 @@ from nodegate.nodes.registry.records.importing import (
     import_steps,
 )
 from nodegate.nodes.registry.records.lists.read import read_list
-from nodegate.nodes.registry.records.node import NodeDocument
+from nodegate.nodes.registry.records.node import NodeDocument, portable
 
 
 def parse_nodes(text: str, format: Format, file: str) -> list[Node]:
@@ -53,6 +53,7 @@ unique_nodes = st.lists(nodes(), max_size=4, unique_by=lambda node: node.id)
 @given(listed=unique_nodes, format=st.sampled_from(["json", "toml"]))
 @settings(max_examples=150)
 def test_export_and_import_round_trip(listed: list[Node], format: Format) -> None:
+    listed = list(map(portable, listed))
     text = format_nodes([replace(node, version=9, source=Source.FILE) for node in listed], format)
     with installed(*map(AnyOptions, {node.kind for node in listed})):
         back = parse_nodes(text, format, "export")
@@ -63,10 +64,18 @@ def test_export_and_import_round_trip(listed: list[Node], format: Format) -> Non
 
 @given(listed=st.lists(nodes(), max_size=4, unique_by=lambda node: default_id(node.url)))
 @settings(max_examples=50)
-def test_the_plain_format_keeps_kind_and_url(listed: list[Node]) -> None:
+def test_the_plain_format_keeps_kind_url_and_a_third_partys_ownership(listed: list[Node]) -> None:
     with installed(*map(AnyOptions, {node.kind for node in listed})):
         back = parse_nodes(format_nodes(listed, "plain"), "plain", "export")
-    assert back == [Node(id=default_id(node.url), url=node.url, kind=node.kind) for node in listed]
+    assert back == [
+        Node(
+            id=default_id(node.url),
+            url=node.url,
+            kind=node.kind,
+            ownership=Ownership.THIRD_PARTY if node.is_third_party else None,
+        )
+        for node in listed
+    ]
 
 
 @given(text=st.text(max_size=80), format=st.sampled_from(FORMATS))

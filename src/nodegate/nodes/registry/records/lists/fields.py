@@ -10,11 +10,13 @@ from typing import NamedTuple
 from pydantic import ValidationError
 
 from nodegate.common.addresses import bracketed
-from nodegate.common.model import Intent, Ownership
+from nodegate.common.model import OWNER_LABEL, Intent, Ownership
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NAME, ProviderSettings, provider_value
 from nodegate.common.settings.labels import parse_labels, pop_labels
 from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL
+from nodegate.common.settings.ownership import is_team_or_contract, suggests_third_party
+from nodegate.common.spelling import folded, resembles, says_no
 from nodegate.nodes.registry.records.node import NodeDocument
 
 BACKUP_TIER = 2
@@ -44,8 +46,8 @@ def fields_of(
     labels = {normalise_name(name): str(name) for name in entry}
     values = ((normalise_name(name), _value(normalise_name(name), value)) for name, value in entry.items())
     given = {name: value for name, value in values if value not in (None, "")}
-    if "reasons" in given:  # a row of `nodes list --json`, where the address is the one that was seen last
-        given["address"] = given.pop("pinned_address", "")
+    if "reasons" in given:
+        _from_status_row(given)
     fields: dict[str, object] = {"labels": found} if (found := _labels(given)) else {}
     for field in _fields_for(given):
         names = (field, *_ALIASES.get(field, ()))
@@ -66,6 +68,51 @@ def fields_of(
     if disabled is True or enabled is False:
         fields["intent"] = Intent.DRAIN.value
     return fields, tuple(labels[name] for name, value in given.items() if value != "")
+
+
+def _from_status_row(given: dict[str, object]) -> None:
+    """Adapt a row of `nodes list --json`, where the address is the one that was seen last."""
+    given["address"] = given.pop("pinned_address", "")
+    if given.get("effective_ownership") == Ownership.THIRD_PARTY:
+        given["ownership"] = given.pop("effective_ownership")
+
+
+def trust_faults(
+    entry: Mapping[str, object], fields: Mapping[str, object], ignored: Iterable[str]
+) -> dict[str, str]:
+    """An error message for each name of `entry` whose loss would make a third party trusted, or split its owner.
+    `fields` and `ignored` are the results of `fields_of`."""
+    if folded(str(fields.get("ownership"))) in {Ownership.OWN, Ownership.PROVIDER}:
+        return {}
+    unread = {str(name): value for name, value in entry.items() if str(name) in ignored}
+    faults = {}
+    labels = fields.get("labels")
+    has_owner = isinstance(labels, Mapping) and OWNER_LABEL in labels
+    for name, value in unread.items():
+        if "ownership" not in fields and not has_owner and suggests_third_party(name, value):
+            faults[name] = "seems to mark a third party, but would be ignored: state the node's `ownership`"
+        elif not has_owner and _names_owner(name, str(value)):
+            faults[name] = (
+                f"name a node's owner in label_{OWNER_LABEL}, or in labels as {OWNER_LABEL}=NAME, with pairs only"
+            )
+    return faults
+
+
+def _names_owner(name: str, text: str) -> bool:
+    if resembles(normalise_name(name).removeprefix("labels_"), OWNER_LABEL):
+        return not says_no(text) and folded(text) not in {"yes", "true", "x", "1"}
+    return f"{OWNER_LABEL}=" in folded(text)
+
+
+def repeated_trust_name(names: Iterable[object]) -> str | None:
+    """The second name for the ownership, the owner or the labels, whose value would hide the first."""
+    seen = set()
+    for name in names:
+        if (field := normalise_name(name)) in seen:
+            return str(name)
+        if field in {"ownership", "labels", f"label_{OWNER_LABEL}"}:
+            seen.add(field)
+    return None
 
 
 def split_by_url(entry: Mapping[str, object] | str) -> tuple[list[Mapping[str, object] | str], list[str]]:
@@ -129,7 +176,9 @@ def _labels(given: dict[str, object]) -> dict[str, str]:
     if not isinstance(found, Mapping):
         return pop_labels(given)
     del given["labels"]
-    return {normalise_name(name): str(value) for name, value in found.items()} | pop_labels(given)
+    return {
+        normalise_name(name): str(value) for name, value in found.items() if value is not None
+    } | pop_labels(given)
 
 
 def _websocket_option(given: dict[str, object]) -> dict[str, object]:
@@ -156,7 +205,7 @@ def _fits(field: str, name: str, value: object, kinds: Container[str]) -> bool:
     if field == "provider":  # other lists have a name here
         return isinstance(value, Mapping)
     if field == "ownership":  # other lists have a team or a contract here
-        return text in tuple(Ownership)
+        return bool(text) and not is_team_or_contract(text)
     if not text or name == field:
         return bool(text)
     if field == "url":

@@ -50,13 +50,17 @@ def read_upstreams(data: Mapping[str, Any], line_of: Callable[[KeyPath], int | N
         if "$" in str(fields.get("ws_url")):
             unusable.append(f"the WebSocket URL in line {line}")
             del fields["ws_url"]
+        if "ownership" in upstream.rest:
+            fields["ownership"] = upstream.rest["ownership"]
         if upstream.backup:
             fields["tier"] = BACKUP_TIER
         if has_pools and upstream.chain:
             fields["pool"] = f"chain-{upstream.chain}" if str(upstream.chain).isdigit() else upstream.chain
         if all(entry.value != fields for entry in entries):  # projects of eRPC repeat their upstreams
             entries.append(Entry(fields, line))
-    ignored = dict.fromkeys(str(name) for upstream in upstreams for name in upstream.rest)
+    ignored = dict.fromkeys(
+        str(name) for upstream in upstreams for name in upstream.rest if name != "ownership"
+    )
     return Listing(entries, ignored, unusable=unusable, kind=kind)
 
 

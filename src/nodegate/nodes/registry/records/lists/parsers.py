@@ -17,7 +17,15 @@ from nodegate.common.addresses import bracketed
 from nodegate.common.documents.lines import KeyPath, explain_json_error, field_spans, skip_separators, spans
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Intent
-from nodegate.nodes.registry.records.lists.fields import BACKUP_TIER, Entry, Listing, fields_of, url_of
+from nodegate.common.settings.ownership import check_foreign_keys, suggests_third_party
+from nodegate.nodes.registry.records.lists.fields import (
+    BACKUP_TIER,
+    Entry,
+    Listing,
+    fields_of,
+    repeated_trust_name,
+    url_of,
+)
 from nodegate.nodes.registry.records.lists.gateways import read_upstreams
 from nodegate.nodes.registry.records.strictjson import strict_json
 
@@ -113,6 +121,7 @@ def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) 
             problem = "should be a list" if "nodes" in data else "is missing"
             raise BadDocument.at(file, problem, key="nodes")
         ignored = tuple(str(other) for other in data if other != name)
+        _check_wrapper(data, file)
         data = data[name]
     if not isinstance(data, list):
         raise BadDocument.at(file, 'write a list of nodes, or one object: {"nodes": [{"url": …, "kind": …}]}')
@@ -127,6 +136,16 @@ def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) 
             )
         entries.append(Entry(value, line))
     return Listing(entries, ignored)
+
+
+def _check_wrapper(data: dict[Any, Any], file: str) -> None:
+    """Raise BadDocument for an ownership beside the list, where it applies to no node."""
+    for name, value in data.items():
+        if isinstance(value, str | bool):
+            try:
+                check_foreign_keys([(str(name), str(value))], "each node's `ownership`")
+            except ValueError as error:
+                raise BadDocument.at(file, str(error), key=str(name)) from error
 
 
 class _Loader(_Fastest):
@@ -173,6 +192,8 @@ def read_table(text: str, file: str) -> Listing:
     for number, cells in rows:
         if number == header:
             names = cells
+            if (repeated := repeated_trust_name(names)) is not None:
+                raise BadDocument.at(file, "this column appears twice", line=number, key=repeated)
         elif names is not None:
             if len(cells) > len(names) and any(cells[len(names) :]):
                 raise BadDocument.at(
@@ -180,10 +201,17 @@ def read_table(text: str, file: str) -> Listing:
                     f"{len(cells)} values, and the header in line {header} names {len(names)}",
                     line=number,
                 )
-            entries.append(
-                Entry({name: cell for name, cell in zip(names, cells, strict=False) if name}, number)
-            )
+            entries.append(Entry(_named_cells(names, cells), number))
     return Listing(entries)
+
+
+def _named_cells(names: list[str], cells: list[str]) -> dict[str, str]:
+    """A column without a name is dropped, unless it seems to mark a third party."""
+    return {
+        name or f"column {number}": cell
+        for number, (name, cell) in enumerate(zip(names, cells, strict=False), start=1)
+        if name or suggests_third_party("", cell)
+    }
 
 
 def has_header(text: str) -> bool:

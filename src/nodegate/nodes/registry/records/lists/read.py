@@ -6,16 +6,27 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal, get_args
+from urllib.parse import unquote
 
 from pydantic import BaseModel, ConfigDict
 
 from nodegate.common.documents import Document, KeyPath, parse, validate
 from nodegate.common.errors import BadDocument, Fault
-from nodegate.common.model import Node
+from nodegate.common.model import OWNER_LABEL, Node
 from nodegate.common.redaction import shown_url
+from nodegate.common.settings.ownership import label_faults
+from nodegate.common.spelling import says_third_party
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.registry.records.lists.cells import parse_cells
-from nodegate.nodes.registry.records.lists.fields import Entry, Listing, fields_of, split_by_url, url_of
+from nodegate.nodes.registry.records.lists.fields import (
+    Entry,
+    Listing,
+    fields_of,
+    repeated_trust_name,
+    split_by_url,
+    trust_faults,
+    url_of,
+)
 from nodegate.nodes.registry.records.lists.gateways import read_upstreams
 from nodegate.nodes.registry.records.lists.parsers import (
     has_header,
@@ -62,12 +73,19 @@ def form_of(text: str, name: str) -> Form:
 
 
 def _read_plain(text: str, file: str) -> Listing:
-    """`URL` or `KIND URL` on each line."""
+    """`URL` or `KIND URL` on each line. The latter may be followed by the ownership and `volunteer=OWNER`."""
     entries = []
     for number, line in enumerate(text.split("\n"), start=1):
         words = [_QUOTED.sub(r"\2", word) for word in line.partition("#")[0].split()]
         if not words:
             continue
+        trust: dict[str, object] = {}
+        if len(words) > 2 and "://" in url_of(words[1]):
+            if len(words) > 3 and words[-1].startswith(f"{OWNER_LABEL}="):
+                trust["labels"] = {OWNER_LABEL: unquote(words.pop().partition("=")[2])}
+            if says_third_party(ownership := " ".join(words[2:])):
+                trust["ownership"] = ownership
+                del words[2:]
         url = url_of(words[-1])
         if len(words) > 2 or (len(words) == 1 and "://" not in url):
             raise BadDocument.at(
@@ -76,7 +94,7 @@ def _read_plain(text: str, file: str) -> Listing:
                 line=number,
             )
         if len(words) == 2:
-            entries.append(Entry({"kind": words[0], "url": url}, number))
+            entries.append(Entry({"kind": words[0], "url": url, **trust}, number))
         else:
             entries.append(Entry(url, number))
     return Listing(entries)
@@ -135,6 +153,8 @@ def read_list(
     faults = _duplicates(nodes, found.document)
     for number, node in enumerate(nodes):
         faults += kind_faults(node, found.document, ("nodes", number))
+    for node, message in label_faults(nodes):
+        faults.append(found.document.fault(("nodes", nodes.index(node), "labels"), message))
     if faults:
         raise BadDocument(faults)
     return found
@@ -171,11 +191,15 @@ def _validated(listing: Listing, file: str, defaults: Mapping[str, str]) -> Node
         unusable += others
         for node in nodes:
             cells, errors = (node, {}) if isinstance(node, str) else parse_cells(node)
+            value, more = fields_of(cells, adapters(), defaults.get("kind"))
+            if not isinstance(cells, str):
+                errors |= trust_faults(cells, value, more)
+                if (repeated := repeated_trust_name(cells)) is not None:
+                    errors[repeated] = "appears twice"
             faults += [
                 Fault(file=file, line=entry.line, key=f"nodes[{len(entries)}].{name}", message=message)
                 for name, message in errors.items()
             ]
-            value, more = fields_of(cells, adapters(), defaults.get("kind"))
             ignored |= dict.fromkeys(more)
             lines["nodes", len(entries)] = entry.line
             entries.append({**defaults, **value})
