@@ -19,14 +19,15 @@ from nodegate.cli.common.options import AsJson, JsonOptions, State
 from nodegate.cli.common.output import note
 from nodegate.common.documents import load
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, Unavailable
-from nodegate.common.model import Instant
-from nodegate.common.settings import RegistrySettings, load_settings
+from nodegate.common.model import Instant, Ownership
+from nodegate.common.redaction import without_secrets
+from nodegate.common.settings import RegistrySettings, Settings, load_settings
 from nodegate.common.settings.load import relative_files
 from nodegate.common.systemfile.private import read_private
 from nodegate.core.health.formats import listed
 from nodegate.core.views.formats import plural
 from nodegate.gateway.api_keys import formats as api_keys
-from nodegate.gateway.backup import archive
+from nodegate.gateway.backup import archive, third_parties
 from nodegate.gateway.backup.restrictions import MAX_LISTED, LaterRestrictions
 from nodegate.gateway.cluster import confirmations
 from nodegate.gateway.daemon.clock import SteadyClock, SystemClock
@@ -118,8 +119,8 @@ def restore(
 ) -> None:
     """Restore a backup into the state directory of a stopped gateway.
 
-    Nothing is changed unless the backup is intact. Later revocations, tokens, passwords and bans are kept as far as the
-    existing state or the cluster's registry has them; otherwise there is a warning.
+    Nothing is changed unless the backup is intact. Later revocations, tokens, passwords, bans and decisions against third
+    parties are kept as far as the existing state or the cluster's registry has them; otherwise there is a warning.
     """
     directory = StateDir(state or default_state_dir(os.environ))
     aside = directory.path / time.strftime(".replaced-%Y%m%d-%H%M%S", time.gmtime())
@@ -146,6 +147,7 @@ def restore(
             clock=SystemClock(),
         )
         values = _carry_over(later, root / archive.SHARED_KEYS, settings_file)
+        later.warnings += _trusted_again(saved_config, config, directory)
         if shared:
             written = asyncio.run(_write_keys(registry, values))
             notes.append(f"{plural(written, 'key')} written to {_store_name(registry)}")
@@ -185,13 +187,38 @@ def _carry_over(later: LaterRestrictions, keys_file: Path, config: Path | None) 
     current: dict[str, bytes] = {}
     try:
         if _store_name(registry := _registry_of(config)):
-            for prefix in (api_keys.PREFIX, api_keys.PLANS_PREFIX):
+            for prefix in (api_keys.PREFIX, api_keys.PLANS_PREFIX, *third_parties.PREFIXES):
                 current |= asyncio.run(_read_keys(registry, prefix))
     except NodegateError as error:
         later.warnings.append(
             f"the registry cannot be read, so its revocations apply only once the gateway reaches it: {error}"
         )
     return asyncio.run(later.carry_over(saved, current))
+
+
+def _trusted_again(saved: Path, config: Path | None, directory: StateDir) -> list[str]:
+    """A warning if the backup's nodegate.toml trusts nodes or sources that the present one does not."""
+    try:
+        if config is None and (recorded := (read_private(directory.config) or "").strip()):
+            config = Path(recorded)
+        if config is None or not saved.exists():
+            return []
+        before, now = (_distrusted(load_settings(each, {}, try_files=False)) for each in (saved, config))
+    except NodegateError:
+        return []  # neither is needed for the restore
+    if names := [name for name, distrusted in now.items() if distrusted and before.get(name) is False]:
+        return [
+            f"the restored {CONFIG_NAME} trusts {listed(names, limit=MAX_LISTED)}, but {config} says third-party; "
+            "correct it before you install it"
+        ]
+    return []
+
+
+def _distrusted(settings: Settings) -> dict[str, bool]:
+    """For each declared node and source, whether it is stated to be a third party's."""
+    stated = {node.node_id: node.ownership for node in settings.nodes}
+    stated |= {without_secrets(source.url): source.ownership for source in settings.sources}
+    return {name: ownership is Ownership.THIRD_PARTY for name, ownership in stated.items()}
 
 
 def _instant_of(text: str) -> Instant:

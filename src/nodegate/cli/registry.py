@@ -108,7 +108,10 @@ def move(
                 with suppress(FileNotFoundError):
                     os.chown(path, *owner, follow_symlinks=False)
     counts = moved.counts(SystemClock().now())
-    if JsonOptions(as_json=as_json).printed({**counts, "services_left": moved.services, "dry_run": dry_run}):
+    document = {**counts, "services_left": moved.services, "dry_run": dry_run}
+    for what in moved.kept:
+        output.note(f"the target keeps {what}")
+    if JsonOptions(as_json=as_json).printed(document):
         return
     listed = ", ".join(f"{name.replace('api_', 'API ')}: {count}" for name, count in counts.items())
     output.note(f"{'would copy' if dry_run else 'copied'} {listed}")

@@ -16,6 +16,7 @@ from nodegate.common.ports import Clock, KeyValues, Registry
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.gateway.api_keys import formats, notices, shared_usage
+from nodegate.gateway.backup.third_parties import suspended_owners
 from nodegate.gateway.cluster.bans import ROUNDING, ban_key
 from nodegate.gateway.cluster.first_sync import FirstSync
 from nodegate.gateway.cluster.lost_changes import subject_of
@@ -42,6 +43,7 @@ from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.make import REPLICATED_FILE, make_registry
+from nodegate.nodes.registry.records.distrust import keep_distrust
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 
 _COMPARED = (POLICIES, formats.PREFIX, formats.PLANS_PREFIX)
@@ -72,11 +74,13 @@ MAX_LISTED = 10
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
     """A registry's nodes by id, and its other values under their keys in a cluster's store. `services` counts the nodes
-    that others have registered in Consul, which cannot be moved."""
+    that others have registered in Consul, which cannot be moved. `kept` describes the target's decisions against third
+    parties that a move has not overwritten."""
 
     nodes: Mapping[str, Node]
     values: Mapping[str, bytes]
     services: int = 0
+    kept: tuple[str, ...] = ()
 
     def counts(self, now: Instant) -> dict[str, int]:
         """The numbers of nodes, operators' policies, current bans and API keys. Raises Malformed."""
@@ -98,6 +102,14 @@ class Changes:
     removed: tuple[Node, ...]
     values: Mapping[str, bytes | None]
     conflicts: tuple[str, ...]
+
+
+def _keeping_distrust(source: Contents, target: Contents) -> Contents:
+    """Either registry may be the outdated one, so a node is trusted only as far as both trust it."""
+    suspended = suspended_owners(target.values.keys() - source.values.keys())
+    kept = list(keep_distrust(source.nodes.values(), target.nodes.values(), suspended, labels=False))
+    nodes = {**source.nodes, **{node.id: node for node, _ in kept}}
+    return replace(source, nodes=nodes, kept=tuple(what for _, what in kept))
 
 
 def changes_for(source: Contents, target: Contents) -> Changes:
@@ -163,7 +175,9 @@ async def move(
             await stack.enter_async_context(_opened(each, directory, clock)) for each in (source, target)
         ]
         contents = await old.read()
-        changes = changes_for(contents, await new.read())
+        present = await new.read()
+        contents = _keeping_distrust(contents, present)
+        changes = changes_for(contents, present)
         if changes.conflicts and not overwrite:
             more = len(changes.conflicts) - MAX_LISTED
             listed = ", ".join(changes.conflicts[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")

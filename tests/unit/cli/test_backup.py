@@ -226,3 +226,12 @@ def test_damaged_state_is_replaced_with_a_warning_that_names_the_active_keys(sta
     assert "after the backup: acme;" in warnings
     (aside,) = state.glob(".replaced-*")
     assert (aside / "api-keys.db").read_text() == "damaged " * 100
+
+
+def test_a_restored_configuration_that_trusts_a_third_party_gets_a_warning(state, tmp_path, command):
+    config = tmp_path / "nodegate.toml"
+    config.write_text('[[nodes]]\nid = "a"\nurl = "http://192.0.2.1:8545"\nkind = "evm"\n')
+    arguments = (str(tmp_path / "b.tar.gz"), "--state", str(state), "-c", str(config))
+    assert command("backup", *arguments).code == 0
+    config.write_text(config.read_text() + 'ownership = "third-party"\n')
+    assert "the restored nodegate.toml trusts a," in command("restore", *arguments, "--replace").err

@@ -1,10 +1,12 @@
 """Keeps a restore from giving back access that was taken away after the backup.
 
-Later revocations, credentials and bans are carried over into the extracted backup, from the state that it replaces and from
-the cluster's registry. What neither of them can vouch for becomes a warning."""
+Later revocations, credentials, bans and decisions about third parties are carried over into the extracted backup, from the
+state that it replaces and from the cluster's registry.
+What neither of them can vouch for becomes a warning."""
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Mapping
 from contextlib import suppress
@@ -19,6 +21,7 @@ from nodegate.core.api_keys import KeyRecord, PlanRecord
 from nodegate.core.health.formats import listed
 from nodegate.gateway.api_keys.formats import PLANS_PREFIX, PREFIX, encode, parse_record
 from nodegate.gateway.audit import spool
+from nodegate.gateway.backup import third_parties
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.firewall import BanFile
@@ -64,7 +67,25 @@ class LaterRestrictions:
         await self._carry_over_credentials()
         await self._carry_over_bans()
         self._compare_policies()
-        return {key: newer_keys.get(key, value) for key, value in saved.items()}
+        distrusted = await self._carry_over_distrust(saved, registry)
+        return {key: newer_keys.get(key, value) for key, value in saved.items()} | distrusted
+
+    async def _carry_over_distrust(
+        self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]
+    ) -> dict[str, bytes]:
+        try:
+            for name in third_parties.FILES:
+                self._copy(f"{name}*")
+        except OSError as error:
+            self.warnings.append(f"later decisions about third parties may be lost: {error}")
+        later = third_parties.LaterDistrust(
+            backup=self.backup.path,
+            previous=self.scratch,
+            clock=self.clock,
+            kept=self.kept,
+            warnings=self.warnings,
+        )
+        return await later.carry_over(saved, registry)
 
     async def _carry_over_keys(
         self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]
@@ -174,7 +195,8 @@ class LaterRestrictions:
 
     def _copy(self, pattern: str) -> None:
         for path in self.previous.path.glob(pattern):
-            shutil.copyfile(path, self.scratch / path.name)
+            copy = shutil.copyfile(path, self.scratch / path.name)
+            os.utime(copy, (0, path.stat().st_mtime))
 
     async def _read_keys(self, directory: Path) -> dict[str, bytes]:
         file = directory / KEYS_FILE

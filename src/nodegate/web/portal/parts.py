@@ -15,7 +15,7 @@ from nodegate.nodes.probe.addresses import resolve
 from nodegate.web.portal.check import NodeChecker, Resolve
 from nodegate.web.portal.nodes import Nodes
 from nodegate.web.portal.pages import Pages
-from nodegate.web.portal.queries import Store
+from nodegate.web.portal.queries import FILE, Store
 from nodegate.web.portal.tokens import MIN_KEY_CHARS, Signer
 
 
@@ -29,7 +29,7 @@ class PortalParts:
 
     @cached_property
     def store(self) -> Store:
-        return Store(self.context.directory / "portal.db")
+        return Store(self.context.directory / FILE)
 
     @cached_property
     def signer(self) -> Signer:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import asdict, fields, replace
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Instant, Seconds
@@ -21,12 +21,15 @@ from nodegate.web.portal.records import (
     Grant,
     Mail,
     MailKind,
+    Predecessor,
     Registration,
     State,
     owner_address,
 )
 
 DB = sqlite3.Connection
+
+FILE = "portal.db"
 
 _COLUMNS = tuple(field.name for field in fields(Registration) if field.name != "grant")
 MAIL_BATCH_SIZE = 20
@@ -117,6 +120,20 @@ def of_node(db: DB, node_id: str) -> Registration | None:
 def of_key(db: DB, name: str) -> Registration | None:
     """The first registration with the grant of this name."""
     return next(iter(_select(db, "key_name = ? ORDER BY created_at", name)), None)
+
+
+def save_predecessors(db: DB, registration: Registration, earlier: Iterable[Predecessor]) -> None:
+    rows = ((registration.id, each.registration.id, each.is_proven, each.owner) for each in earlier)
+    db.executemany("INSERT OR REPLACE INTO predecessors VALUES (?, ?, ?, ?)", rows)
+
+
+def predecessors(db: DB, registration: Registration) -> list[Predecessor]:
+    rows = db.execute("SELECT * FROM predecessors WHERE successor = ?", (registration.id,)).fetchall()
+    return [
+        Predecessor(registration=found, is_proven=bool(row["is_proven"]), owner=row["owner"])
+        for row in rows
+        for found in _select(db, "id = ?", row["predecessor"])
+    ]
 
 
 def _select(db: DB, where: str, *values: str) -> tuple[Registration, ...]:
@@ -249,6 +266,47 @@ def release(db: DB, registration: Registration) -> None:
     )
 
 
+class Decisions(NamedTuple):
+    """What operators have decided against owners: the rows of `bans` and `held`, and the rejected registrations."""
+
+    bans: list[tuple[Any, ...]]
+    held: list[tuple[Any, ...]]
+    rejected: tuple[Registration, ...]
+
+
+def decisions(db: DB) -> Decisions:
+    return Decisions(
+        bans=list(map(tuple, db.execute("SELECT * FROM bans"))),
+        held=list(map(tuple, db.execute("SELECT * FROM held"))),
+        rejected=listed(db, (State.REJECTED,)),
+    )
+
+
+def adopt_bans(db: DB, later: Decisions) -> list[str]:
+    """Add another store's bans and required approvals. Returns the subjects of the new bans."""
+    db.executemany("INSERT OR IGNORE INTO held VALUES (?, ?, ?, ?)", later.held)
+    return [
+        ban[0]
+        for ban in later.bans
+        if db.execute("INSERT OR IGNORE INTO bans VALUES (?, ?, ?)", ban).rowcount
+    ]
+
+
+def adopt_endings(db: DB, later: Decisions, now: Instant) -> list[Registration]:
+    """End the registrations that another store has rejected or banned, and return them. Their owners know already."""
+    rejected = {each.id: each.reason for each in later.rejected}
+    ended = []
+    for each in listed(db, NOT_ENDED):
+        reasons = [reason for subject, reason, _ in later.bans if matches(subject, each)]
+        if reasons:
+            ended.append(replace(each, state=State.BANNED, reason=reasons[0], ended_at=now))
+        elif each.id in rejected:
+            ended.append(replace(each, state=State.REJECTED, reason=rejected[each.id], ended_at=now))
+    for each in ended:
+        save(db, each)
+    return ended
+
+
 def use_link(db: DB, nonce: str, expires: Instant) -> bool:
     """Mark a link as used; False when it had been used before."""
     return db.execute("INSERT OR IGNORE INTO used VALUES (?, ?)", (nonce, expires)).rowcount > 0
@@ -286,6 +344,7 @@ def prune(db: DB, now: Instant, *, link_life: Seconds) -> None:
     )
     db.execute("DELETE FROM grants WHERE registration NOT IN (SELECT id FROM registrations)")
     db.execute("DELETE FROM done WHERE registration NOT IN (SELECT id FROM registrations)")
+    db.execute("DELETE FROM predecessors WHERE successor NOT IN (SELECT id FROM registrations)")
     db.execute("DELETE FROM mails WHERE given_up = 1 AND created_at <= ?", (now - ENDED_RETENTION,))
 
 
@@ -337,7 +396,13 @@ _GRANTS_TABLE = """
         registration TEXT PRIMARY KEY, key_name TEXT NOT NULL, secret TEXT NOT NULL, capacity INTEGER NOT NULL
     )
 """
-"""Older releases ignore these two as well."""
+_PREDECESSORS_TABLE = """
+    CREATE TABLE IF NOT EXISTS predecessors (
+        successor TEXT, predecessor TEXT, is_proven INTEGER NOT NULL, owner TEXT NOT NULL,
+        PRIMARY KEY (successor, predecessor)
+    )
+"""
+"""Older releases ignore these three as well."""
 # FULL: a used link or a ban must survive a power cut. "nodp" distinguishes the file from the registry's.
 _FORM = DatabaseSpec(
     name="the portal's store", application=0x6E6F6470, schema=1, tables=_TABLES, synchronous="FULL", busy=5.0
@@ -351,6 +416,7 @@ class _PortalFile(SqliteFile):
             db.executescript(_HELD_TABLE)
         db.execute(_DONE_TABLE)
         db.execute(_GRANTS_TABLE)
+        db.execute(_PREDECESSORS_TABLE)
         db.row_factory = sqlite3.Row
         return db
 

@@ -79,6 +79,16 @@ class Registration:
         return self.mailbox.rpartition("@")[2]
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Predecessor:
+    """An earlier registration that a joining gateway calls its own. The claim alone can only count against the newcomer.
+    If it is proven, the earlier one is replaced, and passes on the label `owner` of its node."""
+
+    registration: Registration
+    is_proven: bool
+    owner: str = ""
+
+
 def owner_address(email: str) -> str:
     """Identifies an owner for limits, bans and votes. It grants no access: at some domains, `a+b@` is not `a@`."""
     name, _, domain = email.lower().rpartition("@")

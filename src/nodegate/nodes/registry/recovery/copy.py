@@ -174,6 +174,18 @@ class Copy:
             await self._database.close()
 
 
+async def values_of(file: Path, prefixes: tuple[str, ...]) -> dict[str, bytes]:
+    """The values below `prefixes` in the copy `file`, whichever store it is of. Raises Unavailable."""
+    database = SqliteStore(SqliteFile(file, _SPEC), "registry copy")
+    try:
+        _, records = await database.transact(_read, write=False)
+    except ValidationError as error:
+        raise Unavailable(f"{file} has an invalid header") from error
+    finally:
+        await database.close()
+    return {key: each.value for key, each in records.items() if each.value and key.startswith(prefixes)}
+
+
 def _read(db: sqlite3.Connection) -> tuple[Header | None, dict[str, Record]]:
     row = db.execute("SELECT document FROM header").fetchone()
     rows = db.execute("SELECT key, value, stamp, version, container, checkpoint, deleted_at FROM records")
