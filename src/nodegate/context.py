@@ -17,6 +17,7 @@ from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
 from nodegate.core.api_keys import KeySettings, PlanSettings
+from nodegate.core.joining import PoolKeys
 from nodegate.core.policy.active import Policies
 from nodegate.core.policy.key_requirement import key_notes
 from nodegate.core.policy.tunnels import tunnel_notes
@@ -116,6 +117,9 @@ class ApiKeys(Protocol):
     def memberships(self) -> tuple[MembershipRow, ...]:
         """The valid keys that `nodegate join` has made. Never raises."""
 
+    def pool_keys(self) -> PoolKeys:
+        """All keys that `nodegate join` has made. Never raises."""
+
     def enforced_version(self, name: str) -> str:
         """Identifies the version of a stored key that HAProxy has been given; empty if it has none. Never raises."""
 
@@ -144,7 +148,7 @@ class Registrations(Protocol):
         """List the registration bans."""
 
     async def ban(self, subject: str, reason: str) -> RegistrationsEnded:
-        """Ban an e-mail, `@domain`, IP or network: end its registrations, mail the owners. Raises BadDocument."""
+        """Ban an e-mail, `@domain`, IP, network or a node's owner: end its registrations, mail the owners. Raises BadDocument."""
 
     async def unban(self, subject: str) -> RegistrationBanRow:
         """Lift a ban. Raises NotFound, BadDocument."""

@@ -21,6 +21,7 @@ from nodegate.cli.common.key_limits import (
 from nodegate.cli.common.options import JsonOptions, parse_span, span_seconds
 from nodegate.cli.key_usage import key_name, usage
 from nodegate.common.errors import BadDocument
+from nodegate.common.model.api_keys import POOL_KEY_PREFIX
 from nodegate.core.api_keys import LIMITS
 from nodegate.core.views import api_keys as views
 
@@ -225,10 +226,26 @@ def rotate(
             "--grace", metavar="DURATION", help="Keep accepting the old secret for this long, such as 24h."
         ),
     ] = None,
+    yes: Annotated[
+        bool,
+        Option("--yes", "-y", help="Rotate a joined pool's key even if the pool cannot take the new secret."),
+    ] = False,
     options: JsonOptions,
 ) -> None:
-    """Replace a key's secret, keeping its settings and usage."""
-    rotation = {"grace_seconds": 0 if grace is None else parse_span(grace, "--grace")}
+    """Replace a key's secret, keeping its settings and usage.
+
+    A pool that you have joined gets the new secret of its key, and your node keeps serving there.
+    """
+    seconds = 0 if grace is None else parse_span(grace, "--grace")
+    if name.startswith(POOL_KEY_PREFIX):
+        from nodegate.cli.join.rotation import rotate_pool_key
+
+        with options.client() as daemon:
+            for membership in daemon.status().memberships:
+                if membership.key == name:
+                    _print_secret(rotate_pool_key(daemon, membership, seconds, yes=yes), options)
+                    return
+    rotation = {"grace_seconds": seconds}
     _print_secret(options.call(views.IssuedKey, "POST", *_path(name), "rotate", document=rotation), options)
 
 

@@ -18,7 +18,13 @@ registrations = typer.Typer(
 Id = Annotated[
     str, Argument(metavar="ID", help="ID of the registration, as shown by `nodegate registrations list`.")
 ]
-Subject = Annotated[str, Argument(metavar="ADDRESS", help="Email address, @domain, IP address or network.")]
+Subject = Annotated[
+    str,
+    Argument(
+        metavar="ADDRESS",
+        help="Email address, @domain, IP address, network, or the owner that `nodes show` names.",
+    ),
+]
 Reason = Annotated[str, Option("--reason", metavar="TEXT", help="Reason, which is emailed to the owner.")]
 
 
@@ -109,7 +115,13 @@ def ban(*, subject: Subject, reason: Reason = "", options: JsonOptions) -> None:
     """
     given = {"subject": subject, "reason": reason}
     done = options.call(views.RegistrationsEnded, "POST", "registrations", "bans", document=given)
-    options.report(done, f"{done.ban.subject} is banned; {len(done.ended)} registrations ended")
+    subjects = " and ".join(each.subject for each in (done.ban, *done.further_bans))
+    text = f"{subjects} {'are' if done.further_bans else 'is'} banned; {len(done.ended)} registrations ended"
+    if done.ban.at is None:
+        text = f"{subjects} has no e-mail or IP address to ban"
+    if done.drained:
+        text += f"; drained, because they have no registration: {', '.join(done.drained)}"
+    options.report(done, text)
 
 
 @registrations.command("unban")

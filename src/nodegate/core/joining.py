@@ -6,12 +6,13 @@ gateway tells a key's holder the key's name, which only its operator can choose.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hashlib import sha256
 
-from pydantic import IPvAnyAddress
+from pydantic import Field, IPvAnyAddress
 
 from nodegate.common.model.api_keys import POOL_KEY_PREFIX
-from nodegate.core.views.models import View
+from nodegate.core.views.models import MembershipRow, View
 
 DEFAULT_CAPACITY = 100
 MIN_CAPACITY = 10
@@ -26,6 +27,42 @@ def key_name_prefix(page: str, url: str, email: str) -> str:
     """Binds a key to one registration, so that its holder cannot use it for another pool, address or owner."""
     digest = sha256(f"{page} {url} {email.lower()}".encode()).hexdigest()
     return f"{POOL_KEY_PREFIX}{digest[:24]}."
+
+
+MAX_EARLIER_KEYS = 8
+"""Earlier keys that a joining gateway names; more would not fit into a form's field."""
+
+
+def membership_proof(name: str, secret_hash: str) -> str:
+    """Shows a pool that a request comes from the gateway that has issued this key, wherever that gateway is now. Only
+    the two can compute it: the gateway has the secret's hash, and the pool the secret."""
+    return sha256(f"membership {name} {secret_hash}".encode()).hexdigest()
+
+
+class PoolKey(View):
+    """A key that `nodegate join` has made, in any state."""
+
+    name: str
+    page: str = Field(description="URL of the pool's registration page")
+    pools: tuple[str, ...] = Field(description="this gateway's pools that it may use")
+    proof: str = Field(description="lets its holder end the registration at that pool")
+
+
+class PoolKeys(View):
+    """The keys that `nodegate join` has made, the newest first."""
+
+    keys: tuple[PoolKey, ...]
+
+
+def rotation_warning(memberships: Iterable[MembershipRow], name: str) -> str:
+    """What follows if the key `name` gets a secret that its pool does not learn; "" if it is not a pool's key."""
+    for each in memberships:
+        if each.key == name:
+            return (
+                f"A new secret takes your node out of the pool {each.page} until you join again. "
+                f"`nodegate keys rotate {name}` gives the pool the secret, and keeps the node serving."
+            )
+    return ""
 
 
 def rate_limits(capacity: int) -> dict[str, int]:
@@ -50,12 +87,14 @@ class Offer(View):
 
 class Member(View):
     """A registration as the pool sees it. `state` is one of `portal.records.State`; an unknown one is `unconfirmed`.
-    `status` and `text` are as on the owner's page. `problem` says why the pool's last check of its key failed."""
+    `status` and `text` are as on the owner's page. `problem` says why the pool's last check of its key failed.
+    `takes_secret`: the pool can take over a rotated key, which pools up to 0.6.0 cannot."""
 
     state: str = "unconfirmed"
     status: str = "unconfirmed"
     text: str = "The pool has no confirmed registration of this gateway."
     problem: str = ""
+    takes_secret: bool = False
 
     @property
     def is_open(self) -> bool:

@@ -134,7 +134,7 @@ async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(mails
         guide = Page.read("guides/public-iota-node.md").replace(
             places | {"nodegate.toml": str(volunteer.config)}
         )
-        init, install, join, status, change, leave = (
+        init, install, join, status, change, rotate, leave = (
             shlex.split(line.removeprefix("sudo "))[1:] for line in guide.commands()
         )
         assert (await run(*init)).code == 0
@@ -156,7 +156,23 @@ async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(mails
                     name, lambda row: row["provider"]["requests_per_second"] == 30, "is limited"
                 )
 
-            secret = secret_of(volunteer, pool.gateway)
+            assert "is on the gateway a (127.0.0.1)" in (await gateways[1].cli("registrations", "list")).err
+
+            [membership] = (await volunteer.status())["memberships"]
+            await volunteer.api("POST", f"/api/v1/keys/{membership['key']}/rotate", expect=409)
+            secret = (await volunteer.cli(*rotate[:-1], membership["key"], "--grace", "1s")).out.strip()
+            for gateway in gateways:
+                await until(lambda g=gateway: secret_of(volunteer, g) == secret, what="it has the new secret")
+
+            async def only_the_new_secret_works() -> bool:
+                return not (await volunteer.api("GET", f"/api/v1/keys/{membership['key']}"))[
+                    "previous_expires_at"
+                ]
+
+            await until(only_the_new_secret_works, what="the grace period is over")
+            for gateway in gateways:
+                assert "result" in (await call(gateway.url, GAS_PRICE))[1]
+
             shown = [said.err, *(mail.text for mail in mails.mails)]
             shown.append(str(await pool.gateway.api("GET", "/api/v1/registrations")))
             for gateway in (volunteer, *gateways):
@@ -263,3 +279,34 @@ async def test_a_join_that_fails_leaves_no_key_and_no_registration(mails: MailSe
             assert "This is a nodegate" in refused
             assert f"nodegate join {pool.page} --email" in refused
             assert "works well" in await submit(f"{pool.page}/", email=OWNER, place=trusting.url)
+
+
+async def test_a_member_moves_and_leaves_from_addresses_that_the_pool_does_not_know(
+    mails: MailServer,
+) -> None:
+    pool = Pool(Gateway(toml=f'{QUICK}kind = "iri"\n', start=False), mails)
+    async with calm_lab() as lab:
+        volunteer = Gateway(await lab.start(1), start=False)
+
+        async def move() -> None:
+            await volunteer.down()
+            volunteer.listen = f"127.0.0.1:{free_port()}"
+            await volunteer.start()
+
+        async with running(pool.gateway, volunteer):
+            await pool.confirmed(volunteer, ("join", pool.page, "--email", OWNER))
+            await move()
+            await pool.confirmed(
+                volunteer, ("join", pool.page, "--email", "new@example.org"), "new@example.org"
+            )
+            assert await pool.states() == ["removed", "active"]
+
+            await pool.gateway.terminate()
+            [membership] = (await volunteer.status())["memberships"]
+            said = await volunteer.cli("keys", "rotate", membership["key"])
+            assert (said.code > 0, said.out, "would be out of the pool" in said.err) == (True, "", True)
+            await pool.gateway.start()
+
+            await move()
+            assert (await volunteer.cli("leave")).err == f"Left {pool.page}. Its key is revoked.\n"
+            assert await pool.states() == ["removed", "left"]

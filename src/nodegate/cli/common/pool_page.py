@@ -41,9 +41,10 @@ class PoolPage:
     def member(self, key: str) -> Member:
         return self._call(Member, "GET", f"members/{key}")
 
-    def refresh(self, key: str) -> Member:
-        """Have the pool read the key's current state from this gateway."""
-        return self._call(Member, "POST", f"members/{key}/refresh")
+    def refresh(self, key: str, form: Mapping[str, str] | None = None) -> Member:
+        """Have the pool read the key's current state from this gateway. `form` may have the key's new `secret`, or the
+        `proof` that ends the registration."""
+        return self._call(Member, "POST", f"members/{key}/refresh", form)
 
     def _call(self, model: type[M], verb: str, path: str, form: Mapping[str, str] | None = None) -> M:
         try:

@@ -55,7 +55,8 @@ def join(
     """Let this gateway serve in a community's pool.
 
     The pool gets an API key for what your policy allows, checks your gateway, and mails you a link. The command waits
-    until you have confirmed it; if it fails before that, the key is revoked. Run it again to change the capacity.
+    until you have confirmed it; if it fails before that, the key is revoked. Run it again to change the capacity,
+    or from a new address to replace the earlier registration.
     """
     remote = PoolPage(_checked("URL", _page_url, page))
     email = _checked("--email", checked_mailbox, email)
@@ -90,8 +91,9 @@ def join(
         kept = next((each.key for each in earlier if application.resume(each.key)), None)
         key = kept or application.submit(seconds)
         for each in earlier:
-            if each.key != key:
-                withdraw(daemon, remote, each.key)
+            if each.key != key and (problem := withdraw(daemon, remote, each.key)):
+                note(f"The pool still lists your earlier registration: {problem}")
+                note(_how_to_remove(remote.url))
         note(f"{'Already a member of' if kept else 'Joined'} {remote.url}.")
         note(application.first_check(key).text)
 
@@ -124,6 +126,11 @@ def leave(
             note(f"Left {each.page}. Its key is revoked.")
             if problem:
                 note(f"The pool lists your node until it notices that: {problem}")
+                note(_how_to_remove(each.page))
+
+
+def _how_to_remove(page: str) -> str:
+    return f"If it stays, remove it on your page; {page}/link sends you a link."
 
 
 def _own_url(endpoint: str, page: PoolPage, offer: Offer) -> str:

@@ -14,7 +14,7 @@ from nodegate.cli.common.output import note
 from nodegate.cli.common.pool_page import PoolPage
 from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Instant
-from nodegate.core.joining import Member, key_name_prefix, rate_limits
+from nodegate.core.joining import MAX_EARLIER_KEYS, Member, PoolKey, PoolKeys, key_name_prefix, rate_limits
 from nodegate.core.views.api_keys import IssuedKey
 from nodegate.core.views.formats import iso, span
 from nodegate.core.views.models import PoolRow
@@ -61,12 +61,18 @@ class Application:
             "expires_at": iso(Instant(time.time() + wait + EXPIRY_MARGIN)),
             **rate_limits(self.capacity),
         }
+        # Valid keys come first, so that failed attempts do not displace them.
+        valid = {each.key for each in self.daemon.status().memberships}
+        earlier = [
+            f"{each.name}:{each.proof}"
+            for each in sorted(_pool_keys(self.daemon), key=lambda each: each.name not in valid)
+            if each.page == self.page.url and self.pool.name in each.pools
+        ]
         with self._revoked_on_failure(key):
             secret = self.daemon.call(IssuedKey, "POST", "keys", document=settings).secret
             kind = self.pool.kinds[0]
-            self.page.register(
-                {"email": self.email, "url": self.url, "kind": kind, "name": key, "secret": secret}
-            )
+            form = {"email": self.email, "url": self.url, "kind": kind, "name": key, "secret": secret}
+            self.page.register(form | {"earlier": " ".join(earlier[:MAX_EARLIER_KEYS])})
             note(f"The pool has checked your gateway. Open the link in its mail to {self.email}.")
             note(f"Waiting up to {span(wait)}; Ctrl-C cancels.")
             member = self._poll(key, lambda member: member.state != "unconfirmed", wait)
@@ -120,9 +126,17 @@ def withdraw(daemon: AdminClient, page: PoolPage, key: str) -> str:
     """Revoke the key, and tell the pool. Returns why that still has the registration, or ""."""
     daemon.send("DELETE", "keys", key)
     try:
-        member = page.refresh(key)
+        forms = ({"proof": each.proof} for each in _pool_keys(daemon) if each.name == key)
+        member = page.refresh(key, next(forms, None))
     except NodegateError as error:
         return str(error)
     if member.is_open:
         return member.problem or "one of your gateways still accepts the key"
     return ""
+
+
+def _pool_keys(daemon: AdminClient) -> tuple[PoolKey, ...]:
+    try:
+        return daemon.call(PoolKeys, "GET", "pool-keys").keys
+    except NotFound:  # the running gateway is 0.6.0
+        return ()

@@ -41,6 +41,7 @@ class GatewayRow(View):
     excluded: bool = Field(
         False, description="it is dead or cut off, so this gateway forwards no client to it"
     )
+    registration_page: bool = Field(False, description="it has the registration page")
 
 
 class GatewaysDocument(View):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
+from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.models import View
 
 
@@ -55,6 +56,18 @@ def without_owners(document: RegistrationsDocument) -> RegistrationsDocument:
     return RegistrationsDocument(registrations=rows, mails=mails)
 
 
+def page_elsewhere(cluster: GatewaysDocument) -> str:
+    """Names the other gateways that have a registration page; "" if none is known."""
+    places = [
+        f"{row.name} ({row.address}{'' if row.alive else ', down'})"
+        for row in cluster.gateways
+        if row.registration_page and not row.this
+    ]
+    if not places:
+        return ""
+    return f"the registration page is on the gateway {' and on '.join(places)}: manage registrations there"
+
+
 class RegistrationBanRow(View):
     """A ban on registering."""
 
@@ -74,3 +87,5 @@ class RegistrationsEnded(View):
 
     ban: RegistrationBanRow
     ended: tuple[str, ...]
+    further_bans: tuple[RegistrationBanRow, ...] = Field((), description="the owner's other addresses")
+    drained: tuple[str, ...] = Field((), description="the owner's nodes that have no registration")

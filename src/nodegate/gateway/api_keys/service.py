@@ -25,7 +25,7 @@ from nodegate.core.api_keys import (
     day_of,
     has_lost_access,
 )
-from nodegate.core.joining import capacity_of
+from nodegate.core.joining import PoolKey, PoolKeys, capacity_of, membership_proof
 from nodegate.core.policy.values import ApiKey, key_hash
 from nodegate.core.views.api_keys import IssuedKey, KeyRow, key_row
 from nodegate.core.views.key_usage import Dimension, UsageDocument
@@ -180,6 +180,18 @@ class ApiKeyService:
             for record in self._pool_keys
             if record.state(self._clock.now()) == "active"
         )
+
+    def pool_keys(self) -> PoolKeys:
+        keys = (
+            PoolKey(
+                name=record.name,
+                page=record.settings.note,
+                pools=record.settings.pools,
+                proof=membership_proof(record.name, record.hash),
+            )
+            for record in sorted(self._pool_keys, key=lambda record: -record.created_at)
+        )
+        return PoolKeys(keys=tuple(keys))
 
     def enforced_version(self, name: str) -> str:
         record = self._published.get(name)

@@ -507,6 +507,7 @@ class Cluster:
             fault=member.fault or None,
             disagrees=disagrees,
             excluded=name in self._homes.excluded,
+            registration_page=member.has_portal,
         )
 
     def _describe(self) -> Member:
@@ -525,6 +526,7 @@ class Cluster:
             started_at=self._started_at,
             policies=self._policy_versions(),
             kind_files=_kind_files(),
+            has_portal=self.context.settings.portal.listen is not None,
             fault="; ".join(self.policies.shared_faults),
         )
 

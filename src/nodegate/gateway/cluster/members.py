@@ -55,6 +55,7 @@ class Member:
     started_at: Instant | None = None
     policies: Mapping[str, str] = field(default_factory=dict)
     kind_files: str = ""
+    has_portal: bool = False
     fault: str = ""
     alive: bool = True
     why: str = ""
@@ -105,6 +106,7 @@ def meta_of(member: Member) -> dict[str, str]:
         "exchange": member.exchange,
         "started": "" if member.started_at is None else f"{member.started_at:.3f}",
         "kind-files": member.kind_files,
+        "portal": "true" if member.has_portal else "",
         _FAULT: member.fault.encode()[:MAX_META_BYTES].decode(errors="ignore"),
         **{f"{_POLICY}{kind}": version for kind, version in member.policies.items()},
     }
@@ -147,6 +149,7 @@ def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> 
         started_at=Instant(float(meta["started"])) if meta.get("started") else None,
         policies={key[len(_POLICY) :]: value for key, value in meta.items() if key.startswith(_POLICY)},
         kind_files=meta.get("kind-files", ""),
+        has_portal="portal" in meta,
         fault=meta.get(_FAULT, ""),
         alive=not why,
         why=why,
@@ -183,7 +186,11 @@ def expand_endpoint(endpoint: str, address: str) -> str:
 def to_json(known: Mapping[str, Member]) -> str:
     """The known members as JSON, for the state directory."""
     records = [asdict(each) for each in known.values()]
-    members = [{"since": record.pop("since"), "member": record} for record in records]
+    # Older releases refuse a member with an unknown field, but ignore one beside it.
+    members = [
+        {"since": record.pop("since"), "portal": record.pop("has_portal"), "member": record}
+        for record in records
+    ]
     return json.dumps({"members": members}, indent=1) + "\n"
 
 
@@ -192,7 +199,16 @@ def from_json(text: str) -> dict[str, Member]:
     try:
         entries = json.loads(text)["members"]
         members = [
-            Member(**(entry["member"] | {"since": Instant(float(entry["since"]))})) for entry in entries
+            Member(
+                **(
+                    entry["member"]
+                    | {
+                        "since": Instant(float(entry["since"])),
+                        "has_portal": "portal" in entry and entry["portal"],
+                    }
+                )
+            )
+            for entry in entries
         ]
         return {member.id: member for member in members}
     except (ValueError, KeyError, TypeError) as error:

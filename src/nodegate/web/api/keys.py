@@ -8,9 +8,10 @@ from fastapi import APIRouter, Depends
 from pydantic import ConfigDict, Field
 from starlette.responses import Response
 
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import Conflict, Unavailable
 from nodegate.context import ApiKeys
 from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings, LimitName
+from nodegate.core.joining import PoolKeys, rotation_warning
 from nodegate.core.views.api_keys import (
     IssuedKey,
     KeyRow,
@@ -25,7 +26,7 @@ _responses = documented(
     {
         403: "the key belongs to a policy, or there are too many keys",
         404: "there is no such key",
-        409: "the name is taken, or the key was changed at the same time",
+        409: "the name is taken, the key was changed at the same time, or it is a joined pool's",
         422: "an invalid name or setting",
         503: "the store cannot be reached",
     }
@@ -60,6 +61,7 @@ class Rotation(Body):
     grace_seconds: Annotated[float, Field(strict=False)] = Field(
         0, ge=0, le=MAX_GRACE_SECONDS, description="for how long the old secret still works"
     )
+    force: bool = Field(False, description="also rotate the key of a pool that this gateway has joined")
 
 
 router = APIRouter(prefix="/api/v1", tags=["API keys"], route_class=StrictRoute)
@@ -110,10 +112,20 @@ async def change_key(
 async def rotate_key(
     context: Context, response: Response, keys: Keys, name: str, rotation: Rotation | None = None
 ) -> IssuedKey:
-    """Settings and usage stay. A revoked key becomes active again, with only the new secret."""
-    issued = await keys.rotate(name, (rotation or Rotation()).grace_seconds)
+    """Settings and usage stay. A revoked key becomes active again, with only the new secret. The key of a pool that this
+    gateway has joined needs `force`, because only `nodegate keys rotate` gives the pool the new secret."""
+    rotation = rotation or Rotation()
+    if not rotation.force and (warning := rotation_warning(keys.memberships(), name)):
+        raise Conflict(f"{warning} To rotate it nonetheless, set `force`.")
+    issued = await keys.rotate(name, rotation.grace_seconds)
     await warn_of_unconfirmed(response, context, f"key/{name}")
     return issued
+
+
+@router.get("/pool-keys", summary="The keys of joined pools", responses=_responses(503))
+async def list_pool_keys(keys: Keys) -> PoolKeys:
+    """For `nodegate join` and `leave`, which prove with them that an earlier registration is this gateway's."""
+    return keys.pool_keys()
 
 
 @router.delete("/keys/{name}", summary="Revoke an API key", responses=_responses(403, 404, 409, 503))

@@ -15,6 +15,7 @@ from nodegate.core.views.registrations import (
     RegistrationRow,
     RegistrationsDocument,
     RegistrationsEnded,
+    page_elsewhere,
 )
 from nodegate.web.api.bodies import Body, StrictRoute
 from nodegate.web.api.context import Context
@@ -26,7 +27,7 @@ _responses = documented(
         403: "there is no portal",
         404: "there is no such registration or ban",
         409: "the registration's state does not allow this",
-        422: "not a valid state, or not an e-mail address, @domain, IP address or network",
+        422: "not a valid state, or not an e-mail address, @domain, IP address, network or owner",
         503: "the portal's store or the registry cannot be reached",
     }
 )
@@ -41,7 +42,9 @@ class Rejection(Body):
 class NewRegistrationBan(Body):
     """The subject to ban from registering."""
 
-    subject: str = Field(max_length=260, description="e-mail address, @domain, IP address or network")
+    subject: str = Field(
+        max_length=260, description="e-mail address, @domain, IP address, network, or a node's `owner`"
+    )
     reason: str = Field("", max_length=500, description="for the owners, who get it by mail")
 
 
@@ -50,7 +53,10 @@ router = APIRouter(prefix="/api/v1/registrations", tags=["registrations"], route
 
 async def portal_of(context: Context) -> Registrations:
     if context.registrations is None:
-        raise Refused("there is no registration page: set portal.listen in nodegate.toml and restart")
+        raise Refused(
+            page_elsewhere(context.gateways())
+            or "there is no registration page: set portal.listen in nodegate.toml and restart"
+        )
     return context.registrations
 
 

@@ -11,6 +11,7 @@ from nicegui import ui
 from pydantic import ValidationError
 
 from nodegate.context import ApiKeys, GatewayContext
+from nodegate.core.joining import rotation_warning
 from nodegate.core.views.api_keys import IssuedKey, KeyRow
 from nodegate.web.api.keys import KeyChanges, NewKey, keys_of
 from nodegate.web.dashboard.actions import ActionResult
@@ -131,6 +132,8 @@ async def _end_secret(frame: Frame, row: KeyRow, *, replace: bool) -> None:
     """Rotate or revoke a key, after confirmation."""
     if replace:
         text = "The old secret stops working at once. `nodegate keys rotate --grace` can let it work for a while."
+        if frame.context.api_keys is not None:
+            text = rotation_warning(frame.context.api_keys.memberships(), row.name) or text
         if await ask_confirmation(frame, f"Give {row.name} a new secret", text, "New secret"):
             await _issue(frame, lambda keys: keys.rotate(row.name, 0), replaces=row.name)
     else:

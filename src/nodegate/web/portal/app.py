@@ -14,8 +14,9 @@ from starlette.types import ASGIApp
 
 from nodegate.common.errors import NodegateError, NotFound, Refused
 from nodegate.common.model.actor import Actor, ActorType
+from nodegate.core.views.formats import named_chain, readable
 from nodegate.monitoring.telemetry.audit import acting
-from nodegate.nodes.kinds import conventions_of
+from nodegate.nodes.kinds import adapter_of, conventions_of
 from nodegate.web.api.bodies import read_form
 from nodegate.web.portal.badges import show_badge
 from nodegate.web.portal.check import CheckResult
@@ -106,8 +107,26 @@ class Portal:
         kinds = {kind: conventions_of(kind).label or kind for kind in self._registrar.kinds}
         port = conventions_of(next(iter(kinds))).port or 443
         return self._pages.form(
-            request, "form", status, check_result=check_result, kinds=kinds, example_port=port, **others
+            request,
+            "form",
+            status,
+            check_result=check_result,
+            kinds=kinds,
+            chains=self._chains(),
+            example_port=port,
+            **others,
         )
+
+    def _chains(self) -> dict[str, str]:
+        """By kind, as far as they are known."""
+        views = self._context.snapshot().health.pools
+        chains = {}
+        for kind, pool in self._registrar.kinds.items():
+            view = views.get(pool)
+            if chain := (view and view.chain) or self._context.settings.pool(pool).chain:
+                name = adapter_of(kind).criteria.chain_names.get(chain)
+                chains[kind] = readable(named_chain(chain, name) or "")
+        return chains
 
     # Links
 

@@ -1,21 +1,26 @@
 """The page's JSON API for `nodegate join`, `leave` and `status`.
 
-It needs no login: a request only makes the page ask the owner's gateway, whose response decides."""
+It needs no login: a request makes the page ask the owner's gateway, whose response decides. Only a gateway that has moved
+proves itself in the request."""
 
 from __future__ import annotations
 
 import re
+import sqlite3
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
+from typing import Any
 
 from pydantic import BaseModel
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from nodegate.common.addresses import limit_key_of
-from nodegate.common.errors import Malformed, NodegateError, Refused
+from nodegate.common.addresses import is_address, limit_key_of, url_host_port
+from nodegate.common.errors import Conflict, Malformed, NodegateError, Refused
 from nodegate.common.model.actor import Actor, ActorType
 from nodegate.common.model.api_keys import KEY_PREFIX
 from nodegate.common.settings.mail import checked_mailbox
@@ -23,14 +28,15 @@ from nodegate.core.joining import DEFAULT_CAPACITY, Member, Offer, key_name_pref
 from nodegate.core.views.formats import readable
 from nodegate.monitoring.telemetry.audit import acting
 from nodegate.web.api.bodies import read_form
-from nodegate.web.portal import queries
+from nodegate.web.portal import queries, succession
 from nodegate.web.portal.address_rules import gateway_url_of
+from nodegate.web.portal.advice import Advice
 from nodegate.web.portal.gateways import refusing_rule, why_unconfirmed
-from nodegate.web.portal.nodes import with_capacity
+from nodegate.web.portal.nodes import with_key
 from nodegate.web.portal.owners import owned_node
 from nodegate.web.portal.pages import client_of, log
 from nodegate.web.portal.parts import PortalParts
-from nodegate.web.portal.records import NOT_ENDED, Grant, Registration, State
+from nodegate.web.portal.records import NOT_ENDED, OPEN, Grant, Registration, State
 from nodegate.web.portal.registrations import Registrar
 
 _SECRET = re.compile(rf"{KEY_PREFIX}[A-Za-z0-9]{{20,64}}")
@@ -68,12 +74,69 @@ class Members:
                 return why_unconfirmed(found)
             await self._withdraw(registration)
         elif found != registration.grant:
-            if registration.node_id is not None:
-                await self._parts.nodes.change(
-                    registration.node_id, partial(with_capacity, capacity=found.capacity)
-                )
-            await self._store.transact(lambda db: queries.change(db, registration.id, NOT_ENDED, grant=found))
+            await self._save_grant(registration, found)
         return ""
+
+    async def _save_grant(self, registration: Registration, grant: Grant) -> None:
+        if registration.node_id is not None:
+            await self._parts.nodes.change(registration.node_id, partial(with_key, grant=grant))
+        await self._store.transact(lambda db: queries.change(db, registration.id, NOT_ENDED, grant=grant))
+
+    async def _take_secret(self, registration: Registration, grant: Grant, secret: str) -> str:
+        """Use a rotated key's secret once the registered gateway confirms it. Returns why it does not, or "". Anybody can
+        offer a secret, so a refusal ends nothing."""
+        if not _SECRET.fullmatch(secret):
+            raise Refused("this is not the secret of a key")
+        offered = replace(grant, secret=secret)
+        found = await self._parts.checker.read_grant(replace(registration, grant=offered), offered)
+        if not isinstance(found, Grant):
+            return why_unconfirmed(found)
+        await self._save_grant(registration, found)
+        return ""
+
+    async def _refresh_moved(self, registration: Registration, client: str) -> str:
+        """As `refresh`, for a gateway that may have another address now."""
+        problem = await self.refresh(registration)
+        if not problem or registration.state not in OPEN:
+            return problem
+        # Gateways up to 0.6.0 send no proof. They name their old key from their new address.
+        others = await self._store.transact(lambda db: queries.listed(db, OPEN))
+        if successor := succession.successor_at(client, registration, others):
+            reason = f"its owner replaced it with the gateway {successor.url}"
+            await self._registrar.release(registration, State.REMOVED, reason)
+            return ""
+        if is_address(url_host_port(registration.url)[0]):
+            return problem
+        with suppress(Conflict):
+            await self.follow_name(registration)
+        current = await self._store.transact(lambda db: queries.get(db, registration.id))
+        return problem if current.address == registration.address else await self.refresh(current)
+
+    async def follow_name(self, registration: Registration) -> None:
+        """Use the new address of the node's name, if it passes the check. Raises Conflict if it is banned or taken."""
+        addresses = await self._parts.checker.addresses(registration.url)
+        if isinstance(addresses, Advice) or registration.address in addresses:
+            return
+        check_result = await self._parts.checker.check(
+            registration.url, registration.kind, registration.pool, grant=registration.grant
+        )
+        address = check_result.address
+        if not check_result.passed or address is None or registration.node_id is None:
+            return
+        changes: dict[str, Any] = {"address": address, "counted_as": limit_key_of(address)}
+        moved = replace(registration, **changes)
+
+        def check(db: sqlite3.Connection) -> None:
+            if queries.banned(db, moved) or queries.conflicting(
+                db, moved, per_address=self._settings.nodes_per_address
+            ):
+                raise Conflict(f"{address} is banned or taken")
+
+        await self._store.transact(check)
+        # Write the registry first: if the second write fails, the next check detects the move and repeats it.
+        await self._parts.nodes.change(registration.node_id, lambda held: replace(held, address=address))
+        await self._store.transact(lambda db: queries.change(db, registration.id, tuple(State), **changes))
+        log.info("%s has moved from %s to %s", registration.node_id, registration.address, address)
 
     async def _withdraw(self, registration: Registration) -> None:
         if not await self._store.transact(lambda db: queries.delete_unconfirmed(db, registration.id)):
@@ -106,7 +169,9 @@ class Members:
             key_name_prefix(self._page, url, email)
         ):
             raise Refused("this key was not made for this pool, gateway and e-mail address")
-        result = await self._registrar.register_gateway(email, url, kind, grant, client_of(request))
+        result = await self._registrar.register_gateway(
+            email, url, kind, grant, client_of(request), succession.parse_earlier(form.get("earlier", ""))
+        )
         if not result.passed:
             raise Refused("\n".join(f"{each.text}\n{each.remedy}" for each in result.advice if each.blocking))
         return Member()
@@ -120,17 +185,27 @@ class Members:
         text = shown["description"]
         if shown["reasons"]:
             text += f" Reason: {'; '.join(shown['reasons'])}"
-        return Member(state=registration.state, status=shown["status"], text=text)
+        return Member(state=registration.state, status=shown["status"], text=text, takes_secret=True)
 
     async def _refresh(self, request: Request) -> Member:
         client = client_of(request)
         limit = 3 * self._settings.client_checks
         await self._registrar.limit("You have sent many changes", f"refresh {limit_key_of(client)}", limit)
         registration = await self._find(request)
-        if registration is None:
+        if registration is None or registration.grant is None:
             return Member()
+        try:
+            form = await read_form(request) if "content-type" in request.headers else {}
+        except Malformed as error:
+            raise Refused(str(error)) from error
+        problem = ""
         with acting(Actor(ActorType.OWNER, via="portal", address=client)):
-            problem = await self.refresh(registration)
+            if succession.is_proof(registration, form.get("proof", "")):
+                await self._withdraw(registration)
+            elif "secret" in form and registration.state in NOT_ENDED:
+                problem = await self._take_secret(registration, registration.grant, form["secret"])
+            else:
+                problem = await self._refresh_moved(registration, client)
         member = await self._show(request)
         if not member.is_open:
             return member

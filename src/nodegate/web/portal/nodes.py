@@ -9,8 +9,7 @@ from functools import partial
 
 from nodegate.common.addresses import limit_key_of, url_host_port
 from nodegate.common.errors import BadDocument, Conflict, NotFound
-from nodegate.common.model import Intent, Inventory, Node, Ownership, Provider
-from nodegate.common.model.trust import OWNER_LABEL
+from nodegate.common.model import OWNER_LABEL, Intent, Inventory, Node, Ownership, Provider
 from nodegate.common.ports import Registry
 from nodegate.common.settings import Settings, default_id
 from nodegate.common.settings.labels import MAX_LABELS
@@ -122,13 +121,14 @@ class Nodes:
 
 
 def _granted(node: Node, grant: Grant) -> Node:
-    """The ownership is stated: a node with limits that loses its pinned address would count as a trusted provider."""
-    node = replace(node, headers=HEADERS, key=grant.secret, ownership=Ownership.THIRD_PARTY)
-    return with_capacity(node, grant.capacity)
+    """The ownership is stated: in older releases, a node with limits that loses its pinned address would count as a
+    trusted provider."""
+    return with_key(replace(node, headers=HEADERS, ownership=Ownership.THIRD_PARTY), grant)
 
 
-def with_capacity(node: Node, capacity: int) -> Node:
-    return replace(node, provider=replace(node.provider or Provider(), requests_per_second=capacity))
+def with_key(node: Node, grant: Grant) -> Node:
+    provider = replace(node.provider or Provider(), requests_per_second=grant.capacity)
+    return replace(node, key=grant.secret, provider=provider)
 
 
 def _ids(registration: Registration) -> tuple[str, str]:

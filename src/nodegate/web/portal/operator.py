@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import logging
 import sqlite3
-from dataclasses import asdict
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from functools import partial
 from ipaddress import ip_network
 
-from nodegate.common.errors import BadDocument, Conflict, NotFound
+from nodegate.common.addresses import is_address, url_host_port
+from nodegate.common.errors import BadDocument, Conflict, NotFound, Unavailable
+from nodegate.common.model import Intent, Node
+from nodegate.common.model.trust import owner_of
 from nodegate.common.settings.mail import checked_mailbox
+from nodegate.core.access import stopped_by_operator
 from nodegate.core.views.formats import iso
 from nodegate.core.views.registrations import (
     RegistrationBanRow,
@@ -33,6 +39,7 @@ class Operator:
     def __init__(self, parts: PortalParts, registrar: Registrar) -> None:
         self._context = parts.context
         self._store = parts.store
+        self._parts = parts
         self._clock = parts.context.clock
         self._registrar = registrar
 
@@ -81,25 +88,70 @@ class Operator:
         return RegistrationBansDocument(bans=await self._store.transact(queries.bans))
 
     async def ban(self, subject: str, reason: str) -> RegistrationsEnded:
-        normalised = checked_subject(subject)
+        """An owner's nodes that have no registration are drained."""
+        subjects, unregistered = await self._resolve(subject)
         now = self._clock.now()
-        ban, registrations = await self._store.transact(
-            lambda db: (queries.save_ban(db, normalised, reason, now), queries.listed(db, NOT_ENDED))
+        bans, registrations = await self._store.transact(
+            lambda db: (
+                [queries.save_ban(db, each, reason, now) for each in subjects],
+                queries.listed(db, NOT_ENDED),
+            )
         )
-        self._record_ban(normalised, "is banned from registering", reason=reason or None)
-        matching = [one for one in registrations if queries.matches(normalised, one)]
+        for each in subjects:
+            self._record_ban(each, "is banned from registering", reason=reason or None)
+        matching = [one for one in registrations if any(queries.matches(each, one) for each in subjects)]
         ended = [await self._registrar.end(one, State.BANNED, reason) for one in matching]
         names = tuple(one.id for one in ended if one is not None)
-        log.info("%s is banned from registering; %d registrations ended", ban.subject, len(names))
-        return RegistrationsEnded(ban=ban, ended=names)
+        serving = [node.id for node in unregistered if not stopped_by_operator(node)]
+        for name in serving:
+            await self._parts.nodes.change(name, partial(replace, intent=Intent.DRAIN, by_owner=False))
+        log.info("%s is banned from registering; %d registrations ended", ", ".join(subjects), len(names))
+        # An owner without an e-mail or IP address leaves nothing to store.
+        first, *others = bans or [RegistrationBanRow(subject=subject.strip(), reason=reason, at=None)]
+        return RegistrationsEnded(ban=first, further_bans=tuple(others), ended=names, drained=tuple(serving))
 
     async def unban(self, subject: str) -> RegistrationBanRow:
-        wanted = checked_subject(subject)
-        removed = await self._store.transact(lambda db: queries.remove_ban(db, wanted))
-        if removed is None:
+        subjects, _ = await self._resolve(subject)
+        found = await self._store.transact(lambda db: [queries.remove_ban(db, each) for each in subjects])
+        removed = [ban for ban in found if ban is not None]
+        if not removed:
+            wanted = ", ".join(subjects) or subject
             raise NotFound(f"{wanted} is not banned; `nodegate registrations bans` lists the bans")
-        self._record_ban(wanted, "may register again")
-        return removed
+        for ban in removed:
+            self._record_ban(ban.subject, "may register again")
+        return removed[0]
+
+    async def _resolve(self, subject: str) -> tuple[list[str], list[Node]]:
+        """The bans that `subject` stands for, and that owner's nodes without a registration. An owner as `nodes show`
+        names it is banned by its e-mail addresses, which outlast its labels. Raises BadDocument."""
+        typed = subject.strip()
+        registrations = await self._store.transact(queries.listed)
+        owned = [node for node in await self._nodes() if node.is_third_party and owner_of(node) == typed]
+        ids = {node.id for node in owned}
+        active = [one for one in registrations if one.state is State.ACTIVE and one.node_id in ids]
+        named = [one for one in registrations if self._parts.signer.pseudonym(one.owner) == typed]
+        subjects = list({one.owner: one.mailbox for one in (*named, *active)}.values())
+        registered = {one.node_id for one in active}
+        unregistered = [
+            node for node in owned if node.id not in registered and node.intent is not Intent.REMOVE
+        ]
+        try:
+            return [checked_subject(typed)] + [
+                each for each in subjects if each != typed.lower()
+            ], unregistered
+        except BadDocument:
+            if not subjects and not unregistered:
+                raise
+        addresses = (node.address or url_host_port(node.url)[0] for node in unregistered)
+        return subjects or sorted(
+            {checked_subject(each) for each in addresses if is_address(each)}
+        ), unregistered
+
+    async def _nodes(self) -> Sequence[Node]:
+        try:
+            return (await self._context.registry.read()).nodes
+        except Unavailable:  # the ban itself does not need the registry
+            return self._context.snapshot().nodes
 
     def _record_ban(self, subject: str, what: str, reason: str | None = None) -> None:
         """An e-mail address is cut to its first letter and domain, because viewers may read events."""
@@ -133,9 +185,7 @@ def checked_subject(text: str) -> str:
             return checked_mailbox(typed).lower()
         return str(ip_network(typed, strict=False))
     except ValueError as error:
-        message = (
-            f"{text!r} is neither an e-mail address, nor @domain, nor an IP address or network ({error})"
-        )
+        message = f"{text!r} is neither an e-mail address, nor @domain, nor an IP address or network, nor a node's owner ({error})"
         raise BadDocument.at("request", message, key="subject") from error
 
 

@@ -5,17 +5,16 @@ from __future__ import annotations
 import logging
 import secrets
 import sqlite3
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from nodegate.common.addresses import limit_key_of
 from nodegate.common.errors import NodegateError, NotFound, Refused
-from nodegate.common.model import Instant, Seconds
-from nodegate.common.model.trust import OWNER_LABEL
+from nodegate.common.model import OWNER_LABEL, Instant, Seconds
 from nodegate.common.settings import Settings
 from nodegate.common.settings.mail import checked_mailbox
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.web.portal import queries
+from nodegate.web.portal import queries, succession
 from nodegate.web.portal.address_rules import url_of
 from nodegate.web.portal.advice import sentence
 from nodegate.web.portal.check import CheckResult
@@ -30,6 +29,7 @@ from nodegate.web.portal.records import (
     OPEN,
     Grant,
     MailKind,
+    Predecessor,
     Registration,
     State,
     mail_to,
@@ -81,17 +81,25 @@ class Registrar:
         return email, check_result
 
     async def register_gateway(
-        self, email: str, url: str, kind: str, grant: Grant, client: str
+        self, email: str, url: str, kind: str, grant: Grant, client: str, earlier: Mapping[str, str]
     ) -> CheckResult:
-        """As `register`, with valid values from `nodegate join`. Raises Refused if the address is taken."""
+        """As `register`, with valid values from `nodegate join`. `earlier` has the proofs for the gateway's earlier keys,
+        by name. Raises Refused if the address is taken."""
         await self._limit_client(client)
         check_result = await self._parts.checker.check(
             url, kind, self.kinds[kind], before=self._limit_checks, grant=grant
         )
-        await self._start(email, url, kind, check_result)
+        await self._start(email, url, kind, check_result, earlier.items())
         return check_result
 
-    async def _start(self, email: str, url: str, kind: str, check_result: CheckResult) -> None:
+    async def _start(
+        self,
+        email: str,
+        url: str,
+        kind: str,
+        check_result: CheckResult,
+        earlier: Iterable[tuple[str, str]] = (),
+    ) -> None:
         """If the node has passed its check, store the registration and mail its link."""
         if not check_result.passed or check_result.address is None:
             return
@@ -114,7 +122,20 @@ class Registrar:
             created_at=self._clock.now(),
         )
         foreign = await self._nodes.is_foreign(registration)
-        await self._store.transact(lambda db: self._save_new(db, registration, foreign=foreign))
+        owners = await self._owner_labels()
+
+        def work(db: sqlite3.Connection) -> None:
+            named = [(old, proof) for name, proof in earlier if (old := queries.of_key(db, name))]
+            predecessors = [
+                Predecessor(registration=old, is_proven=True, owner=owners.get(old.node_id or "", ""))
+                if succession.replaces(registration, old, proof)
+                else Predecessor(registration=old, is_proven=False)
+                for old, proof in named
+            ]
+            queries.save_predecessors(db, registration, predecessors)
+            self._save_new(db, registration, foreign=foreign)
+
+        await self._store.transact(work)
         self.wake_outbox()
 
     async def _limit_client(self, client: str) -> None:
@@ -189,20 +210,27 @@ class Registrar:
         if not isinstance(found, Grant):
             raise Refused(f"{why_unconfirmed(found)}. If nodegate join has ended, run it again")
 
-        def work(db: sqlite3.Connection) -> list[Registration]:
+        def work(db: sqlite3.Connection) -> dict[Registration, bool]:
+            """For each, whether it is the same owner's."""
             other, mine = self._obstacles(db, registration)
             if other or len(mine) >= self._settings.nodes_per_owner or queries.banned(db, registration):
-                return []
-            return self._displaced(db, registration)
+                return {}
+            replaced = _replaced(db, registration)
+            return {
+                each: each in replaced or each.mailbox == registration.mailbox
+                for each in self._displaced(db, registration)
+            }
 
-        for other in await self._store.transact(work):
+        for other, is_own in (await self._store.transact(work)).items():
             reason = "somebody else has proven control of its address"
-            if other.mailbox == registration.mailbox:
+            if is_own:
                 reason = f"its owner replaced it with the gateway {registration.url}"
             await self.release(other, State.REMOVED, reason)
 
     def _displaced(self, db: sqlite3.Connection, registration: Registration) -> list[Registration]:
-        return displaced(registration, queries.listed(db, OPEN), per_address=self._settings.nodes_per_address)
+        replaced = _replaced(db, registration)
+        others = [each for each in queries.listed(db, OPEN) if each not in replaced]
+        return replaced + displaced(registration, others, per_address=self._settings.nodes_per_address)
 
     def _obstacles(
         self, db: sqlite3.Connection, registration: Registration
@@ -225,18 +253,42 @@ class Registrar:
             return OWNER_SUSPENDED
         if drained := await self._nodes.drained_at(registration):
             return drained
+        if inherited := await self._inherited_objection(registration):
+            return inherited
         if await self._duplicates.is_in_pool(registration):
             return "this node seems to be in the pool already, at another address"
         return ""
 
+    async def _inherited_objection(self, registration: Registration) -> str:
+        nodes = {node.id: node for node in (await self._context.registry.read()).nodes}
+
+        def work(db: sqlite3.Connection) -> str:
+            def held(ended: Registration) -> str:
+                if queries.banned(db, ended):
+                    return "an operator has banned this node"
+                return queries.held(db, ended)
+
+            earlier = succession.related(
+                registration, queries.predecessors(db, registration), queries.listed(db)
+            )
+            return succession.inherited_objection(earlier, nodes, held)
+
+        return await self._store.transact(work)
+
     async def owner_label(self, registration: Registration) -> str:
-        """That of the owner's other nodes, which an operator may have changed, or else a pseudonym."""
-        labels = {
-            node.id: node.labels.get(OWNER_LABEL) for node in (await self._context.registry.read()).nodes
+        """That of the owner's other or replaced nodes, which an operator may have changed, or else a pseudonym."""
+        labels = await self._owner_labels()
+        siblings, predecessors = await self._store.transact(
+            lambda db: (queries.siblings(db, registration), queries.predecessors(db, registration))
+        )
+        known = [labels.get(each.node_id or "") for each in siblings] + [each.owner for each in predecessors]
+        return next(filter(None, known), self._parts.signer.pseudonym(registration.owner))
+
+    async def _owner_labels(self) -> dict[str, str]:
+        """By node id."""
+        return {
+            node.id: node.labels.get(OWNER_LABEL, "") for node in (await self._context.registry.read()).nodes
         }
-        siblings = await self._store.transact(lambda db: queries.siblings(db, registration))
-        known = filter(None, (labels.get(each.node_id or "") for each in siblings))
-        return next(known, self._parts.signer.pseudonym(registration.owner))
 
     async def _is_suspended(self, owner: str) -> bool:
         return self._context.suspensions is not None and await self._context.suspensions.has(owner)
@@ -418,6 +470,12 @@ class Registrar:
         )
         if wait is not None:
             raise RateLimited(what, wait)
+
+
+def _replaced(db: sqlite3.Connection, registration: Registration) -> list[Registration]:
+    """The open registrations that are proven to be the same gateway's."""
+    proven = (each.registration for each in queries.predecessors(db, registration) if each.is_proven)
+    return [each for each in proven if each.state in OPEN]
 
 
 def kinds_of(settings: Settings) -> dict[str, str]:

@@ -8,20 +8,19 @@ import sqlite3
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from itertools import islice
-from typing import Any
 
-from nodegate.common.addresses import is_address, limit_key_of, url_host_port
-from nodegate.common.errors import Conflict, NodegateError, NotFound
-from nodegate.common.model import Instant, Intent, Node, Seconds, Snapshot, Status
+from nodegate.common.addresses import is_address, url_host_port
+from nodegate.common.errors import NodegateError, NotFound
+from nodegate.common.model import Instant, Intent, Node, Seconds, Snapshot, Source, Status
 from nodegate.common.ports import retention_time
 from nodegate.core.access import operator_override
 from nodegate.web.portal import queries
-from nodegate.web.portal.advice import Advice
 from nodegate.web.portal.lifecycle import NodeState, next_state, probation_weight, registration_event
 from nodegate.web.portal.members import Members
 from nodegate.web.portal.parts import PortalParts
-from nodegate.web.portal.records import NOT_ENDED, Mail, Registration, State
+from nodegate.web.portal.records import NOT_ENDED, OPEN, Mail, Registration, State
 from nodegate.web.portal.registrations import Registrar
 from nodegate.web.portal.standing import Standing
 
@@ -84,8 +83,23 @@ class Watch:
                 replace(one, proven=self._proven.get((one.id, one.joined_at), one.proven)) for one in active
             ]
             await self._standing.update(current, snapshot)
+        await self._remove_banned(registrations, snapshot)
         await self._check_moved(active, snapshot, now)
         await self._refresh_grants(registrations, snapshot, now)
+
+    async def _remove_banned(self, registrations: Iterable[Registration], snapshot: Snapshot) -> None:
+        """An outdated registry or list can bring a banned owner's node back."""
+        banned = {(one.url, one.address): one for one in registrations if one.state is State.BANNED}
+        for node in snapshot.nodes if banned else ():
+            one = banned.get((node.url, node.address or ""))
+            if one is None or node.intent is Intent.REMOVE or not node.is_third_party:
+                continue
+            if node.source is Source.REGISTRY and await self._store.transact(partial(_is_still_banned, one)):
+                log.warning("%s is removed again: its owner is banned", node.id)
+                try:
+                    await self._nodes.remove(node.id)
+                except NodegateError as error:
+                    log.warning("%s: %s; trying again", node.id, error)
 
     async def _refresh_grants(
         self, registrations: Iterable[Registration], snapshot: Snapshot, now: Instant
@@ -204,31 +218,12 @@ class Watch:
         for registration in islice(down, MAX_LOOKUPS_PER_CHECK):
             self._resolved_at[registration.id] = now
             try:
-                await self._use_new_address(registration)
+                await self._members.follow_name(registration)
             except NodegateError as error:
                 log.info("%s stays at %s: %s", registration.node_id, registration.address, error)
 
-    async def _use_new_address(self, registration: Registration) -> None:
-        addresses = await self._parts.checker.addresses(registration.url)
-        if isinstance(addresses, Advice) or registration.address in addresses:
-            return
-        check_result = await self._parts.checker.check(
-            registration.url, registration.kind, registration.pool, grant=registration.grant
-        )
-        address = check_result.address
-        if not check_result.passed or address is None or registration.node_id is None:
-            return
-        changes: dict[str, Any] = {"address": address, "counted_as": limit_key_of(address)}
-        moved = replace(registration, **changes)
 
-        def check(db: sqlite3.Connection) -> None:
-            if queries.banned(db, moved) or queries.conflicting(
-                db, moved, per_address=self._settings.nodes_per_address
-            ):
-                raise Conflict(f"{address} is banned or taken")
-
-        await self._store.transact(check)
-        # Write the registry first: if the second write fails, the next check detects the move and repeats it.
-        await self._nodes.change(registration.node_id, lambda held: replace(held, address=address))
-        await self._store.transact(lambda db: queries.change(db, registration.id, tuple(State), **changes))
-        log.info("%s has moved from %s to %s", registration.node_id, registration.address, address)
+def _is_still_banned(registration: Registration, db: sqlite3.Connection) -> bool:
+    """False too if somebody else has registered the URL since."""
+    is_taken = any(other.url == registration.url for other in queries.listed(db, OPEN))
+    return not is_taken and queries.banned(db, registration)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -11,10 +12,12 @@ import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.common.model import Intent
-from nodegate.common.model.trust import is_on_probation
+from nodegate.common.errors import BadDocument
+from nodegate.common.model import Intent, Node, Ownership
+from nodegate.common.model.trust import is_on_probation, owner_of
 from nodegate.core.health.consensus.schedule import metered_interval
-from nodegate.core.joining import key_name_prefix, rate_limits
+from nodegate.core.joining import key_name_prefix, membership_proof, rate_limits
+from nodegate.core.policy.values import key_hash
 from nodegate.web.portal import queries
 from nodegate.web.portal.claims import displaced
 from nodegate.web.portal.records import Grant, Registration, State
@@ -34,9 +37,15 @@ class Volunteer:
     url: str = ""
     name: str = ""
     refusal: str = ""
+    email: str = OWNER
+    secret: str = SECRET
+
+    @property
+    def proof(self) -> str:
+        return membership_proof(self.name, key_hash(self.secret.encode()))
 
     async def handle(self, request: web.BaseRequest) -> web.Response:
-        if self.refusal or request.headers.get("x-api-key") != SECRET:
+        if self.refusal or request.headers.get("x-api-key") != self.secret:
             return web.json_response({"error": f"no (rule {self.refusal or 'key-required'})"}, status=401)
         if request.path == "/nodegate/usage":
             return web.json_response({"key": self.name, "limits": rate_limits(40)})
@@ -47,20 +56,29 @@ class Volunteer:
             return web.Response(status=response.status, body=await response.read())
 
     async def apply(self, **changes: str) -> httpx.Response:
-        form = {"email": OWNER, "url": self.url, "kind": "iri", "name": self.name, "secret": SECRET}
+        form = {"email": self.email, "url": self.url, "kind": "iri", "name": self.name, "secret": SECRET}
         return await self.browser.http.post("/api/members", data=form | changes)
 
-    async def join(self) -> None:
-        assert (await self.apply()).status_code == 200
+    async def join(self, earlier: str = "") -> None:
+        assert (await self.apply(earlier=earlier)).status_code == 200
         await confirm(self.rig, self.browser)
+
+    async def refresh(self, **form: str) -> httpx.Response:
+        return await self.browser.http.post(f"/api/members/{self.name}/refresh", data=form)
+
+
+@asynccontextmanager
+async def gateway(rig: Rig, browser: Browser, host: str, email: str = OWNER) -> AsyncIterator[Volunteer]:
+    volunteer = Volunteer(rig, browser, email=email)
+    async with RawTestServer(volunteer.handle, host=host) as server:
+        volunteer.url = f"http://{host}:{server.port}"
+        volunteer.name = key_name_prefix(BASE, volunteer.url, email) + "1"
+        yield volunteer
 
 
 @pytest.fixture
 async def volunteer(rig: Rig, browser: Browser) -> AsyncIterator[Volunteer]:
-    volunteer = Volunteer(rig, browser)
-    async with RawTestServer(volunteer.handle) as server:
-        volunteer.url = f"http://127.0.0.1:{server.port}"
-        volunteer.name = key_name_prefix(BASE, volunteer.url, OWNER) + "1"
+    async with gateway(rig, browser, "127.0.0.1") as volunteer:
         yield volunteer
 
 
@@ -185,3 +203,142 @@ async def test_advice_names_only_the_settings_of_the_nodes_kind(
     await rig.service.store.close()
     assert "Connection refused" in browser.text
     assert [each for each in ("json-rpc-address", "API_HOST") if each in browser.text] == named
+
+
+OTHER = "other@example.org"
+
+
+@pytest.fixture
+async def gone(rig: Rig, browser: Browser) -> Volunteer:
+    """A member whose address no longer responds."""
+    async with gateway(rig, browser, "127.0.0.2") as volunteer:
+        await volunteer.join()
+    return volunteer
+
+
+async def states(rig: Rig) -> list[State]:
+    """In the order of the addresses."""
+    found = await rig.service.store.transact(queries.listed)
+    return [each.state for each in sorted(found, key=lambda each: each.address)]
+
+
+async def move(rig: Rig, browser: Browser, email: str, earlier: str, host: str = "127.0.0.3") -> None:
+    rig.clock.forward(REFRESH_INTERVAL)
+    async with gateway(rig, browser, host, email) as volunteer:
+        await volunteer.join(earlier)
+
+
+@pytest.mark.parametrize("rig", [{"nodes_per_owner": 1}], indirect=True)
+@pytest.mark.parametrize("email", [OWNER, OTHER])
+async def test_a_moved_gateway_replaces_its_registration_and_keeps_its_owner(
+    rig: Rig, browser: Browser, gone: Volunteer, email: str
+) -> None:
+    await rig.registry.put(replace(rig.registry.inventory().nodes[0], labels={"volunteer": "ann"}))
+    await move(rig, browser, email, f"{gone.name}:{gone.proof}")
+    assert await states(rig) == [State.REMOVED, State.ACTIVE]
+    nodes = rig.registry.inventory().nodes
+    assert [(node.intent, owner_of(node)) for node in nodes] == [
+        (Intent.REMOVE, "ann"),
+        (Intent.SERVE, "ann"),
+    ]
+
+
+async def test_a_keys_name_lets_nobody_end_its_registration_or_pose_as_its_owner(
+    rig: Rig, browser: Browser, gone: Volunteer
+) -> None:
+    await move(rig, browser, OTHER, f"{gone.name}:{'0' * 64}")
+    for form in ({}, {"proof": "é"}, {"secret": SECRET}):
+        assert (await gone.refresh(**form)).json()["problem"]
+    assert await states(rig) == [State.ACTIVE, State.ACTIVE]
+    assert len(set(map(owner_of, rig.registry.inventory().nodes))) == 2
+
+
+async def test_a_moved_gateway_can_leave(rig: Rig, gone: Volunteer) -> None:
+    assert (await gone.refresh(proof=gone.proof)).json()["state"] == State.LEFT
+    assert rig.registry.inventory().nodes[0].intent is Intent.REMOVE
+
+
+async def test_a_gateway_of_the_previous_release_is_replaced_without_a_proof(
+    rig: Rig, browser: Browser, gone: Volunteer
+) -> None:
+    await move(rig, browser, OWNER, "")
+    await gone.refresh()
+    assert await states(rig) == [State.ACTIVE, State.ACTIVE]
+    gone.browser = Browser(rig, "127.0.0.3")
+    await gone.refresh()
+    await gone.browser.http.aclose()
+    assert await states(rig) == [State.REMOVED, State.ACTIVE]
+
+
+@pytest.mark.parametrize("decision", ["drain", "drain, then leave", "ban"])
+@pytest.mark.parametrize("email", [OWNER, OTHER])
+async def test_a_move_does_not_escape_an_operators_decision(
+    rig: Rig, browser: Browser, gone: Volunteer, decision: str, email: str
+) -> None:
+    if decision == "ban":
+        await rig.service.operator.ban("127.0.0.2", "")
+    else:
+        await rig.registry.put(replace(rig.registry.inventory().nodes[0], intent=Intent.DRAIN))
+    if decision.endswith("leave"):
+        await gone.refresh(proof=gone.proof)
+    await move(rig, browser, email, "" if email == OWNER else f"{gone.name}:{gone.proof}")
+    assert (await states(rig))[1] is State.WAITING
+
+
+async def test_an_approval_settles_the_decision_for_later_moves(
+    rig: Rig, browser: Browser, gone: Volunteer
+) -> None:
+    await rig.registry.put(replace(rig.registry.inventory().nodes[0], intent=Intent.DRAIN))
+    await move(rig, browser, OWNER, f"{gone.name}:{gone.proof}")
+    [waiting] = (await rig.service.operator.listed("waiting")).registrations
+    rig.clock.forward(REFRESH_INTERVAL)
+    await rig.service.operator.approve(waiting.id)
+    await move(rig, browser, OWNER, "", "127.0.0.4")
+    assert await states(rig) == [State.REMOVED, State.ACTIVE, State.ACTIVE]
+
+
+async def test_only_a_secret_that_the_gateway_confirms_is_taken(rig: Rig, volunteer: Volunteer) -> None:
+    await volunteer.join()
+    new = "ngk_" + "b2" * 16
+    volunteer.refusal = "key-revoked"
+    assert (await volunteer.refresh(secret=new)).json()["state"] == State.ACTIVE
+    assert (await volunteer.refresh(secret="file:/example")).status_code == 403
+    assert rig.registry.inventory().nodes[0].key == SECRET
+    volunteer.refusal, volunteer.secret = "", new
+    assert not (await volunteer.refresh(secret=new)).json()["problem"]
+    assert rig.registry.inventory().nodes[0].key == new
+    assert (await volunteer.refresh(proof=volunteer.proof)).json()["state"] == State.LEFT
+
+
+async def test_a_ban_of_the_owner_that_a_node_shows_holds_until_it_is_lifted(
+    rig: Rig, gone: Volunteer
+) -> None:
+    [node] = rig.registry.inventory().nodes
+    added = Node(id="added", url="http://192.0.2.9:1", kind="iri", labels=node.labels)
+    await rig.registry.put(added)
+    done = await rig.service.operator.ban(owner_of(node), "")
+    assert (done.ban.subject, done.drained, await states(rig)) == (OWNER, ("added",), [State.BANNED])
+
+    # As from an outdated registry.
+    await rig.registry.put(replace(rig.registry.inventory().nodes[0], intent=Intent.SERVE))
+    await rig.service.watch.check_all()
+    assert [each.intent for each in rig.registry.inventory().nodes] == [Intent.REMOVE, Intent.DRAIN]
+    assert (await rig.service.operator.unban(owner_of(node))).subject == OWNER
+
+
+async def test_an_owner_without_a_registration_is_banned_by_its_address(rig: Rig) -> None:
+    node = Node(id="a", url="http://192.0.2.9:1", kind="iri", labels={"volunteer": "ann"})
+    await rig.registry.put(replace(node, ownership=Ownership.THIRD_PARTY))
+    with pytest.raises(BadDocument, match="nor a node's owner"):
+        await rig.service.operator.ban("bob", "")
+    done = await rig.service.operator.ban("ann", "")
+    assert (done.ban.subject, done.drained) == ("192.0.2.9/32", ("a",))
+
+
+async def test_the_page_names_its_chain(tmp_path: Path) -> None:
+    rig = Rig(tmp_path, pools={"main": {"kind": "evm", "chain": "10"}})
+    rig.open()
+    browser = Browser(rig)
+    await browser.get("/")
+    await browser.http.aclose()
+    assert "nodes on chain 10 (OP Mainnet)" in browser.text

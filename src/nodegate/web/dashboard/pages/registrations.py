@@ -6,7 +6,7 @@ from functools import partial
 
 from nodegate.core.access import Right
 from nodegate.core.views.formats import span
-from nodegate.core.views.registrations import MailsView, RegistrationRow, without_owners
+from nodegate.core.views.registrations import MailsView, RegistrationRow, page_elsewhere, without_owners
 from nodegate.web.dashboard.dialogs import ask_reject
 from nodegate.web.dashboard.elements import card, error_line, tag
 from nodegate.web.dashboard.frame import Frame
@@ -32,7 +32,8 @@ OFF = "The registration page is disabled. Enable it under [portal] in nodegate.t
 async def build(frame: Frame) -> None:
     if frame.context.registrations is None:
         with card("Pending approval"):
-            tag("p", OFF)
+            elsewhere = page_elsewhere(frame.context.gateways())
+            tag("p", f"{elsewhere[0].upper()}{elsewhere[1:]}." if elsewhere else OFF)
         return
     sees_owners = frame.role.may(Right.OWNERS)
 
