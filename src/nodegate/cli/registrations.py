@@ -117,7 +117,7 @@ def ban(*, subject: Subject, reason: Reason = "", options: JsonOptions) -> None:
     done = options.call(views.RegistrationsEnded, "POST", "registrations", "bans", document=given)
     subjects = " and ".join(each.subject for each in (done.ban, *done.further_bans))
     text = f"{subjects} {'are' if done.further_bans else 'is'} banned; {len(done.ended)} registrations ended"
-    if done.ban.at is None:
+    if done.ban.at is None and not done.ended:
         text = f"{subjects} has no e-mail or IP address to ban"
     if done.drained:
         text += f"; drained, because they have no registration: {', '.join(done.drained)}"

@@ -116,7 +116,7 @@ async def test_a_volunteer_serves_on_three_gateways_until_any_of_them_catches_a_
                 return (await gateways[1].nodes())[name]["serving"]
 
             await until(serves_again, what="the suspension is lifted", every=1.0)
-            await operator.run(ban)
+            await operator.run(ban.replace("OWNER", (await gateways[0].nodes())[name]["owner"]))
 
             async def is_removed() -> bool:
                 return name not in await gateways[2].nodes()
