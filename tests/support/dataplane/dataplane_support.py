@@ -53,7 +53,8 @@ class CutOff(bytes):
 
 @dataclass
 class Node:
-    """A node on the loopback. `answer` gives the response's bytes, None closes the connection instead."""
+    """A node on the loopback. `answer` gives the response's bytes, None closes the connection instead. If the node
+    `is_typed`, a response without Content-Type gets that of JSON."""
 
     name: str
     answer: Answer = field(default=lambda _: http())
@@ -61,6 +62,7 @@ class Node:
     requests: list[Request] = field(default_factory=list)
     gate: asyncio.Event = field(default_factory=asyncio.Event)
     tls: ssl.SSLContext | None = None
+    is_typed: bool = False
     _server: asyncio.Server | None = None
     _open: set[asyncio.StreamWriter] = field(default_factory=set)
 
@@ -92,7 +94,7 @@ class Node:
                 answer = self.answer(request)
                 if answer is None:
                     return
-                writer.write(answer)
+                writer.write(_typed(answer) if self.is_typed else answer)
                 await writer.drain()
                 if isinstance(answer, CutOff):
                     return
@@ -101,6 +103,12 @@ class Node:
         finally:
             self._open.discard(writer)
             writer.close()
+
+
+def _typed(response: bytes) -> bytes:
+    if b"\r\ncontent-type:" in response.partition(b"\r\n\r\n")[0].lower():
+        return response
+    return response.replace(b"\r\n", b"\r\nContent-Type: application/json\r\n", 1)
 
 
 async def read_request(reader: asyncio.StreamReader) -> Request | None:

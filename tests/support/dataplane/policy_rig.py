@@ -91,12 +91,13 @@ class PolicyRig(Rig):
 
     async def set_owners(self, **owners: str) -> None:
         """Make these nodes third parties'. The others are trusted."""
-        self.main_traffic = replace(self.main_traffic, third_parties=True)
-        await self.pass_()
         servers = {node.name: node.name for node in self.nodes}
-        trust = Trust(
-            trusted=frozenset(servers.keys() - owners.keys()), owners=owners, voters=frozenset(owners)
-        )
+        for node in self.nodes:
+            node.is_typed = True
+        chosen = frozenset(servers.keys() - owners.keys())
+        self.main_traffic = replace(self.main_traffic, third_parties=True, chosen_nodes=chosen)
+        await self.pass_()
+        trust = Trust(trusted=chosen, owners=owners, voters=frozenset(owners))
         self.driver.paths.members.write_bytes(
             msgspec.json.encode({"main": Members(trust=trust, servers=servers)})
         )

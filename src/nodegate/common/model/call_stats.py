@@ -20,6 +20,7 @@ class CallOutcome(StrEnum):
     MISSING = "missing"  # the node lacks state, a block or receipts
     INTERNAL = "internal"  # an internal error
     REFUSED = "refused"  # a provider refuses the key, or its plan is exhausted
+    INVALID = "invalid"  # a third party's response is none of its API's (`config/backend/screening.py`)
 
     @property
     def is_fault(self) -> bool:
@@ -29,7 +30,7 @@ class CallOutcome(StrEnum):
     @property
     def is_defect(self) -> bool:
         """True for a fault that the node's configuration does not explain. Only these can get it ejected."""
-        return self in {CallOutcome.MISSING, CallOutcome.INTERNAL, CallOutcome.REFUSED}
+        return self in {CallOutcome.MISSING, CallOutcome.INTERNAL, CallOutcome.REFUSED, CallOutcome.INVALID}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +72,7 @@ class RetryReason(StrEnum):
     PRUNED = "pruned"
     UNSUPPORTED = "unsupported"
     REFUSED = "refused"
+    INVALID = "invalid"
     BEHIND = "behind"  # the node did not have the item yet
     OLDER = "older"  # the node may have been behind what the client has seen, or lacked a range's newest logs
     ELSEWHERE = "elsewhere"  # a status in the method's `retry_statuses`

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from nodegate.common.model.node_errors import CodedError
+from nodegate.common.model.responses import Responses
 from nodegate.common.model.times import Instant, Seconds
 
 HISTORY_FEATURE = "history"
@@ -45,7 +46,7 @@ class Question:
 class Answer:
     """A node's HTTP response. `duration` runs from the request to the last byte. `location` is a redirect's target,
     which is never followed. `partial`: the body is truncated, as the request allowed. `headers` are set for HTTP/2
-    only, and include trailers. `peer` is the `IP:PORT` of a WebSocket."""
+    only, and include trailers. `peer` is the `IP:PORT` of a WebSocket. `content_type` is set for HTTP/1, without parameters."""
 
     status: int
     body: bytes
@@ -54,6 +55,7 @@ class Answer:
     partial: bool = False
     headers: Mapping[str, str] = field(default_factory=dict)
     peer: str = ""
+    content_type: str = ""
 
 
 class FailureKind(StrEnum):
@@ -181,6 +183,10 @@ class Traffic:
     """The pool has or expects some."""
     audited: bool = False
     """Their responses are sampled."""
+    responses: Responses | None = field(default_factory=Responses)
+    """What a third party may return; None if the kind has no API of its own."""
+    chosen_nodes: frozenset[str] = frozenset()
+    """In a pool with `third_parties`, the ids of the other nodes."""
     beacon_errors: bool = False
     coded_errors: tuple[CodedError, ...] = ()
     """For providers in a pool without an error table."""

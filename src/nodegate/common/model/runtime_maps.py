@@ -11,6 +11,9 @@ STANDBY = "standby"
 ISSUERS = "issuers"
 """The map from a token's issuer name and pool to the server."""
 
+UNSCREENED = "unscreened"
+"""The ids of the own nodes and providers in pools with third parties (`nodegate.haproxy.config.backend.screening`)."""
+
 METHOD_SERVERS = "="
 """In `SECRETS`, `=POOL/METHOD` has the servers that serve a method which several others do not."""
 

@@ -26,6 +26,7 @@ MAX_CANDIDATES = 100
 REASONS: Mapping[str, str] = {
     RetryReason.FAILED: "gave no response, or status 502 or 503",
     RetryReason.BROKEN: "broke off its response",
+    RetryReason.INVALID: "returned a status, content type or encoding that its API does not have",
     RetryReason.INTERNAL: "returned an internal error",
     RetryReason.MISSING: "lacked data that it should have",
     RetryReason.PRUNED: "does not keep the data",
@@ -95,7 +96,7 @@ def _may_be_attempt(earlier: AccessLine, line: AccessLine, tried: Attempts) -> b
     """Whether `earlier` fits the first of `tried`, which are the last attempts before `line`."""
     if line.at - earlier.at - (earlier.total_ms or 0) / 1000 > MAX_PAUSE:
         return False
-    is_failure = tried[0][1] in {RetryReason.FAILED, RetryReason.BROKEN}
+    is_failure = tried[0][1] in {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID}
     if len(tried) <= (line.retries or 0):  # probably HAProxy's retry, which has no line
         return is_failure and _has_failed(earlier)
     return is_failure or earlier.verdict == "served"

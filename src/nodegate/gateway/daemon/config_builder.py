@@ -34,6 +34,7 @@ class DesiredConfigBuilder:
         self._paid: frozenset[str] = frozenset()
         # The first registration, and the last volunteer's departure, need no reload.
         self._open_to_third_parties = frozenset(settings.portal.pools if settings.portal.listen else ())
+        self._chosen_nodes: dict[str, frozenset[str]] = {}
         self._crowded: frozenset[str] = frozenset()
 
     def learn(self, nodes: Sequence[Node]) -> None:
@@ -43,6 +44,10 @@ class DesiredConfigBuilder:
         self._metered = frozenset(node.pool for node in nodes if node.provider is not None)
         self._paid = frozenset(node.pool for node in nodes if node.paid_plan is not None)
         self._open_to_third_parties |= {node.pool for node in nodes if node.is_third_party}
+        self._chosen_nodes = {
+            pool: frozenset(node.id for node in nodes if node.pool == pool and not node.is_third_party)
+            for pool in self._open_to_third_parties
+        }
 
     def desired(self, shared: SharedRoutes, sharing: Sharing, running: Routing | None = None) -> StaticConfig:
         """The desired static config; `sharing` has HAProxy's peer settings. Which pools are too large for lanes is
@@ -87,6 +92,7 @@ class DesiredConfigBuilder:
             paid=pool in self._paid,
             third_parties=pool in self._open_to_third_parties,
             audited=pool in self._open_to_third_parties and bool(audits_of(kind).rules),
+            chosen_nodes=self._chosen_nodes.get(pool, frozenset()),
             coded_errors=coded_errors(),
             tells_server=pool in self._headers and (routed or not self._driver.names_nodes(pool)),
         )

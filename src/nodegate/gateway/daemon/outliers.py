@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from http import HTTPStatus
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import (
@@ -34,6 +35,7 @@ from nodegate.core.health.outliers import Ejection, after_test, suspects, with_c
 from nodegate.haproxy.guard.library import Guard, classify_status
 from nodegate.haproxy.runtime.outcomes import Collected
 from nodegate.monitoring.telemetry.events import Event, Kind, event
+from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.canaries import canaries
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import subject_of, upstreams_of
@@ -64,6 +66,7 @@ _CAUSES = {
     CallOutcome.MISSING: "missing data",
     CallOutcome.INTERNAL: "internal errors",
     CallOutcome.REFUSED: "access refused",
+    CallOutcome.INVALID: "invalid responses",
 }
 _MESSAGE = re.compile(r'"message"\s*:\s*("(?:[^"\\]|\\.){0,1000}+)')
 
@@ -183,6 +186,10 @@ class Outliers:
                     succeeded.append(witness.id)
                 if view.trust.confirms(succeeded):
                     detail = describe(response, node.secret.value)
+                    if outcome is CallOutcome.INVALID:
+                        detail = (
+                            f"status {response.status} and type {response.content_type[:MAX_MESSAGE_CHARS]!a}"
+                        )
                     return f"{_CAUSES[outcome]}: {method} fails with {detail}, but succeeds on {witness.id}"
         return ""
 
@@ -194,6 +201,8 @@ class Outliers:
         response = await self.send(node, health.address if health else None, request)
         if response is None:
             return None, None
+        if _is_invalid(node, response):
+            return CallOutcome.INVALID, response
         if request.method == "GET":
             return classify_status(response.status), response
         if (guard := self.guard_of(node.pool)) is None:
@@ -255,6 +264,14 @@ class Outliers:
                 self._reported[pool, report] = now
                 kind = Kind.QUORUM_FAILED if result == "failed" else Kind.QUORUM_OUTVOTED
                 self.emit(event(now, kind, f"pool/{pool}", text, calls=disagreements[pool, report]))
+
+
+def _is_invalid(node: Node, response: Answer) -> bool:
+    """Whether a third party's response is neither an error nor a success of its API."""
+    if not node.is_third_party or response.status >= HTTPStatus.BAD_REQUEST:
+        return False
+    responses = adapter_of(node.kind).traffic.responses
+    return responses is not None and not responses.has_success(response.status, response.content_type)
 
 
 def describe(response: Answer, key: str | None) -> str:

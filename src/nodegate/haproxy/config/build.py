@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
-from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.backend import error_responses, screening
 from nodegate.haproxy.config.backend.backends import milliseconds, pool_backend
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.cluster import forwarding, peers_port
@@ -120,6 +120,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         *program.BEFORE_LUA,
         # Always loaded, so that the first node with a key needs no reload.
         words("lua-load-per-thread", gateway.paths.directory / key_mask.file_name()),
+        *screening.process_lines(gateway),
         *log_format.process_lines(gateway),
         *program.process_lines(gateway),
     ]

@@ -68,6 +68,11 @@ class GatewaySpec:
         return any(each.metered for each in self.traffic.values())
 
     @cached_property
+    def screened(self) -> frozenset[str]:
+        """The pools whose third parties may return only the responses of their API."""
+        return frozenset(name for name, each in self.traffic.items() if each.third_parties and each.responses)
+
+    @cached_property
     def method_keys(self) -> Mapping[str, str]:
         """For each pool in `guarded.plain` that has one: the JSON field that holds the method."""
         plain = sorted(self.guarded.plain)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nodegate.common.model.runtime_maps import ISSUERS, STANDBY
 from nodegate.common.settings import routes_of
+from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.firewall import tokens
 from nodegate.haproxy.config.frontend import client_address
@@ -22,6 +23,7 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
         maps[STANDBY] = {}  # filled from the nodes (`planner.tiers`)
     if tokens.is_enabled(gateway.guarded):
         maps[ISSUERS] = {}  # filled from the nodes (`planner.features`)
+    maps |= screening.map_entries(gateway)
     maps |= client_address.map_entries(gateway)
     if gateway.services is not None:
         maps |= maps_of(gateway.services, gateway.guarded)

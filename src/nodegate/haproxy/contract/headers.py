@@ -37,6 +37,9 @@ POOL = "x-nodegate-pool"
 OWN_CALL = "x-nodegate-own-call"
 """On the way to a provider's node: the gateway has made this call, and no client."""
 
+DECLINED = "x-nodegate-declined"
+"""On the way from a volunteer's gateway: the original status of a call that it has declined."""
+
 RULE = "x-nodegate-rule"
 """The rule behind one of the gateway's own error responses. This header also goes to clients."""
 

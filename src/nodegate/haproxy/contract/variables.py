@@ -80,6 +80,11 @@ class Var(StrEnum):
     PICK = "txn.pick"  # which node of its lane the relay wants
     PINNED = "txn.pinned"  # that node's server
 
+    # `backend.screening`.
+    INVALID = "txn.invalid"  # the server and the status of a third party's invalid response
+    SUSPECTS = "txn.suspects"  # the servers whose invalid responses the request does not explain
+    HELD_BACK = "txn.held_back"  # the server of a volunteer's gateway that has not taken the request
+
     # `retries.transactions`.
     TRANSACTION = "txn.transaction"  # the hash of a transaction that may be resent, or `-` if that is unknown
     DOUBTFUL = "txn.doubtful"  # a node has got it, and has neither accepted nor rejected it

@@ -9,6 +9,7 @@ from pathlib import Path
 from nodegate.common.errors import Unavailable
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.firewall import program
 from nodegate.haproxy.config.frontend import log_format
 from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
@@ -43,6 +44,7 @@ class Store:
         self._put_map(SECRETS, _entries(read_text(self.paths.map_file(SECRETS))))
         write_text(self.paths.directory / program.file_name(), program.source())
         write_text(self.paths.directory / key_mask.file_name(), key_mask.source())
+        write_text(self.paths.directory / screening.file_name(), screening.source())
         write_text(self.paths.directory / log_format.file_name(), log_format.source())
         copy = self.paths.directory / program.library_name()
         if not _has_content(copy, library.content()):

@@ -20,6 +20,7 @@ from nodegate.nodes.kinds import beacon_history
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
 from nodegate.nodes.kinds.checks import beacon as checks
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse_object, part, quantity
+from nodegate.nodes.kinds.responses import responses_of
 
 SYNCING: Final = "/eth/v1/node/syncing"
 VERSION: Final = "/eth/v1/node/version"
@@ -41,7 +42,7 @@ _SOFTWARE = re.compile(r"([^/]+)/v?([0-9][^/ ]*)")
 class Beacon(KindAdapter):
     kind = "beacon"
     # Sticky sessions: a validator registers in advance what it will need from its node.
-    traffic = Traffic(affinity=True, beacon_errors=True)
+    traffic = Traffic(responses=responses_of("beacon"), affinity=True, beacon_errors=True)
     criteria = Criteria(unit="slot", max_lag=2, min_peers=1, max_latency=Seconds(2.0))
 
     conventions = Conventions(

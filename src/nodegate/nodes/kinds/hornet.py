@@ -40,6 +40,7 @@ from nodegate.nodes.kinds.adapter import (
 from nodegate.nodes.kinds.checks.documents import dig, document_of, get
 from nodegate.nodes.kinds.checks.iota import final_blocks
 from nodegate.nodes.kinds.iri import REMOTE_POW
+from nodegate.nodes.kinds.responses import responses_of
 
 INFO: Final[Mapping[int, str]] = {2: "/api/core/v2/info", 1: "/api/v1/info"}
 """The info path of each generation."""
@@ -60,7 +61,7 @@ POW: Final = "pow"
 class Hornet(KindAdapter):
     kind = "hornet"
     # Methods are plain HTTP methods here. Sticky sessions: a submitted block reaches other nodes a moment later.
-    traffic = Traffic(affinity=True)
+    traffic = Traffic(responses=responses_of("hornet"), affinity=True)
     # max_lag: HORNET serves tips and accepts blocks up to two milestones behind. No min_peers: only its operator may
     # list the peers, and without any it reports itself unhealthy.
     criteria = Criteria(unit="milestone", max_lag=2, max_latency=Seconds(2.0))

@@ -49,7 +49,7 @@ def _validate_statuses(value: Scalar) -> str | None:
 class Http(KindAdapter):
     kind = "http"
     # Methods are plain HTTP methods here; the data plane already knows which are idempotent.
-    traffic = Traffic()
+    traffic = Traffic(responses=None)
     # A service reports nothing comparable about itself, so there are no default criteria.
     criteria = Criteria()
 

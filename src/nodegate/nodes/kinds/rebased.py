@@ -31,6 +31,7 @@ from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, describe_value, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
 from nodegate.nodes.kinds.rebased_history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
+from nodegate.nodes.kinds.responses import responses_of
 
 CHAIN_CHECK_PROBES: Final = 8
 """A known chain identifier is checked again in one of this many probes."""
@@ -54,7 +55,7 @@ _CHECKPOINTS_METHOD: Final = re.compile(r"iotax?_getCheckpoints(?:V[0-9]{1,3})?"
 
 class Rebased(KindAdapter):
     kind = "rebased"
-    traffic = Traffic(affinity=True, counts_hops=True, method_key="method")
+    traffic = Traffic(responses=responses_of("rebased"), affinity=True, counts_hops=True, method_key="method")
     # There are about five checkpoints a second, also when nobody sends anything.
     criteria = Criteria(unit="checkpoint", max_lag=50, max_latency=Seconds(2.0), max_head_age=Seconds(60.0))
 

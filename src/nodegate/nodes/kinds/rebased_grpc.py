@@ -15,6 +15,7 @@ from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, quote
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 from nodegate.nodes.kinds.rebased import PEERS
+from nodegate.nodes.kinds.responses import responses_of
 
 _LEDGER: Final = "/iota.grpc.v1.ledger_service.LedgerService"
 _SERVICE_INFO: Final = f"{_LEDGER}/GetServiceInfo"
@@ -37,6 +38,7 @@ _MASK: Final = (
 class RebasedGrpc(KindAdapter):
     kind = "rebased-grpc"
     traffic = Traffic(
+        responses=responses_of("rebased-grpc"),
         affinity=True,
         http2=True,
         grpc=True,

@@ -193,6 +193,7 @@ class Exchanger:
                 duration=Seconds(perf_counter() - begun),
                 location=location,
                 partial=len(body) > self._max_bytes,
+                content_type=response.headers.get("Content-Type", "").partition(";")[0].strip(),
             )
 
     async def _over_websocket(self, target: Target, address: str, path: str, request: Question) -> Answer:

@@ -16,6 +16,7 @@ import h11
 from aiohttp import web
 
 from nodegate.common.errors import Malformed
+from nodegate.common.model.responses import NO_SNIFFING
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.errors import GRPC_CODES
 from nodegate.haproxy.contract.headers import (
@@ -52,6 +53,8 @@ _MAX_HEAD_BYTES = 131_072
 
 NODE_LOST = ((b"grpc-status", b"14"), (b"grpc-message", b"the node has ended the call, call again"))
 """The status of a call whose node is gone: UNAVAILABLE, which clients retry."""
+
+_STATUS_TRAILERS = frozenset({b"grpc-status", b"grpc-message", b"grpc-status-details-bin"})
 
 _DROPPED_RESPONSE_HEADERS = frozenset(
     name.encode()
@@ -184,7 +187,9 @@ class Upstream:
             return b""
         event = await self._next()
         if isinstance(event, h11.EndOfMessage) and event.headers:
-            self.trailers = list(event.headers)
+            # A third party's trailers are not screened, and become headers in a response without messages.
+            is_screened = NO_SNIFFING in self.headers
+            self.trailers = [pair for pair in event.headers if not is_screened or pair[0] in _STATUS_TRAILERS]
         return bytes(event.data) if isinstance(event, h11.Data) else b""
 
     async def _next(self) -> object:

@@ -23,7 +23,9 @@ UNAVAILABLE_STATUSES = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNA
 _POOL_WIDE_RULES = frozenset({"queue", "no-node", "block-unavailable"})
 """HAProxy's rules that apply to all nodes, so that a repeat cannot help."""
 
-_DOUBTFUL = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INTERNAL, RetryReason.ELSEWHERE})
+_DOUBTFUL = frozenset(
+    {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID, RetryReason.INTERNAL, RetryReason.ELSEWHERE}
+)
 """After these, the node may have accepted a transaction. In a pool with third parties, status 503 counts as `ELSEWHERE`."""
 
 

@@ -51,7 +51,9 @@ MAX_REMEMBERED = 4096
 
 _CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
 
-_NODE_ERRORS = frozenset(RetryReason) - _CATCHING_UP - {RetryReason.FAILED, RetryReason.BROKEN}
+_NODE_ERRORS = (
+    frozenset(RetryReason) - _CATCHING_UP - {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID}
+)
 
 _LACKING = frozenset({RetryReason.MISSING, RetryReason.PRUNED})
 

@@ -24,7 +24,7 @@ MAX_NODES = {
 MAX_OLDER = 4
 """Responses to one request that may be discarded as older. They do not count as retries: none may reach the client."""
 
-TRANSPORT = frozenset({RetryReason.FAILED, RetryReason.BROKEN})
+TRANSPORT = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID})
 """These say nothing about the call, so only the pool's `retries` limits them, and any node may get the next attempt."""
 
 BLAMELESS = frozenset(

@@ -16,6 +16,7 @@ from nodegate.common.model import (
     Instant,
     Node,
     NodeHealth,
+    Ownership,
     Question,
     Routing,
     Running,
@@ -46,6 +47,7 @@ class Pool:
         self.time = NOW
         self.nodes = [Node(id=f"n{n}", url=f"http://192.0.2.{n + 1}:8545", kind="evm") for n in range(size)]
         self.broken: dict[str, Callable[[], bool]] = {}
+        self.returned: dict[str, Answer] = {}
         self.rescued: tuple[RescueCount, ...] = ()
         self.spent = Counter[str]()
         self.events: list[Event] = []
@@ -102,6 +104,8 @@ class Pool:
         return self._collected
 
     async def _send(self, node: Node, address: str | None, request: Question) -> Answer:
+        if node.id in self.returned:
+            return self.returned[node.id]
         return response(MISSING if self.broken.get(node.id, bool)() else {"result": "0x0"})
 
 
@@ -208,3 +212,24 @@ async def test_a_pools_rescues_outlast_their_node_and_a_reload() -> None:
     smaller.outliers.inherit(pool.outliers)
     await smaller.run(1)
     assert smaller.outliers.rescues == Rescues(by_pool={"main": {RetryReason.BEHIND: 20}})
+
+
+@pytest.mark.parametrize(
+    ("ownership", "status", "content_type", "is_ejected"),
+    [
+        (Ownership.THIRD_PARTY, 308, "", True),
+        (Ownership.THIRD_PARTY, 200, "text/html", True),
+        (Ownership.THIRD_PARTY, 200, "application/json", False),
+        (Ownership.THIRD_PARTY, 413, "text/html", False),
+        (Ownership.OWN, 200, "text/html", False),
+    ],
+)
+async def test_invalid_responses_eject_a_third_party_only_if_a_canary_call_gets_them_too(
+    ownership: Ownership, status: int, content_type: str, is_ejected: bool
+) -> None:
+    pool = Pool()
+    pool.nodes[0] = replace(pool.nodes[0], ownership=ownership)
+    pool.returned["n0"] = replace(response({"result": "0x0"}, status), content_type=content_type)
+    await pool.run(3, failing("n0", CallOutcome.INVALID))
+    assert pool.down == ({"n0"} if is_ejected else set())
+    assert pool.spent["n0"]

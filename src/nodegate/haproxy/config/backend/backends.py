@@ -14,7 +14,7 @@ from nodegate.common.model.lanes import (
 )
 from nodegate.common.redaction import COOKIE_PREFIX
 from nodegate.common.settings import GatewaySettings, PoolSettings, Settings
-from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.backend import error_responses, screening
 from nodegate.haproxy.config.backend.affinity import (
     affinity_lines,
     has_affinity,
@@ -140,7 +140,7 @@ class _LaneRules:
         by_status = status_retries.rules(self.config, self.referrals)
         if self.retries_503_by_rule:
             by_status += (self.referrals.review("elsewhere", *cond("status", 503)),)
-        yield from failover.lane_lines(
+        checks = failover.lane_lines(
             self.gateway,
             self.name,
             self.lane,
@@ -150,6 +150,10 @@ class _LaneRules:
             last=tuple(self._last_checks()),
             streams=self.streams,
         )
+        has_delay = any(line[:2] == ("tcp-response", "inspect-delay") for line in checks)
+        yield from screening.inspection_lines(self.gateway, self.name, self.lane, has_delay=has_delay)
+        yield from checks
+        yield from screening.response_lines(self.gateway, self.name)
         yield from self.hedging.latency
         if self.is_monotonic and self.streams and not self.traffic.grpc:
             yield from monotonic.stream_lines()
@@ -217,6 +221,7 @@ class _LaneRules:
             yield words("default-server", "proto", "h2")
 
     def _headers_and_cookies(self) -> Iterator[Words]:
+        yield from screening.request_lines(self.gateway, self.name, self.lane)
         if self.policy is None:
             yield from rules.sanitize_headers(forwarded=self.gateway.services is not None)
         if not self.pool.websocket:

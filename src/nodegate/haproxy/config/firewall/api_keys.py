@@ -161,7 +161,7 @@ def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def unguarded_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Refuse a stored key in a pool without a policy: nothing would check it there, and the node would get it."""
-    if gateway.all_guarded:
+    if gateway.all_guarded or not (gateway.policies or gateway.screened):
         return
     for sample in ("url", "req.hdrs", "http_auth_user", "http_auth_pass"):
         has_key = (

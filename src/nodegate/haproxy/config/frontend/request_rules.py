@@ -46,8 +46,8 @@ def request_rules(
     yield from api_keys.closed_pool_lines(gateway)
     if returned and gateway.policies:
         yield from failover.pick_lines(gateway)
+    yield from api_keys.unguarded_lines(gateway)
     if gateway.policies:
-        yield from api_keys.unguarded_lines(gateway)
         yield from api_keys.settling_lines(returned=returned)
     if speaks_grpc:
         yield from grpc.call_lines(gateway)

@@ -27,7 +27,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
 from nodegate.haproxy.contract.errors import Style, body, retry_after
-from nodegate.haproxy.contract.headers import OWN_CALL
+from nodegate.haproxy.contract.headers import DECLINED, OWN_CALL
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
@@ -60,6 +60,9 @@ _CALL_RULES = (
 """Prefixes of the rules by which a volunteer's nodegate declines one call. A client can provoke them, so they
 start no cooldown."""
 
+REFUSAL_RULES = (*_CALL_RULES, "provider-")
+"""Prefixes of the rules that a response with the status `REFUSED` may name."""
+
 _ACCESS_RULES = ("key-", "network-")
 """Prefixes of its other rules that concern this gateway's access, and so all calls."""
 
@@ -67,9 +70,6 @@ IF_VOLUNTEER = cond(f"var({Var.NODE}),concat(/{VOLUNTEER}),map_str({map_referenc
 
 _OWN_FRONTENDS = ("reads", "evidence")
 """Those for the gateway's own calls."""
-
-_DECLINED = "x-nodegate-declined"
-"""The response header with the original status of a declined call."""
 
 _ERROR_FIELD = r'^[[ ]*{[^{]*"error" *: *{[^{]*"%s" *: *'
 """A field of the response's own error. An object within a result does not count: a client may have chosen it."""
@@ -252,7 +252,7 @@ def _declined_lines() -> tuple[Words, ...]:
 
     is_locked_out = (*has_rule(_ACCESS_RULES), "!", *cond("status", REFUSED))
     return (
-        words("http-response", "set-header", _DECLINED, "%[status]", "if", *has_rule(_CALL_RULES)),
+        words("http-response", "set-header", DECLINED, "%[status]", "if", *has_rule(_CALL_RULES)),
         words("http-response", "set-status", REFUSED, "if", *has_rule(_CALL_RULES)),
         words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *is_locked_out),
     )
@@ -261,9 +261,9 @@ def _declined_lines() -> tuple[Words, ...]:
 def unreachable_lines() -> tuple[Words, ...]:
     """For the backend of volunteers: a failed connection declines the call, so that even a write goes to another node."""
     content = ("content-type", "application/json", "string", body(Style.PLAIN, 503, "no node is reachable"))
-    is_own = (*cond("status", 503), *cond(f"res.hdr({_DECLINED})", "-m", "found"))
+    is_own = (*cond("status", 503), *cond(f"res.hdr({DECLINED})", "-m", "found"))
     return (
-        words("http-error", "status", 503, *content, "hdr", _DECLINED, 503),
+        words("http-error", "status", 503, *content, "hdr", DECLINED, 503),
         words("http-after-response", "set-status", REFUSED, "if", *is_own),
     )
 
@@ -302,7 +302,7 @@ def pool_lines() -> tuple[Words, ...]:
     # Before the rule is recorded: that of a declined call is not this gateway's.
     declined = (
         words(
-            "http-response", "set-status", status, "if", *last, *cond(f"res.hdr_val({_DECLINED})", *original)
+            "http-response", "set-status", status, "if", *last, *cond(f"res.hdr_val({DECLINED})", *original)
         )
         for status, original in ((200, ("eq", 200)), (503, ("ge", 429)), (403, ("ge", 400)))
     )

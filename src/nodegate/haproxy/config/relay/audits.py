@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from nodegate.common.model.lanes import UPGRADE_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE, MAX_SAMPLE_BYTES
 
@@ -21,10 +20,6 @@ def sampling_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     if not gateway.traffic_of(pool).audited or gateway.guarded.of(pool) is None or lane == UPGRADE_LANE:
         return ()
     rates = (REQUESTS_PER_WATCHED, CALLS_PER_SAMPLE // REQUESTS_PER_WATCHED)
-    is_unreadable = cond("res.hdr(content-encoding)", "-i", "-m", "str", "br", "zstd")
     return (
         words("filter", "lua.nodegate_sample", gateway.paths.subscriptions_socket, *rates, MAX_SAMPLE_BYTES),
-        # A node could hide a lie in an encoding that clients can read, but audits cannot.
-        words("http-request", "replace-value", "Accept-Encoding", "(?i)^(br|zstd|[*]).*", "identity"),
-        words("http-response", "deny", "if", *is_unreadable),
     )

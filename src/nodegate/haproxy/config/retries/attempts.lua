@@ -58,6 +58,12 @@ do
     if #list == 0 then return end
     local outcome, method, needs_more, is_null = guard.classify(txn:get_var(Var.DECISION), backend, status, body)
     if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
+    -- A redirect or a page from this node too shows that the request has asked for it.
+    local is_document = status // 100 == 2 and not string.find(txn.f:res_fhdr("content-type") or "", "html", 1, true)
+    for server in string.gmatch(is_document and txn:get_var(Var.SUSPECTS) or "", "%S+") do
+      guard.count(backend, server, "invalid", method)
+      guard.count(backend, server, "confirmed-invalid", method)
+    end
     for server, reason in pairs(reasons) do
       if NODE_FAULTS[reason] then guard.count(backend, server, "confirmed-" .. reason, method) end
     end

@@ -4,6 +4,7 @@
 --
 --   lua.nodegate_no_response    an action: retries a request whose node has closed the connection early, or is unavailable
 --   lua.nodegate_held_back      an action: directs the retry of a request that a node's limits have held back
+--   lua.nodegate_record_invalid a sample: present if screening has discarded this response; records that, and directs the retry
 --   lua.nodegate_is_stray       a sample: 1 if a retry has ended at a third party, because the chosen node was dead
 --   lua.nodegate_transaction    a sample: the hash of the request's transaction, or `-`; absent for other calls
 --   lua.nodegate_report_quorum  an action on a response from the relay: records a quorum read's disagreement
@@ -12,8 +13,9 @@
 local failover = { RETRIED_STATUS = 502 } -- in every lane's `retry-on`
 
 do
-  local TRANSPORT = { failed = true, broken = true } -- these say nothing about the call, so any node may get the next attempt
+  local TRANSPORT = { failed = true, broken = true, invalid = true } -- these say nothing about the call, so any node may get the next attempt
   local CATCHING_UP = { behind = true, older = true }
+  local USUAL_TYPES = { ["*/*"] = true, ["application/json"] = true, ["text/plain"] = true } -- in Accept
 
   function failover.has_discarded_response(txn)
     return attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] end) > 0
@@ -122,6 +124,40 @@ do
     if not is_broken then return end
     txn:set_var(Var.DOUBTFUL, 1) -- the node may have taken a transaction
     failover.discard_response(txn)
+  end)
+
+  -- A request can make a correct node or its proxy respond so: with a range, a condition, its size, or by reaching a rate limit.
+  local function may_be_provoked(txn, status)
+    if status // 100 == 4 or status == 206 or status == 304 or status == 503 then return true end
+    for value in string.gmatch("\n" .. (txn:get_var(Var.HEADERS) or ""), "\naccept:([^\r]*)") do
+      for name in string.gmatch(string.gsub(string.lower(value), ";[^,]*", ""), "[^,%s]+") do
+        if not USUAL_TYPES[name] then return true end
+      end
+    end
+    return false
+  end
+
+  -- True if screening has discarded the present response. `attempts.conclude` counts it if the node is a suspect.
+  function failover.suspect_if_invalid(txn)
+    local server, status = match(txn:get_var(Var.INVALID) or "", "^(%S+) (%d+)$")
+    if server ~= txn.f:srv_name() or txn.f:status() ~= failover.RETRIED_STATUS then return false end
+    txn:set_var(Var.DOUBTFUL, 1) -- the node may have taken a transaction
+    if not may_be_provoked(txn, tonumber(status)) then txn:set_var(Var.SUSPECTS, (txn:get_var(Var.SUSPECTS) or " ") .. server .. " ") end
+    return true
+  end
+
+  -- The next node is a trusted one if possible: the proxies of other third parties may refuse the same request.
+  core.register_fetches("nodegate_record_invalid", function(txn)
+    if not failover.suspect_if_invalid(txn) then return end
+    if not txn:get_var(Var.ARRIVAL) then return "yes" end -- the gateway's own call
+    local server = failover.next_server(txn, true)
+    if server then servers.steer(txn, server.id) end
+    attempts.add(txn, txn.f:srv_name(), "invalid")
+    txn:unset_var(Var.REPLACED)
+    txn:unset_var(Var.STEERED_TO)
+    if not failover.is_repeatable(txn) then return "yes" end
+    if txn:get_var(Var.UNBUFFERED) then txn:set_var(Var.REJECTED, 1) else guard.count(txn.f:be_name(), txn.f:srv_name(), "redispatched", "-") end
+    return "yes"
   end)
 
   -- HAProxy's own retries would alternate between two nodes, which may both be full.

@@ -75,6 +75,8 @@ do
 
   function checks.elsewhere(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "elsewhere" } end
 
+  function checks.invalid(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "invalid" } end
+
   function checks.history(txn) return txn:get_var(Var.HISTORIC) and { history_lane = "history" } end
 
   function checks.range(txn)
@@ -222,8 +224,10 @@ do
       end
       restore_response(txn, tonumber(status))
     end
-    review_again(txn, lane)
+    local is_invalid = failover.suspect_if_invalid(txn) -- one that was too slow to be inspected
+    if is_invalid then review(txn, lane, "invalid", false) else review_again(txn, lane) end
     local instruction = kept_instruction(txn)
+    if is_invalid and not instruction then return act.DENY end
     if not instruction then
       if not txn:get_var(Var.REJECTED) then accept(txn) end
       return
@@ -232,6 +236,7 @@ do
       txn:set_var(Var.REJECTED, 1)
       txn:set_var(Var.ADVICE, instruction.advice or "")
     end
+    if is_invalid and instruction.action ~= "respond" then return act.DENY end
     if lane.grpc then return end -- a rule refuses its older responses
     if instruction.action ~= "respond" and not instruction.refusal then
       -- The client gets this response if no further attempt follows, so it has to pass the remaining checks.

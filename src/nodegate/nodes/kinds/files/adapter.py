@@ -11,6 +11,7 @@ from typing import Any
 from nodegate.common.documents import Document
 from nodegate.common.errors import Fault, Malformed
 from nodegate.common.model import BlockRef, BlockReport, Criteria, Node, Reading, Traffic
+from nodegate.common.model.responses import Responses
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import websocket
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
@@ -48,12 +49,14 @@ class FileKind(KindAdapter):
         self.policy = policy_of(kind, file.probe, document)
         self.document = document
         is_jsonrpc = self.policy.data["form"] == "jsonrpc"
+        usual = Responses() if is_jsonrpc else Responses(statuses=(200, 201, 202, 204))
         self.traffic = Traffic(
             affinity=True,
             method_key="method" if is_jsonrpc else None,
             api_path=file.node.api_path,
             socket_path=file.node.socket_path,
             path_aliases=file.node.path_aliases,
+            responses=replace(usual, **file.responses.model_dump(exclude_none=True)),
         )
         self._websocket_check = None
         if is_jsonrpc:

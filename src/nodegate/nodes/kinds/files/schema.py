@@ -1,4 +1,4 @@
-"""The tables `[node]`, `[probe]` and `[health]` of a kind file, and the policy in the rest of it."""
+"""The tables `[node]`, `[probe]`, `[health]` and `[responses]` of a kind file, and the policy in the rest of it."""
 
 from __future__ import annotations
 
@@ -33,6 +33,12 @@ MethodName = Annotated[str, _matching(r"\w[\w.:-]{0,63}", "a method's name")]
 UrlTemplate = Annotated[str, _matching(r'/[!"$-~]*', "a URL path such as /status?full=true")]
 ResponsePath = Annotated[
     str, _matching(r"([\w-]{1,64}(\.[\w-]{1,64})*)?", "a path such as sync_info.height or blocks.0.hash")
+]
+ContentType = Annotated[
+    str, _matching(r"[a-z]+/[a-z0-9.+-]+", "a type in lower case, such as application/json")
+]
+HeaderPattern = Annotated[
+    str, _matching(r"[a-z0-9_-]+\*?", "a name in lower case, such as x-height or x-chain-*")
 ]
 Label = Annotated[str, Field(min_length=1, max_length=60, pattern=r"^[^\x00-\x1f\x7f]*$")]
 
@@ -116,10 +122,19 @@ class HealthTable(Section):
     min_peers: int | None = Field(None, ge=0)
 
 
+class ResponsesTable(Section):
+    """Fields of `Responses`."""
+
+    statuses: tuple[Annotated[int, Field(ge=200, le=299)], ...] | None = Field(None, min_length=1)
+    content_types: tuple[ContentType, ...] | None = Field(None, min_length=1)
+    headers: tuple[HeaderPattern, ...] | None = None
+
+
 class KindFile(Section):
     node: NodeTable = Field(default_factory=NodeTable)
     probe: ProbeTable
     health: HealthTable = Field(default_factory=HealthTable)
+    responses: ResponsesTable = Field(default_factory=ResponsesTable)
 
 
 def parse_kind_file(kind: str, document: Document) -> KindFile:

@@ -1,0 +1,122 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Follows contract.lua: screens the responses of third parties. screening.py has the rules. API stands for five lists,
+-- STATUSES|TYPES|ERROR_TYPES|HEADERS|RULES. The last has the prefixes of the rules that may hold a request back.
+--
+--   lua.nodegate_discard_invalid API   an action, while HAProxy can still retry: makes it retry an invalid response
+--   lua.nodegate_screen API            an action: refuses an invalid response, and filters the headers of a valid one
+
+local SWITCHING_PROTOCOLS, NO_CONTENT, PARTIAL_CONTENT, HELD_BACK = 101, 204, 206, 425
+local BAD_GATEWAY, GATEWAY_TIMEOUT = 502, 504
+
+local function set_of(list)
+  local set = {}
+  for item in string.gmatch(list, "[^,]+") do set[item] = true end
+  return set
+end
+
+local FRAMING = set_of("content-length,transfer-encoding,vary")
+local HANDSHAKE = set_of("connection,upgrade,sec-websocket-accept,sec-websocket-protocol,sec-websocket-extensions")
+
+-- Headers that pass only with such a value. An id leads to no other site, and a client waits for less than two minutes.
+local VALUES = { location = "^%w+$", ["retry-after"] = "^%d%d?$", ["content-encoding"] = "^[Gg][Zz][Ii][Pp]$" }
+
+local apis = {} -- by the argument, of which a configuration has a few for each pool
+
+local function api_of(text)
+  if not apis[text] then
+    local statuses, types, error_types, headers, rules = string.match(text, "^(.*)|(.*)|(.*)|(.*)|(.*)$")
+    local api = { statuses = set_of(statuses), types = set_of(types), error_types = set_of(error_types), rules = set_of(rules) }
+    api.headers, api.prefixes = set_of(headers .. ",content-encoding,retry-after"), {}
+    for prefix in string.gmatch(headers, "([^,]+)%*") do api.prefixes[prefix] = true end
+    apis[text] = api
+  end
+  return apis[text]
+end
+
+local function has_prefix(text, prefixes)
+  for prefix in pairs(prefixes) do
+    if string.sub(text, 1, #prefix) == prefix then return true end
+  end
+  return false
+end
+
+-- A header's value in lower case, or `default` if it is absent. Clients differ in which of several they take, so those match nothing.
+local function sole(values, default)
+  if not values then return default end
+  return values[1] and "," or string.lower(values[0])
+end
+
+-- The media type without its parameters; nil for a list of types, of which browsers take the last.
+local function media_type(headers)
+  local value = sole(headers["content-type"], "")
+  return not string.find(value, ",", 1, true) and (string.match(value, "^([^%s;]+)%s*;") or value) or nil
+end
+
+local function is_empty(txn, status, headers)
+  if status == NO_CONTENT or sole(headers["content-length"]) == "0" then return true end
+  local is_complete = txn.f:internal_htx_has_eom()
+  return (is_complete == true or is_complete == 1) and txn.f:res_body_len() == 0
+end
+
+-- The request was beyond the capacity or the allowlist of a volunteer's gateway (providers/quotas.py).
+local function is_held_back(txn, status) return status == HELD_BACK and txn:get_var(Var.HELD_BACK) == txn.f:srv_name() end
+
+local function has_type(api, status, name) return api.types[name] or (status >= 400 and api.error_types[name]) end
+
+local function is_valid(txn, api, status, headers)
+  -- The relay opens its own WebSockets through the frontend `reads`.
+  if status == SWITCHING_PROTOCOLS then return txn:get_var(Var.OFFERED) ~= nil or txn.f:fe_name() == "reads" end
+  if not (api.statuses[tostring(status)] or is_held_back(txn, status)) then return false end
+  local coding = sole(headers["content-encoding"], "identity")
+  if (coding ~= "identity" and coding ~= "gzip") or sole(headers["transfer-encoding"], "chunked") ~= "chunked" then return false end
+  -- No API returns a part of a document, which no audit could check.
+  return (status ~= PARTIAL_CONTENT and has_type(api, status, media_type(headers))) or is_empty(txn, status, headers)
+end
+
+local function mark_invalid(txn, status)
+  txn:set_var(Var.INVALID, txn.f:srv_name() .. " " .. status)
+  txn.http:res_set_status(BAD_GATEWAY)
+end
+
+-- HAProxy retries on 502 by itself. A timeout is not retried, or a heavy call would hit one node after another.
+core.register_action("nodegate_discard_invalid", { "tcp-res" }, function(txn, text)
+  local status = txn.f:status()
+  if status == BAD_GATEWAY then return end
+  txn:unset_var(Var.INVALID)
+  if status ~= GATEWAY_TIMEOUT and not is_valid(txn, api_of(text), status, txn.http:res_get_headers()) then mark_invalid(txn, status) end
+end, 1)
+
+local function passes(txn, api, status, name, values)
+  if FRAMING[name] or (status == SWITCHING_PROTOCOLS and HANDSHAKE[name]) then return true end
+  if string.find(name, "^x%-nodegate%-") then
+    if not is_held_back(txn, status) then return false end
+    local value = sole(values)
+    return name == Header.DECLINED or (name == Header.RULE and string.find(value, "^[%l%d-]+$") and has_prefix(value, api.rules))
+  end
+  if not (api.headers[name] or has_prefix(name, api.prefixes)) then return false end
+  return not VALUES[name] or string.find(sole(values), VALUES[name])
+end
+
+core.register_action("nodegate_screen", { "http-res" }, function(txn, text)
+  local api, http, server, status = api_of(text), txn.http, txn.f:srv_name(), txn.f:status()
+  if status == BAD_GATEWAY and string.match(txn:get_var(Var.INVALID) or "", "^%S+") == server then return act.DENY end
+  local headers = http:res_get_headers()
+  if not is_valid(txn, api, status, headers) then
+    if txn:get_var(Var.IN_DOUBT) ~= server then return act.DENY end
+    -- It was too slow to be inspected. `nodegate_finish` has the relay replace it, or refuses it.
+    mark_invalid(txn, status)
+    status = BAD_GATEWAY
+  end
+  for name, values in pairs(headers) do
+    if not passes(txn, api, status, name, values) then http:res_del_header(name) end
+  end
+  -- With another charset, a client would read something else than an audit does.
+  local name = media_type(headers)
+  if has_type(api, status, name) then
+    local is_utf8 = string.find(sole(headers["content-type"]), "charset=utf-8", 1, true)
+    http:res_set_header("content-type", is_utf8 and name .. "; charset=utf-8" or name)
+  end
+  http:res_set_header("x-content-type-options", "nosniff")
+  http:res_set_status(status) -- replaces the node's reason phrase
+end, 1)
