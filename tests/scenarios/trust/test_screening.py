@@ -300,7 +300,9 @@ async def test_a_page_or_redirect_that_the_request_asks_for_does_not_count() -> 
 
 
 async def test_a_pool_without_a_policy_is_screened() -> None:
-    traffic = replace(adapter_of("beacon").traffic, third_parties=True, chosen_nodes=frozenset({"own"}))
+    traffic = replace(
+        adapter_of("beacon").traffic, affinity=False, third_parties=True, chosen_nodes=frozenset({"own"})
+    )
     async with Rig(main=traffic) as rig:
         volunteer = await rig.node("volunteer")
         await rig.add(server(volunteer))

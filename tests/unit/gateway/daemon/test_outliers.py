@@ -230,6 +230,6 @@ async def test_invalid_responses_eject_a_third_party_only_if_a_canary_call_gets_
     pool = Pool()
     pool.nodes[0] = replace(pool.nodes[0], ownership=ownership)
     pool.returned["n0"] = replace(response({"result": "0x0"}, status), content_type=content_type)
-    await pool.run(3, failing("n0", CallOutcome.INVALID))
+    await pool.run(8, failing("n0", CallOutcome.INVALID))
     assert pool.down == ({"n0"} if is_ejected else set())
     assert pool.spent["n0"]
