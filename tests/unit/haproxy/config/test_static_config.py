@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -9,8 +10,9 @@ from nodegate.common.settings import Settings
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.rendering import parse_config_hash
-from nodegate.haproxy.config.static_config import StaticConfigBuilder, build_static_config
+from nodegate.haproxy.config.static_config import StaticConfig, StaticConfigBuilder, build_static_config
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.policies import load_policy
 
 IRI = Traffic(method_key="command")
@@ -76,3 +78,15 @@ def test_a_server_that_cannot_be_written_does_not_spoil_the_others() -> None:
     assert "server good " in text
     assert "server bad " not in text
     assert "server odd " not in text
+
+
+def test_only_pools_with_third_parties_and_an_api_are_screened_and_their_nodes_need_no_reload() -> None:
+    def built(traffic: Traffic) -> StaticConfig:
+        return build_static_config(Settings(), ["main"], {"main": traffic}, PATHS)
+
+    for unscreened in (IRI, replace(adapter_of("http").traffic, third_parties=True)):
+        assert "screen" not in built(unscreened).text()
+    before = built(replace(IRI, third_parties=True))
+    after = built(replace(IRI, third_parties=True, chosen_nodes=frozenset({"own"})))
+    assert "lua.nodegate_screen" in before.text()
+    assert (after.config_hash, after.maps["unscreened"]) == (before.config_hash, {"own": "1"})

@@ -16,7 +16,7 @@ from nodegate.cli.common.kinds import use_config_kinds
 from nodegate.common.documents import load, parse
 from nodegate.common.errors import BadDocument, Malformed
 from nodegate.common.kind_files import kind_files_on_trial, read_kind_files, use_kind_files
-from nodegate.common.model import Answer, BlockRef, Node, Question, Reading, Seconds
+from nodegate.common.model import Answer, BlockRef, Node, Question, Reading, Responses, Seconds
 from nodegate.common.ports import BlockReader
 from nodegate.common.settings import load_settings, relative_files
 from nodegate.core.policy.check import require_valid
@@ -313,3 +313,15 @@ def test_every_key_is_in_the_reference() -> None:
     page = (Path(__file__).parents[4] / "docs/reference/kind-files.md").read_text()
     keys = [key for table in (NodeTable, ProbeTable, Read, HealthTable) for key in table.model_fields]
     assert [key for key in keys if f"\n| `{key}` |" not in page] == []
+
+
+def test_a_file_states_the_responses_of_its_api_and_keeps_the_other_defaults() -> None:
+    assert kind(MINIMAL).traffic.responses == Responses()
+    stated = kind(MINIMAL + '[responses]\nheaders = ["x-chain-*"]\nstatuses = [200, 202]\n')
+    assert stated.traffic.responses == Responses(statuses=(200, 202), headers=("x-chain-*",))
+
+
+@pytest.mark.parametrize("line", ["statuses = [308]", 'content_types = ["a/b,c/d"]', 'headers = ["*"]'])
+def test_a_file_cannot_allow_a_redirect_or_every_header(line: str) -> None:
+    with pytest.raises(BadDocument, match="responses"):
+        kind(f"{MINIMAL}[responses]\n{line}\n")
