@@ -25,11 +25,8 @@ from nodegate.haproxy.contract.variables import Var
 
 PARTS = (("nodegate.haproxy.guard", "contract.lua"), ("nodegate.haproxy.config.backend", "screening.lua"))
 
-_CREDENTIALS = "cookie|auth|key|token|secret|jwt|session|passw|credential|signature|oidc|cert|referer"
+_CREDENTIALS = ("cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc")
 """Parts of the names of headers with credentials, also those that a proxy in front of the gateway adds."""
-
-_USUAL_HEADERS = "host|content-type|content-length|accept-encoding|user-agent|x-forwarded-for|accept"
-"""Most requests have no others, which one match of all names shows sooner than a search in each."""
 
 _CORS_HEADERS = tuple(
     f"access-control-{name}" for name in ("allow-origin", "allow-methods", "allow-headers", "expose-headers")
@@ -62,10 +59,13 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]
         yield words("http-request", "wait-for-body", "time", timeout, "at-least", 1, "if", *expects)
     # A token in the issuer's lane is for the node that it goes to.
     kept = "sec-websocket-key|authorization" if lane == ISSUER_LANE else "sec-websocket-key"
-    is_usual = cond("req.hdr_names", "-m", "reg", f"^(?:(?:{_USUAL_HEADERS})(?:,|$))*+$")
-    # With Expect, a correct node would send an interim response.
-    removed = f"^(?!({kept})$)(expect$|.*({_CREDENTIALS}))"
-    yield words("http-request", "del-header", removed, "-m", "reg", "unless", *is_usual)
+    parts = (*_CREDENTIALS, "expect")  # with Expect, a correct node would send an interim response
+    # The regular expression costs several times as much as this search, and every browser sends a Referer.
+    has_any = cond("req.hdr_names", "-m", "sub", *parts)
+    yield words("http-request", "del-header", "Referer")
+    yield words(
+        "http-request", "del-header", f"^(?!({kept})$).*({'|'.join(parts)})", "-m", "reg", "if", *has_any
+    )
     if gateway.traffic_of(pool).method_key is not None:  # such an API has one format
         yield words("http-request", "del-header", "Accept")
     yield words("http-request", "replace-value", "Accept-Encoding", "(?i)^(?!gzip|identity).+", "identity")
