@@ -80,6 +80,7 @@ def test_every_spelling_is_read_alike_in_every_source(text: str) -> None:
     [
         ("ownership", "thrid-party", 3, "ownership"),
         ("ownership", "community", 3, "ownership"),
+        ("ownership", "Not ours", 3, "ownership"),
         ("ownership", "community team", 3, "ownership"),
         ("ownershp", "somebody else", 3, "ownershp"),
         ("owner", "Third Party", 3, "owner"),
@@ -191,3 +192,9 @@ def test_only_a_statement_makes_a_third_party_trusted() -> None:
     with pytest.raises(BadDocument, match="set it to own"):
         revise(STATED, {"ownership": None})
     assert not revise(revise(STATED, {"ownership": "own"}), {"ownership": None}).is_third_party
+
+
+@pytest.mark.parametrize("team", ["payments", "Platform Engineering", "leased"])
+def test_an_inventory_of_own_machines_may_have_a_team_under_ownership(team: str) -> None:
+    [node] = read(f"url,ownership\n{URL},{team}\n")
+    assert (node.ownership, node.is_third_party) == (None, False)

@@ -11,9 +11,9 @@ from nodegate.common.model import OWNER_LABEL, Node, Ownership
 from nodegate.common.redaction import without_login
 from nodegate.common.spelling import folded, resembles, says_no, says_third_party
 
-_CONTRACT = re.compile(r"leased?|rent(?:ed|al)|(?:self)?(?:owned|hosted)|purchased|internal|inhouse|ours")
-_TEAM = re.compile(r"team.*|.*team")
-_OUTSIDERS = re.compile(r"third|3rd|party|volunt|extern|communit|partner|other")
+_OUTSIDERS = re.compile(
+    r"third|3rd|^3p$|party|volunt|extern|communit|partner|^other|else|untrust|strange|foreign|outside|unknown|^not|public"
+)
 _PREFIX = re.compile(r"^.*nodegate/?")
 
 
@@ -27,10 +27,9 @@ def parse_ownership(text: str) -> Ownership:
         raise ValueError(f"{without_login(text)[:80]!r} is not one of {', '.join(Ownership)}") from None
 
 
-def is_team_or_contract(text: str) -> bool:
-    """True for what inventories of the operator's own machines have under `ownership`."""
-    word = folded(text)
-    return bool(_CONTRACT.fullmatch(word) or _TEAM.fullmatch(word)) and not _OUTSIDERS.search(word)
+def may_mean_outsider(text: str) -> bool:
+    """False for the teams and contracts that inventories of the operator's own machines have under `ownership`."""
+    return _OUTSIDERS.search(folded(text)) is not None or _resembles_third_party(text)
 
 
 def is_ownership_key(name: str) -> bool:
@@ -50,8 +49,8 @@ def suggests_third_party(name: str, value: object) -> bool:
         return False
     if _resembles_third_party(name):
         return True
-    if resembles(name, "ownership") and folded(text) not in {Ownership.OWN, Ownership.PROVIDER}:
-        return not is_team_or_contract(text)
+    if resembles(name, "ownership"):
+        return may_mean_outsider(text)
     pairs = (item.partition("=") for item in re.split(r"[,;]", text))
     return any(
         suggests_third_party(key, rest[:80].replace("=", "")) if equals else _resembles_third_party(key)

@@ -15,7 +15,7 @@ from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NAME, ProviderSettings, provider_value
 from nodegate.common.settings.labels import parse_labels, pop_labels
 from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL
-from nodegate.common.settings.ownership import is_team_or_contract, suggests_third_party
+from nodegate.common.settings.ownership import may_mean_outsider, suggests_third_party
 from nodegate.common.spelling import folded, resembles, says_no
 from nodegate.nodes.registry.records.node import NodeDocument
 
@@ -205,7 +205,7 @@ def _fits(field: str, name: str, value: object, kinds: Container[str]) -> bool:
     if field == "provider":  # other lists have a name here
         return isinstance(value, Mapping)
     if field == "ownership":  # other lists have a team or a contract here
-        return bool(text) and not is_team_or_contract(text)
+        return may_mean_outsider(text) or folded(text) == Ownership.OWN or resembles(text, Ownership.PROVIDER)
     if not text or name == field:
         return bool(text)
     if field == "url":
