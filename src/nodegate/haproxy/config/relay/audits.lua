@@ -1,6 +1,7 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: copies a random sample of requests and their responses to the relay. audits.py has the rules.
+-- Appended to guard.lua: copies a random sample of third parties' responses to the relay, with their requests.
+-- audits.py has the rules.
 --
 --   lua.nodegate_sample SOCKET WATCHED SAMPLED MAX_BYTES   a filter. It watches one request in WATCHED, and copies one in
 --                                                          SAMPLED of those, or more if they are batches
@@ -70,8 +71,9 @@ do
   function Sample:http_headers(txn, message)
     if not (self.chunks and message:is_resp()) then return end
     self.server = txn.f:srv_name()
+    if not self.server or is_trusted(txn, txn.f:srv_id()) then return self:release() end
     local body = table.concat(self.chunks)
-    if not self.server or #body > Sample.max_bytes // 2 then return self:release() end
+    if #body > Sample.max_bytes // 2 then return self:release() end
     self.headers = { ["x-status"] = { tostring(txn.f:status()) }, ["x-accept"] = self.accept and { self.accept } }
     local head = table.concat({ txn:get_var(Var.POOL), self.server, self.weight, #body, self.line }, " ")
     self.chunks = { head, "\n", body }
