@@ -33,6 +33,8 @@ from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
 from nodegate.nodes.kinds.rebased_history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
 from nodegate.nodes.kinds.responses import responses_of
 
+CHAIN_NAMES: Final = {"6364aad5": "IOTA mainnet", "2304aa97": "IOTA testnet"}
+
 CHAIN_CHECK_PROBES: Final = 8
 """A known chain identifier is checked again in one of this many probes."""
 
@@ -57,7 +59,13 @@ class Rebased(KindAdapter):
     kind = "rebased"
     traffic = Traffic(responses=responses_of("rebased"), affinity=True, counts_hops=True, method_key="method")
     # There are about five checkpoints a second, also when nobody sends anything.
-    criteria = Criteria(unit="checkpoint", max_lag=50, max_latency=Seconds(2.0), max_head_age=Seconds(60.0))
+    criteria = Criteria(
+        unit="checkpoint",
+        max_lag=50,
+        max_latency=Seconds(2.0),
+        max_head_age=Seconds(60.0),
+        chain_names=CHAIN_NAMES,
+    )
 
     conventions = Conventions(
         port=9000,

@@ -14,7 +14,7 @@ from nodegate.nodes.kinds import fields
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
 from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.checks.documents import dig
-from nodegate.nodes.kinds.rebased import PEERS
+from nodegate.nodes.kinds.rebased import CHAIN_NAMES, PEERS
 from nodegate.nodes.kinds.responses import responses_of
 
 _QUERY: Final = "{chainIdentifier checkpoint{sequenceNumber timestamp epoch{epochId}} checkpoints(first:1){nodes{sequenceNumber}}}"
@@ -25,7 +25,13 @@ class RebasedGraphql(KindAdapter):
     kind = "rebased-graphql"
     traffic = Traffic(responses=responses_of("rebased-graphql"), affinity=True)
     # An indexer writes a checkpoint a few seconds after it was made.
-    criteria = Criteria(unit="checkpoint", max_lag=100, max_latency=Seconds(2.0), max_head_age=Seconds(60.0))
+    criteria = Criteria(
+        unit="checkpoint",
+        max_lag=100,
+        max_latency=Seconds(2.0),
+        max_head_age=Seconds(60.0),
+        chain_names=CHAIN_NAMES,
+    )
 
     conventions = Conventions(
         port=8000,

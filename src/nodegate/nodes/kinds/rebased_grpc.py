@@ -14,7 +14,7 @@ from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
 from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, quote
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
-from nodegate.nodes.kinds.rebased import PEERS
+from nodegate.nodes.kinds.rebased import CHAIN_NAMES, PEERS
 from nodegate.nodes.kinds.responses import responses_of
 
 _LEDGER: Final = "/iota.grpc.v1.ledger_service.LedgerService"
@@ -48,7 +48,13 @@ class RebasedGrpc(KindAdapter):
         ),
         counts_hops=True,
     )
-    criteria = Criteria(unit="checkpoint", max_lag=50, max_latency=Seconds(2.0), max_head_age=Seconds(60.0))
+    criteria = Criteria(
+        unit="checkpoint",
+        max_lag=50,
+        max_latency=Seconds(2.0),
+        max_head_age=Seconds(60.0),
+        chain_names=CHAIN_NAMES,
+    )
 
     conventions = Conventions(
         port=50051,
