@@ -313,7 +313,7 @@ def with_state(balance: str, *, has_state: bool) -> Any:
     def result(method: str, params: Any) -> Any:
         if method != "eth_getBalance":
             return {**BLOCK, "miner": "0x" + "fe" * 20}
-        return balance if params[0] == ACCOUNT else hex(has_state)
+        return balance if params[0] == ACCOUNT else hex(has_state * 10**20)
 
     return result
 

@@ -15,7 +15,7 @@ from nodegate.common.model import Scalar
 from nodegate.common.model.node_errors import ACCOUNT_LIMITS, ErrorClass
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, boolean, whole_number
-from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.nodes.kinds.fields import optional_quantity, parse_balance
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 from nodegate.nodes.kinds.probe_errors import classify
 
@@ -270,7 +270,7 @@ def _has_state(reply: Reply) -> bool:
 
 
 def _balance(reply: Reply | None) -> int | None:
-    return None if reply is None else optional_quantity(reply.result)
+    return None if reply is None else parse_balance(reply.result)
 
 
 def _number_of(reply: Reply | None) -> int | None:

@@ -21,6 +21,7 @@ MAX_ITEMS = 64
 QUOTE_LENGTH = 120
 
 MAX_QUANTITY = 2**64 - 1
+_WORD = re.compile(r"0x[0-9a-fA-F]{1,64}")
 """Heights, times, counts and chain ids have 64 bits at most."""
 
 _HEXADECIMAL = re.compile(r"0[xX]0*([0-9a-fA-F]{1,16})")
@@ -122,6 +123,15 @@ def optional_quantity(value: Any) -> int | None:
     if number is not None and 0 <= number <= MAX_QUANTITY:
         return number
     return None
+
+
+def parse_balance(result: Any) -> int | None:
+    """An amount of up to 256 bits, or None if invalid. 64 bits hold only 18 ether."""
+    if isinstance(result, str) and _WORD.fullmatch(result):
+        result = int(result, 16)
+    if type(result) is int and result.bit_length() <= 256:
+        return result
+    return optional_quantity(result)
 
 
 def optional_hash(value: Any) -> str | None:

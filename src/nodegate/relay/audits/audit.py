@@ -12,7 +12,7 @@ from nodegate.common.model.trust import MIN_OWNERS
 from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig, fill, fill_url
 from nodegate.nodes.kinds.audits import audits_of
-from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.nodes.kinds.fields import parse_balance
 from nodegate.relay.audits.comparison import Stance, excerpt
 from nodegate.relay.audits.examination import Examination, Party, Testimony, checks_of, examine
 from nodegate.relay.audits.items import query_of
@@ -171,7 +171,7 @@ class Audit:
                 account = dig(await self.ask(witness, query), lookup.field)
                 balance = query_of(proof.balance, {"account": account}, block)
                 node = witness if party is Party.WITNESS else self.node
-                return balance is not None and bool(optional_quantity(await self.ask(node, balance)))
+                return balance is not None and bool(parse_balance(await self.ask(node, balance)))
         return False
 
     async def _is_on_same_chain(self, witness: str) -> bool:

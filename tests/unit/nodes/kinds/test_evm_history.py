@@ -234,7 +234,9 @@ def with_zeros_before(
             elif call["method"] == "eth_getBalance":
                 account, block = call["params"]
                 is_old = block != "latest" and int(block, 16) < first
-                reply["result"] = "0x0" if is_old and (is_pruned or int(account, 16) == 0) else "0x5"
+                reply["result"] = (
+                    "0x0" if is_old and (is_pruned or int(account, 16) == 0) else hex(14_000 * 10**18)
+                )
         return Answer(status=200, body=json.dumps(plain).encode(), duration=Seconds(0.01))
 
     return respond

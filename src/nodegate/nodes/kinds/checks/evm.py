@@ -28,11 +28,10 @@ from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.differences import Differences, differences_of
 from nodegate.nodes.kinds.evm_proofs import header_matches
-from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.nodes.kinds.fields import optional_hash, optional_quantity, parse_balance
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 
 _ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{40}")
-_QUANTITY: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
 _ZERO_ADDRESS: Final = "0x" + "0" * 40
 
 
@@ -199,14 +198,6 @@ def _state(head: BlockRef | None, at_block: Reply, at_head: Reply, head_after: R
     if (balance := parse_balance(at_block.result)) is None:
         return Evidence(digest="", summary="not a number", plausibility=Plausibility.INCOMPLETE)
     return Evidence(digest=hex(balance), summary=f"{balance:,} wei", latest=latest)
-
-
-def parse_balance(result: Any) -> int | None:
-    if isinstance(result, str) and _QUANTITY.fullmatch(result):
-        result = int(result, 16)
-    if type(result) is int and result.bit_length() <= 256:
-        return result
-    return None
 
 
 def _balance_digest(result: Any) -> str:
