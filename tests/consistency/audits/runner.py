@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import re
 from collections.abc import Mapping
 from contextlib import AsyncExitStack, suppress
 from typing import Any
@@ -46,6 +47,9 @@ SETTLE_SECONDS = 6.0
 
 MAX_SECONDS = 150.0
 LIES_UNTIL_REFUSED = 200
+
+_FALSE_ZEROS = re.compile(r"differ in eth_get(Balance|Code) .*nothing shows which is right")
+"""Between two probed depths, a pruned own node is taken to have the state. This alert is true, and changes no routing."""
 
 
 class _Liar:
@@ -169,6 +173,6 @@ async def _watch(gateway: VolunteerGateway, liar: _Liar, punished: dict[str, str
             elif state != verdict.SERVING:
                 punished.setdefault(row["id"], f"{state} {reasons} {await gateway.evidence(row['id'])}")
         for text in await gateway.doubts():
-            if f": {LIAR}: " not in text:
+            if f": {LIAR}: " not in text and not _FALSE_ZEROS.search(text):
                 punished.setdefault("a node in doubt", text)
         await asyncio.sleep(0.5)

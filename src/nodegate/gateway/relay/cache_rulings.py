@@ -5,6 +5,7 @@ Only the cache's sources take part, so no third party does."""
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -60,6 +61,8 @@ async def settle(
     # Nodes that were restored from one snapshot share its gaps.
     others = [results[node] for node in wrong]
     if await asyncio.to_thread(_has_less, results[winner], others):
+        return Ruling()
+    if known.pruned_state and re.fullmatch(f'"{known.pruned_state}"'.encode(), results[winner]):
         return Ruling()
     may_lack_items = "transactions" in known.varying and query.method in {logs.METHOD, roots.RECEIPTS}
     if may_lack_items and await asyncio.to_thread(_has_less, max(others, key=len), [results[winner]]):

@@ -97,6 +97,7 @@ async def ruling_on(query: Query, *nodes: HashedNode, chain: str = "1") -> Rulin
         (LOGS, (intact, lambda logs: logs * 2), ""),
         (BALANCE, (intact, lambda _: "0x0", intact), "b"),
         (BALANCE, (intact, lambda _: "0x0"), ""),
+        (BALANCE, (intact, lambda _: "0x0", lambda _: "0x0"), ""),  # two pruned nodes
         (FULL, (hashed_differently, lambda block: truncated(hashed_differently(block))), ""),
     ],
 )
