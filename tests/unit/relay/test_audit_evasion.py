@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.relay.audits import auditor
+from nodegate.relay.audits import retries
 from support.daemon.audits import (
     BLOCK,
     FAILED,
@@ -39,7 +39,7 @@ GET_COIN = ("iota_getObject", [COIN_ID, {"showContent": True}])
 
 @pytest.fixture(autouse=True)
 def _without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(auditor, "RETRY_DELAY", 0)
+    monkeypatch.setattr(retries, "RETRY_DELAY", 0)
 
 
 def without(record: dict[str, Any], *names: str) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.audits import audits_of
-from nodegate.relay.audits import auditor
+from nodegate.relay.audits import retries
 from nodegate.relay.audits.samples import claims_of
 from support.daemon.audits import (
     ACCOUNT,
@@ -45,7 +45,7 @@ from support.daemon.audits import (
 
 @pytest.fixture(autouse=True)
 def _without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(auditor, "RETRY_DELAY", 0)
+    monkeypatch.setattr(retries, "RETRY_DELAY", 0)
 
 
 LIES = {

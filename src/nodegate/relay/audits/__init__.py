@@ -1,1 +1,7 @@
-"""Audits: repeats a sample of third parties' real responses on other nodes. See docs/concepts/audits.md."""
+"""Audits: repeats a sample of third parties' real responses on other nodes. See docs/concepts/audits.md.
+
+- `auditor` takes the `samples`, and keeps audits within their limits. `retries` decides about a second attempt.
+- `audit` asks the witnesses about one claim, and reaches a verdict.
+- `examination` checks a claim against one witness. It reads results with `items`, and compares them with `comparison`.
+- `messages` are exchanged with the daemon.
+"""

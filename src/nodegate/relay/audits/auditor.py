@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from random import Random, SystemRandom
@@ -20,6 +18,7 @@ from nodegate.common.model.suspensions import Tally
 from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig
 from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
+from nodegate.relay.audits import retries
 from nodegate.relay.audits.audit import Audit, Verdict
 from nodegate.relay.audits.comparison import Stance, excerpt
 from nodegate.relay.audits.examination import Testimony
@@ -46,15 +45,6 @@ CREDIT_PER_CALL = 1.25
 
 MAX_CREDIT = 50.0
 
-RETRY_DELAY = 2.0
-"""Seconds until an inconclusive audit is repeated, because the witness may not have had the block yet."""
-
-MAX_RETRY_DELAYS = 10
-"""Further delays while a witness is behind."""
-
-MAX_FORK_DEPTH = 3
-"""Blocks. The health checks eject a node on a deeper fork."""
-
 MAX_TEXT_CHARS = 200
 
 MAX_HELD_BYTES = 2 * MAX_SAMPLE_BYTES
@@ -80,9 +70,7 @@ class Auditor:
         self._updated_at = 0.0
         self._findings = Findings()
         self._credits: dict[str, float] = {}
-        self._orphans: dict[
-            str, int
-        ] = {}  # by owner: the height of its last unverifiable claim about a recent block
+        self._excuses = retries.Excuses()
         self._held_bytes: Counter[str] = Counter()
         self._tasks = BackgroundTasks()
 
@@ -107,7 +95,7 @@ class Auditor:
         self._updated_at = time.monotonic()
         owners = {owner for pool in pools for owner in self._members_of(pool).trust.owners.values()}
         self._credits = {owner: credit for owner, credit in self._credits.items() if owner in owners}
-        self._orphans = {owner: height for owner, height in self._orphans.items() if owner in owners}
+        self._excuses.retain(owners)
         findings = self._findings
         self._findings = Findings()
         return findings
@@ -145,12 +133,13 @@ class Auditor:
                 self._record(sample.pool, owner, claim, verdict)
         if not postponed:
             return
-        later = await self._later(sample.pool, audit)
+        later = await retries.later(audit, lambda: self._pools.get(sample.pool, audit.pool))
         for claim, choice, first in postponed:
             verdict = Verdict(Outcome.INCONCLUSIVE)
             if first or self._credits.get(owner, 0) > 0:
                 verdict = await later.run(claim, choice)
-            if verdict.outcome is Outcome.UNVERIFIABLE and self._is_excused(audit, first, verdict.testimony):
+            last = verdict.testimony if verdict.outcome is Outcome.UNVERIFIABLE else None
+            if last and self._excuses.covers(audit, first, last):
                 verdict = Verdict(Outcome.INCONCLUSIVE)
             self._record(sample.pool, owner, claim, verdict)
 
@@ -192,47 +181,6 @@ class Auditor:
         has_credit = verdict.testimony is not None or self._credits.get(owner, 0) > 0
         has_room = self._held_bytes[owner] < (MAX_HELD_BYTES // 2 - self._held_bytes.total()) // 2
         return verdict.outcome is Outcome.INCONCLUSIVE and has_credit and has_room
-
-    async def _later(self, name: str, audit: Audit) -> Audit:
-        """Waits until the witnesses have what the node had. Only then is it the last attempt, at which a claim can count
-        as unverifiable."""
-        witnesses = audit.witnesses()
-
-        def lowest(pool: AuditedPool) -> int:
-            return min((pool.coverage(each).height or 0 for each in witnesses), default=0)
-
-        await asyncio.sleep(RETRY_DELAY)
-        pool = self._pools.get(name, audit.pool)
-        target = pool.coverage(audit.node).height
-        for _ in range(MAX_RETRY_DELAYS):
-            if target is None or lowest(pool) > target:
-                break
-            await asyncio.sleep(RETRY_DELAY)
-            pool = self._pools.get(name, pool)
-        # A node that claims to be far ahead must not postpone this forever.
-        has_caught_up = target is None or lowest(pool) >= target or lowest(pool) > lowest(audit.pool)
-        # The node's chain may no longer be the one that its response came from.
-        coverage = msgspec.structs.replace(pool.coverage(audit.node), last_final=-1)
-        pool = msgspec.structs.replace(pool, nodes={**pool.nodes, audit.node: coverage})
-        return replace(audit, pool=pool, last_attempt=has_caught_up)
-
-    def _is_excused(self, audit: Audit, first: Testimony | None, last: Testimony | None) -> bool:
-        """Data that keeps changing cannot be compared. And an honest node may be on an orphaned block for a moment, however
-        often clients ask for that."""
-        assert last is not None
-        if first is not None and last.version and first.version != last.version:
-            return True
-        head = audit.pool.coverage(audit.node).height
-        if last.height is None or head is None or last.height <= audit.pool.coverage(audit.node).last_final:
-            return False
-        owner = audit.members.trust.owners[audit.node]
-        if (
-            abs(last.height - self._orphans.get(owner, -MAX_FORK_DEPTH)) < MAX_FORK_DEPTH
-            and abs(last.height - head) < MAX_FORK_DEPTH
-        ):
-            return True
-        self._orphans[owner] = last.height
-        return False
 
     def _add_credit(self, owner: str, calls: float) -> None:
         """An audit that has begun may run into debt."""
