@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
+import io
 import itertools
 import re
 from collections.abc import Mapping
@@ -154,8 +156,11 @@ async def _run_clients(run: Run, plan: Plan, kind: AuditedKind, liar: _Liar, url
 
 
 def _is_lie(body: bytes, headers: Mapping[str, str]) -> bool:
-    """Only the liar compresses."""
-    return "Content-Encoding" in headers or is_forged(body.replace(b"\0", b""))
+    """Only the liar uses another encoding than gzip."""
+    encoding = headers.get("Content-Encoding")
+    if encoding == "gzip":
+        body = gzip.GzipFile(fileobj=io.BytesIO(body)).read(2**16)
+    return encoding not in {None, "gzip"} or is_forged(body.replace(b"\0", b""))
 
 
 async def _watch(gateway: VolunteerGateway, liar: _Liar, punished: dict[str, str]) -> None:
