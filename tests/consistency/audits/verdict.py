@@ -54,10 +54,12 @@ def draw_plan(name: str, kind: type[AuditedKind], seed: int) -> Plan:
         software |= dict.fromkeys(
             (each.name for each in own), kind.honest_software[seed // 3 % len(kind.honest_software)]
         )
+    # Where the own nodes are pruned, lookups go to the established owners only, and a newcomer could not lie.
+    is_on_probation = seed % 4 == 0 and any(software[each.name] != "pruned-geth" for each in own)
     return Plan(
         kind=name,
         seed=seed,
-        members=(*own, *honest, Member(LIAR, LIAR, is_on_probation=seed % 4 == 0)),
+        members=(*own, *honest, Member(LIAR, LIAR, is_on_probation=is_on_probation)),
         software=software | {LIAR: kind.honest_software[0]},
         searches={
             each.name: kind.searches[(seed + 2 * index) % len(kind.searches)]
