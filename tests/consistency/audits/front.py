@@ -41,8 +41,8 @@ class Front:
         except ValueError:
             return web.Response(body=content, status=reply.status, content_type=reply.content_type)
         caller = caller_of(request.headers)
-        # Of the gateway's own calls, only those of audits name a content type that they accept.
-        is_audit = caller is Caller.CONFIRMATION and "accept" in request.headers
+        # The cache sends batches, and calls with their keys in the usual order. Audits sort the keys.
+        is_audit = caller is Caller.CONFIRMATION and not body.startswith((b"[", b'{"jsonrpc"'))
         if is_audit or caller is Caller.CLIENT:
             self.calls["audit" if is_audit else "client"] += len(call) if isinstance(call, list) else 1
         response = edited(call, response, self.habits)

@@ -102,7 +102,7 @@ def audit_share(verdicts: Sequence[Verdict]) -> float:
 
 
 def total_failures(verdicts: Sequence[Verdict]) -> Iterator[str]:
-    if audit_share(verdicts) > MAX_AUDIT_SHARE:
+    if not 0 < audit_share(verdicts) <= MAX_AUDIT_SHARE:
         yield "the cost of audits"
 
 
