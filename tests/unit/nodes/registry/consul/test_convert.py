@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.model import Intent, Node, Provider, Source
+from nodegate.common.model import Intent, Node, Ownership, Provider, Source
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.registry.consul.convert import import_services, service_definitions
@@ -123,6 +123,8 @@ def test_a_node_round_trips_through_its_service_with_all_its_fields() -> None:
         ),
         replace(plain, kind="http", options={"path": "/health"}, provider=Provider(requests_per_day=1000)),
     ):
+        # A pinned address only implies a third party, and the export states it.
+        expected = replace(node, ownership=Ownership.THIRD_PARTY) if node.address else node
         document = service_definitions([node], "", RegistrySettings(), ProbeSettings(), "urlprefix-")
         (service,) = document["services"]
         there = Instance(
@@ -135,4 +137,4 @@ def test_a_node_round_trips_through_its_service_with_all_its_fields() -> None:
             meta=service["meta"],
             weights_passing=service["weights"]["passing"],
         )
-        assert import_services([there], FabioSettings()).nodes == (node,)
+        assert import_services([there], FabioSettings()).nodes == (expected,)
