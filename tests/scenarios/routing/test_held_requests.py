@@ -87,3 +87,27 @@ async def test_the_relay_does_not_reduce_a_clients_concurrency(limit: str, count
                 tasks.create_task(assert_is_served(pool))
             await until(lambda: pool.reached[0] == count, what="all requests are at the node")
             pool.nodes[0].gate.set()
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_only_the_executor_repeats_its_request_and_the_rescue_counts_once(binding: str) -> None:
+    async with rpc_pool(guard_binding=binding) as pool:
+        rig = pool.rig
+        await rig.last_line()
+        earlier = len(rig.lines())
+        pool.reset(responding(MISSING), CORRECT, CORRECT)
+        await assert_is_served(pool)
+        assert (pool.reached[0], sum(pool.reached)) == (1, 2)
+
+        await until(lambda: len(rig.lines()) == earlier + 2, what="each attempt has its line")
+        first, second = sorted(rig.lines()[earlier:], key=lambda line: line["node"] != pool.nodes[0].name)
+        assert first["id"] == second["id"]
+        assert first["tried"] == second["tried"] == f"{pool.nodes[0].name}=missing"
+        assert (first["retries"], second["retries"]) == ("0", "0")
+        assert (first["cost"] > 0, second["cost"]) == (True, 0)
+
+        driver = rig.driver
+        calls, _, rescues = await driver.outcomes.take((await driver.running()).routing)
+        faults = [(each.confirmed, each.count) for each in calls if each.outcome == "missing"]
+        assert sorted(faults) == [(False, 1), (True, 1)]
+        assert [each.count for each in rescues] == [1]

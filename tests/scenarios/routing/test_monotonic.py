@@ -24,10 +24,12 @@ from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
+from nodegate.relay.requests.batches import MAX_CONCURRENT_PARTS
+from nodegate.relay.routing.gateway import HaproxyGateway
 from support import until
 from support.dataplane.dataplane_support import Answer, CutOff, Node, Request, Response, drained, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
-from support.dataplane.rpc_nodes import encoded, gzipped, rpc
+from support.dataplane.rpc_nodes import MISSING, encoded, gzipped, rpc
 
 pytestmark = pytest.mark.scenario
 
@@ -472,6 +474,19 @@ async def test_the_executor_repeats_a_call_of_any_size_whose_response_may_be_old
         async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
             await socket.send_str(json.dumps(rpc(*NONCE)) + " " * request_padding)
             assert await socket.receive_json() == {"id": 1, "result": result}
+
+
+async def test_the_executors_next_node_need_not_catch_up_with_one_that_has_only_returned_an_error() -> None:
+    async with (
+        two_nodes() as pool,
+        aiohttp.ClientSession(headers={"X-Forwarded-For": "192.0.2.1"}) as session,
+    ):
+        await pool.read(*LATEST)
+        pool.own.height = 6
+        pool.own_node.answer = with_nonce_response(pool.own, http(encoded({"id": 1, **MISSING})))
+        async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
+            await socket.send_json(rpc(*NONCE))
+            assert (await socket.receive_json()).get("result") == "5a"
 
 
 async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a_bounded_time() -> None:
@@ -1187,3 +1202,25 @@ async def test_a_cached_block_from_before_a_clients_last_read_does_not_let_it_ge
         await pool.probe()
         await pool.read(*by_hash)
         assert await pool.read(*CALL) == "6b"
+
+
+async def test_the_parts_of_a_split_batch_share_one_budget_of_waiting(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each part waits for a block that never comes."""
+    monkeypatch.setattr("nodegate.relay.routing.case.MAX_WAIT", 0.5)
+    pauses: list[float] = []
+    sleep = HaproxyGateway.sleep
+
+    async def recorded_sleep(gateway: HaproxyGateway, seconds: float) -> None:
+        pauses.append(seconds)
+        await sleep(gateway, seconds)
+
+    monkeypatch.setattr(HaproxyGateway, "sleep", recorded_sleep)
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        next_block = {"fromBlock": "0x6", "toBlock": "0x6"}
+        calls = [rpc("eth_getLogs", next_block, call_id=number) for number in range(3 * MAX_CONCURRENT_PARTS)]
+        responses = (await pool.rig.ask(encoded(calls))).json
+    assert all("block 6 is not available" in each["error"]["message"] for each in responses)
+    assert 0 < sum(pauses) <= 0.51 * MAX_CONCURRENT_PARTS

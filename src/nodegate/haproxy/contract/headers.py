@@ -82,6 +82,10 @@ node, the response has this header with the number of nodes that it has, and the
 TRIED = "x-nodegate-tried"
 """A request's discarded attempts (`contract.attempts`). In a response, it asks the relay's executor for another one."""
 
+WAITED = "x-nodegate-waited"
+"""Milliseconds for which a request has waited for nodes that are behind. The executor, and only it, sends this header
+with each attempt. The response has the new total."""
+
 RESENT = "x-nodegate-resent"
 """From the relay: the hash of the request's transaction, which an earlier request may have delivered to a node."""
 

@@ -145,6 +145,7 @@ class Referral(RecordText, frozen=True, kw_only=True):
     unindexed: str = ""
     doubtful: bool = False
     resent: str = ""
+    waited: int = 0
 
     # The response.
     server: str = ""
@@ -213,6 +214,8 @@ class Instruction(Struct, frozen=True, kw_only=True):
     steered_to: str = ""
     indexed: str = ""
     unindexed: str = ""
+    waited: int = 0
+    """Milliseconds for which the request has waited for nodes by now, in all its referrals."""
     log_check: str = ""
     """`late` or `complete`, if the nodes' log indexes were checked."""
     refusal: str = ""

@@ -94,7 +94,8 @@ class Var(StrEnum):
     RESEND = "txn.resend"  # the request's body, in case the relay has to send it again
     TARGET = "txn.target"  # for REST, also its path and query
     HEADERS = "txn.headers"  # and its headers
-    HAS_EXECUTOR = "txn.has_executor"  # the request is from the relay, which can repeat it
+    HAS_EXECUTOR = "txn.has_executor"  # the request is from the relay's executor, which can repeat it
+    WAITED = "txn.waited"  # ms for which the request has waited for nodes, in all its referrals
     REFERRED = "txn.referred"  # it is a further trip for a request that a lane has referred
     IN_DOUBT = (
         "txn.in_doubt"  # the server of a response that HAProxy has not inspected, or `=` if a referral is due

@@ -12,7 +12,8 @@ from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, pa
 from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
 
 MAX_SENDS = 6
-"""Of one request. Its lane usually ends the attempts sooner, by the pool's `retries` and by their reasons."""
+"""Of one request. Its lane usually ends the attempts sooner, by the pool's `retries` and by their reasons. A send does not
+count if the lane names the next node: it has applied these limits then, and HAProxy's retry would have no others."""
 
 STALL_SECONDS = 1.0
 MAX_STALLS = 2
@@ -67,10 +68,10 @@ class Spent(Struct, frozen=True):
     stalls: int = 0
     seconds: float = 0.0
 
-    def after_attempt(self, elapsed: float, *, is_lost: bool) -> Spent:
+    def after_attempt(self, elapsed: float, rejection: Rejection, *, is_lost: bool) -> Spent:
         """The attempt has ended `elapsed` seconds after the start of the first."""
         has_stalled = is_lost and elapsed - self.seconds >= STALL_SECONDS
-        return Spent(self.sends + 1, self.stalls + has_stalled, elapsed)
+        return Spent(self.sends + (not rejection.advice.server), self.stalls + has_stalled, elapsed)
 
     def allows_another(self, timeout: float) -> bool:
         """`timeout` is that of the request's method."""

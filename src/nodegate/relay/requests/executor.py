@@ -1,8 +1,8 @@
 """The executor: sends a client's request through HAProxy until a response is accepted, under one deadline and one bill.
 
 For each attempt, the request's lane has `relay.routing` select the node, and checks the beginning of the response. The
-executor has the whole request and sees the whole response, so it makes the attempts that HAProxy's retry cannot.
-See docs/decisions/failover.md."""
+executor has the whole request and sees the whole response. It alone repeats an attempt whose response is rejected;
+HAProxy only retries lost connections, and hedges. See docs/decisions/failover.md."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from nodegate.common.model import Heights
 from nodegate.common.model.call_stats import CallOutcome, RetryReason
 from nodegate.haproxy.contract.attempts import Advice, Attempt, format_advice, format_attempts
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, DECISION, PICK, RESENT, RULE, TRIED
+from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, DECISION, PICK, RESENT, RULE, TRIED, WAITED
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.haproxy.guard import receipts
@@ -50,7 +50,7 @@ _GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 
 class Job(Struct, frozen=True, kw_only=True):
     """A request for HAProxy, which validates it unless it has a `decision`. With `reuse`, its first attempt may take an
-    idle connection."""
+    idle connection. `waited_ms` is how long the client's request has waited for nodes before this job."""
 
     method: str = "POST"
     target: str
@@ -59,6 +59,7 @@ class Job(Struct, frozen=True, kw_only=True):
     decision: Decision | None = None
     read: Read = Read.FIRST_CHUNK
     reuse: bool = False
+    waited_ms: int = 0
 
 
 class Results(NamedTuple):
@@ -104,9 +105,16 @@ def decision_in(header: str) -> Decision | None:
     return None
 
 
+def waited_in(header: str) -> int:
+    """The value of `WAITED`; 0 if it is absent, as with an HAProxy of an earlier release."""
+    with suppress(ValueError):
+        return max(0, int(header))
+    return 0
+
+
 class Executor:
     """Runs one job. Responses count against `reservation`, and the receipt goes on `bill`. `guard` returns the guard of
-    the request's pool, if that is available."""
+    the request's pool, if that is available. `waited_ms` is the job's, plus what its attempts have waited."""
 
     def __init__(
         self,
@@ -116,6 +124,7 @@ class Executor:
         guard: Callable[[], Guard | None],
         results: Results | None = None,
     ) -> None:
+        self.waited_ms = 0
         self._results = results
         self._gateway = gateway
         self._reservation = reservation
@@ -131,11 +140,12 @@ class Executor:
         OverBudget, and OSError if there is no response."""
         started = clock()
         spent = Spent()
+        self.waited_ms = job.waited_ms
         first_job = job
         best = last = await self._attempt(_ending_at_head(job, advice))
         try:
             while last.rejection:
-                spent = spent.after_attempt(clock() - started, is_lost=last.response is None)
+                spent = spent.after_attempt(clock() - started, last.rejection, is_lost=last.response is None)
                 if (repeat := self._repeat(job, last.rejection, spent)) is None:
                     break
                 job = repeat
@@ -158,7 +168,7 @@ class Executor:
         return best.response
 
     async def _attempt(self, job: Job) -> _Outcome:
-        fields = [*job.fields, *decision_header(job.decision).items()]
+        fields = [*job.fields, *decision_header(job.decision).items(), (WAITED, str(self.waited_ms))]
         try:
             reply = await self._gateway.request(job.method, job.target, fields, job.body, reuse=job.reuse)
         except OSError:
@@ -166,6 +176,7 @@ class Executor:
         self._has_receipt = True
         self._bill.add(reply.headers.pop(CHARGED, ""))
         self._lanes_decision = reply.headers.pop(DECISION, "")
+        self.waited_ms = max(self.waited_ms, waited_in(reply.headers.pop(WAITED, "")))
         try:
             response = await receive(reply, self._reservation, job.read)
             if response.rest is not None:
@@ -221,7 +232,11 @@ class Executor:
         """The response to another call for the job's client; None if the gateway refuses it, or there is none."""
         fields = [field for field in job.fields if field[0] not in {CHARGED, RESENT, TRIED}]
         call = Job(
-            target=job.target, fields=[*fields, (CHARGED, receipts.CHARGED)], body=body, read=Read.WHOLE
+            target=job.target,
+            fields=[*fields, (CHARGED, receipts.CHARGED)],
+            body=body,
+            read=Read.WHOLE,
+            waited_ms=self.waited_ms,
         )
         with suppress(OSError, OverBudget), Bill(self._bill.pool) as bill:
             executor = Executor(self._gateway, self._reservation, bill, self._guard, self._results)

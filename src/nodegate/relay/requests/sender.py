@@ -23,6 +23,7 @@ from nodegate.haproxy.contract.headers import (
     LOGGED,
     PEER,
     ROUTE,
+    WAITED,
 )
 from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.billing import Bill
@@ -32,7 +33,7 @@ from nodegate.relay.http.messages import Fields
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, Read, chunks_of
-from nodegate.relay.requests.executor import Executor, Job, Results, decision_header
+from nodegate.relay.requests.executor import Executor, Job, Results, decision_header, waited_in
 from nodegate.relay.requests.responses import as_response_to
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
@@ -228,9 +229,9 @@ class Sender:
                 await self.request.write(chunk)
         await self.request.end(rest.trailers if rest else None)
 
-    def _exchange(
+    async def _exchange(
         self, method: str, fields: Fields, body: bytes, decision: Decision | None, read: Read
-    ) -> Awaitable[HttpResponse]:
+    ) -> HttpResponse:
         # An idle connection may be closing, which only a request that may be repeated can afford.
         reuse = bool(decision and decision.allowed and decision.allowed.idempotent)
         job = Job(
@@ -241,11 +242,22 @@ class Sender:
             decision=decision,
             read=read,
             reuse=reuse,
+            waited_ms=self._waited_ms,
         )
         results = None
         if self.guards is not None:
             results = Results(partial(self.guards.result_rules, self.pool), partial(heights_of, self.request))
-        return Executor(self._gateway, self.reservation, self.bill, self._optional_guard, results).run(job)
+        executor = Executor(self._gateway, self.reservation, self.bill, self._optional_guard, results)
+        try:
+            return await executor.run(job)
+        finally:
+            self.request.headers[WAITED] = str(max(self._waited_ms, executor.waited_ms))
+
+    @property
+    def _waited_ms(self) -> int:
+        """It is kept with the client's request, which the senders of all its parts share. Parts that wait at the same time
+        count once."""
+        return waited_in(self.request.headers.get(WAITED, ""))
 
     def _optional_guard(self) -> Guard | None:
         return self.guard if self.guards else None

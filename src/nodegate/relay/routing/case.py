@@ -37,7 +37,7 @@ SHORT_WAIT = 2.0
 """Seconds to wait for something that may never come, such as a block that no node is known to have."""
 
 MAX_WAIT = 5.0
-"""Seconds for all waits of one referral together. Most client libraries give up after ten."""
+"""Seconds for all waits of one request together, over all its attempts. Most client libraries give up after ten."""
 
 PROBE_INTERVAL = 0.1
 """Seconds between two probes of one node for one block, however many requests wait."""
@@ -97,8 +97,8 @@ class Recent:
 
 
 class Case:
-    """`ticket`, `ahead`, `own`, `indexed` and `unindexed` go back to the request's variables. `members` are the nodes as
-    the referral has listed them, best first. `turn` spreads the choices among equal nodes."""
+    """`ticket`, `ahead`, `own`, `indexed`, `unindexed` and `waited_ms` go back to the request's variables. `members` are the
+    nodes as the referral has listed them, best first. `turn` spreads the choices among equal nodes."""
 
     def __init__(self, referral: Referral, gateway: Gateway, recent: Recent) -> None:
         self.referral = referral
@@ -117,7 +117,8 @@ class Case:
         if referral.own_node:
             number, height, server = referral.own_node.split(" ")
             self.own = OwnNode(int(number), int(height), server)
-        self._deadline = gateway.now() + MAX_WAIT
+        self.waited_ms = referral.waited
+        self._deadline = gateway.now() + MAX_WAIT - referral.waited / 1000
         self._named = {referral.server, referral.pinned, self.ahead, *self.serving} - {""}
 
     @cached_property
@@ -159,6 +160,13 @@ class Case:
     def responder(self) -> Node:
         """A reload may have removed it."""
         return self.members.get(self.referral.server) or Node(id=0, server=self.referral.server)
+
+    @property
+    def is_repeated_by_executor(self) -> bool:
+        """An executor repeats reads and single transactions. It cannot tell that a GraphQL query is a read."""
+        if not self.referral.has_executor or (allowed := self.decision.allowed) is None:
+            return False
+        return allowed.idempotent or (bool(self.referral.transaction) and not self.decision.is_batch)
 
     def has_failed(self, server: str) -> bool:
         """True unless the server is untried, or may serve the request once it has caught up."""
@@ -228,12 +236,15 @@ class Case:
         record = parse_record(await self.gateway.read_record(replace(self._query(), block=block)))
         return any(node.has(Flag.HAS_BLOCK) for node in record.by_block)
 
-    def delays(self, seconds: float) -> Iterator[float]:
-        """The `pause` before each look of a wait that lasts this long, or until the referral's deadline."""
+    def delays(self, seconds: float, *, shortest: float = 0.0) -> Iterator[float]:
+        """The `pause` before each look of a wait that lasts this long, or until the request has waited `MAX_WAIT` in all.
+        Two looks are at least `shortest` apart."""
         end = min(self.gateway.now() + seconds, self._deadline)
-        for delay in chain(LOOK_DELAYS, repeat(LOOK_DELAYS[-1])):
+        for look, scheduled in enumerate(chain(LOOK_DELAYS, repeat(LOOK_DELAYS[-1]))):
+            delay = max(scheduled, shortest) if look else scheduled
             left = end - self.gateway.now()
             if delay and left <= 0:
+                self._count_waiting()
                 return
             yield min(delay, left) if delay else 0.0
 
@@ -241,6 +252,11 @@ class Case:
         if seconds:
             await self.gateway.sleep(seconds)
             await self.refresh()
+            self._count_waiting()
+
+    def _count_waiting(self) -> None:
+        """A referral that never waits costs nothing, or the many parts of a split request would use its budget up."""
+        self.waited_ms = round(1000 * (MAX_WAIT - self._deadline + self.gateway.now()))
 
     def _query(self) -> RecordQuery:
         referral = self.referral

@@ -38,7 +38,7 @@ async def decide(case: Case) -> Instruction:
     """Raises OSError if HAProxy does not respond."""
     _note_refused_connection(case)
     instruction = await _POLICIES[case.referral.cause](case)
-    return replace(instruction or Instruction(), log_check=case.log_check)
+    return replace(instruction or Instruction(), log_check=case.log_check, waited=case.waited_ms)
 
 
 def _note_refused_connection(case: Case) -> None:

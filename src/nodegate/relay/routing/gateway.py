@@ -116,7 +116,8 @@ class HaproxyGateway:
                     return None
                 fits = response.rest is None and len(response.body) <= referral.max_reply_bytes
                 start = bytes(response.body[: referral.max_reply_bytes])
-                return _response(response.status, response.headers, start, is_whole=fits)
+                result = _response(response.status, response.headers, start, is_whole=fits)
+                return result._replace(waited_ms=executor.waited_ms)
 
     def classify(self, pool: str, status: int, body: bytes) -> Classification:
         guard = self._guards.for_pool(pool)

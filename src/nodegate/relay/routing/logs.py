@@ -75,8 +75,8 @@ async def await_logs(case: Case) -> None:
         return
     block, end = last
     await case.find_own_node()
-    for look, delay in enumerate(case.delays(MAX_WAIT)):
-        await case.pause(max(delay, MIN_DELAY) if look else 0)
+    for look, delay in enumerate(case.delays(MAX_WAIT, shortest=MIN_DELAY)):
+        await case.pause(delay)
         if (awaited := await _route(case, block, end, takes_any=look >= PREFERRED_LOOKS)) is None:
             return
         block = awaited

@@ -25,7 +25,8 @@ class NodeRequest(NamedTuple):
 
 
 class Response(NamedTuple):
-    """`start` is the body, or only its beginning unless it `is_whole`. `server_id` and `server` name the node."""
+    """`start` is the body, or only its beginning unless it `is_whole`. `server_id` and `server` name the node.
+    `waited_ms` is how long an executor's request has waited for nodes by now."""
 
     status: int
     headers: Mapping[str, str]
@@ -33,6 +34,7 @@ class Response(NamedTuple):
     is_whole: bool = True
     server_id: int = 0
     server: str = ""
+    waited_ms: int = 0
 
     @property
     def body(self) -> bytes | None:

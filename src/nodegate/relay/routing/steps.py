@@ -1,7 +1,8 @@
-"""Makes the further attempt that a policy asks for, by the cheapest way that reaches its node.
+"""Makes the further attempt that a policy asks for.
 
-HAProxy's own retry streams a response of any size, but stays in its lane and tier, and avoids the node that has just
-responded. The executor reaches any node, but Lua can pass on only one buffer of its response."""
+A request that is in the executor is repeated only there. Any other takes the cheapest way that reaches its node. HAProxy's
+own retry streams a response of any size, but stays in its lane and tier, and avoids the node that has just responded. An
+executor that is started for the referral reaches any node, but Lua can pass on only one buffer of its response."""
 
 from __future__ import annotations
 
@@ -57,13 +58,13 @@ class Step(NamedTuple):
 async def take(case: Case, step: Step) -> Instruction:
     referral = case.referral
     case.discard(step.reason)
+    if case.is_repeated_by_executor:
+        return _repeat(case, step)
     node = case.members.get(step.advice.server)
     # A lane without a hash chooses the next node itself. That will do after a fault, since it is another one.
     is_exact = referral.is_sticky or step.reason not in {RetryReason.BEHIND, RetryReason.OLDER}
     if node and node.server != referral.server and is_exact and _can_retry_at(case, node):
         return _retry(case, step, node)
-    if referral.has_executor:
-        return _repeat(case, step)
     is_too_large = referral.can_retry and not referral.is_whole  # another node's response would be too
     response = None if is_too_large and node and node.has(Flag.BALANCED) else await execute(case, step.advice)
     if response and response.body is not None and not step.refusal and not is_result(response):
@@ -77,7 +78,7 @@ def deliver(case: Case, step: Step, response: Response | None) -> Instruction:
         return _respond(case, response)
     server = response.server if response else step.advice.server
     node = case.members.get(server) or case.record.nodes.get(server)
-    if node and _can_retry_at(case, node):
+    if node and _can_retry_at(case, node) and not case.is_repeated_by_executor:
         if node.server != case.referral.server:
             return _retry(case, step, node)
         # The attempt after a detour returns here. It must not reach a third party.
@@ -105,8 +106,11 @@ async def execute(case: Case, advice: Advice, body: bytes | None = None, **heade
         fields=fields.items(),
         body=referral.body if body is None else body,
         decision=replace(decision, limits=_UNLIMITED),
+        waited_ms=case.waited_ms,
     )
-    return await case.gateway.execute(referral, job, advice)
+    if response := await case.gateway.execute(referral, job, advice):
+        case.waited_ms = max(case.waited_ms, response.waited_ms)
+    return response
 
 
 def is_result(response: Response) -> bool:

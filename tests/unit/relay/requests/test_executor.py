@@ -19,7 +19,7 @@ from nodegate.haproxy.contract.decision import (
     Decision,
     Outcome,
 )
-from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, RULE, TRIED
+from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, RULE, TRIED, WAITED
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Reply
 from nodegate.relay.memory.budget import MemoryBudget
@@ -99,6 +99,18 @@ async def test_a_call_that_freezes_nodes_reaches_only_two(delay: float, sends: i
     with pytest.raises(ConnectionError):
         await lane.run()
     assert len(lane.sent) == sends
+
+
+async def test_the_limit_on_sends_leaves_the_lanes_limits_whole() -> None:
+    advised = [reply({TRIED: f"a=elsewhere >n{number}"}) for number in range(MAX_SENDS + 2)]
+    assert (await Lane([*advised, reply({}, b"result")]).run()).body == b"result"
+
+
+async def test_each_attempt_tells_its_lane_how_long_the_earlier_ones_have_waited() -> None:
+    totals = ["1200", "not a number", "4100"]
+    lane = Lane([*(reply({TRIED: "a=older", WAITED: each}) for each in totals), reply({WAITED: "5000"})])
+    assert WAITED not in (await lane.run()).headers
+    assert [each[WAITED] for each in lane.sent] == ["0", "1200", "1200", "4100"]
 
 
 async def test_without_a_further_node_the_client_gets_the_last_complete_response() -> None:

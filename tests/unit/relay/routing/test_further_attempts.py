@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.lanes import MAIN_LANE
+from nodegate.haproxy.contract.attempts import parse_advice
 from nodegate.haproxy.contract.referrals import Action, Cause
 from nodegate.relay.routing import faults, history
 from support.dataplane.lane_double import HEAD, LaneDouble, SimulatedNode
@@ -63,6 +64,7 @@ async def test_a_node_that_a_retry_has_missed_is_not_chosen_again() -> None:
     [
         ({}, LARGE, Action.RETRY, []),
         ({"can_retry": False}, NULL, Action.RESPOND, ["n1"]),
+        ({"has_executor": True}, NULL, Action.REPEAT, []),
         ({"can_retry": False, "has_executor": True}, LARGE, Action.REPEAT, []),
         ({"can_retry": False}, LARGE, Action.REPEAT, ["n1"]),
     ],
@@ -74,6 +76,25 @@ async def test_a_further_attempt_takes_the_cheapest_way_that_reaches_its_node(
     lane.node("n1").result = result
     instruction = await lane.refer(Cause.FAULT, server="n0", fault="missing", **fields)
     assert (instruction.action, instruction.refusal, lane.executed) == (action, "", executed)
+
+
+@pytest.mark.parametrize(
+    ("cause", "fields"),
+    [
+        (Cause.FAULT, {"fault": "internal"}),
+        (Cause.LOOKUP, {"alternatives": "2", "grades": "0"}),
+        (Cause.LOOKUP, {"alternatives": "2", "grades": "1", "is_usable": True}),
+        (Cause.OLDER, {}),
+        (Cause.HISTORY, {"text": NULL}),
+    ],
+)
+async def test_haproxy_never_retries_a_rejected_attempt_of_the_executor(
+    cause: Cause, fields: dict[str, object]
+) -> None:
+    lane = lane_of(2, floor=HEAD + 1)
+    lane.nodes[1] = SimulatedNode("n1", 0, known=HEAD + 1, is_least_pruned=True, result=LARGE, grades="3")
+    instruction = await lane.refer(cause, server="n0", has_executor=True, **fields)
+    assert (instruction.action, parse_advice(instruction.advice).server) == (Action.REPEAT, "n1")
 
 
 async def test_an_older_response_is_checked_again_once_the_clients_other_reads_are_closed() -> None:

@@ -53,7 +53,25 @@ async def test_the_long_wait_is_not_spent_on_nodes_that_are_dead() -> None:
 async def test_the_waits_for_a_block_and_for_its_logs_have_one_deadline() -> None:
     lane = LaneDouble([SimulatedNode("n0", 1.8, indexes_at=NEVER)], required=HEAD + 1)
     assert (await lane.refer(Cause.UNDECIDED, **LOGS)).refusal == NOT_INDEXED
-    assert lane.time == pytest.approx(MAX_WAIT, abs=0.1)
+    assert lane.time == pytest.approx(MAX_WAIT)
+
+
+@given(st.lists(st.sampled_from([0, 0.3, 1.5, 4.5, NEVER]), min_size=1, max_size=5), st.booleans())
+async def test_the_waits_of_all_attempts_have_one_budget(lags: list[float], awaits_logs: bool) -> None:
+    waited = 0
+    seconds = 0.0
+    for lag in lags:
+        node = SimulatedNode("n0", indexes_at=lag) if awaits_logs else SimulatedNode("n0", imports_at=lag)
+        lane = LaneDouble([node], floor=HEAD + (not awaits_logs))
+        waited = (await lane.refer(Cause.UNDECIDED, waited=waited, **(LOGS if awaits_logs else {}))).waited
+        seconds += lane.time
+    assert seconds <= MAX_WAIT + 0.01
+    assert waited == pytest.approx(1000 * seconds, abs=10)
+
+
+async def test_a_request_that_has_used_up_its_waiting_still_gets_a_node_that_has_caught_up() -> None:
+    lane = lane_of(NEVER, 0, floor=HEAD + 1)
+    assert (await lane.refer(Cause.UNDECIDED, waited=round(1000 * MAX_WAIT))).ahead == "n1"
 
 
 async def test_a_client_stays_with_its_own_node_and_only_that_is_asked_if_it_has_the_block() -> None:

@@ -19,7 +19,7 @@ from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.providers.quotas import REFUSED
 from nodegate.haproxy.config.retries import pruned
-from nodegate.haproxy.config.retries.referrals import Referrals, has_referrals
+from nodegate.haproxy.config.retries.referrals import IS_REJECTED, Referrals, has_referrals
 from nodegate.haproxy.contract.decision import DecisionField, Rules
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, QUORUM, RESENT, TRIED
@@ -147,7 +147,7 @@ def _lookup_rules(referrals: Referrals, by_history: Words) -> tuple[Words, ...]:
     retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind"), *cond("status", RETRIED_STATUS))
     return (
         referrals.review("lookup", *missed, *(("or", *by_history) if by_history else ())),
-        words("tcp-response", "content", "accept", "if", *retried),
+        words("tcp-response", "content", "accept", "if", *retried, "or", *IS_REJECTED),
     )
 
 

@@ -12,7 +12,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.relay import subscriptions
-from nodegate.haproxy.config.retries.referrals import Referrals, has_referrals
+from nodegate.haproxy.config.retries.referrals import IS_REJECTED, Referrals, has_referrals
 from nodegate.haproxy.contract.variables import Var
 
 MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
@@ -51,8 +51,8 @@ def request_lines() -> tuple[Words, ...]:
 
 
 def review_rule(referrals: Referrals) -> Words:
-    """It records a response as seen, so it must be the last check."""
-    return referrals.review("older", *_IS_OLDER)
+    """It records a response as seen, so it must be the last check. It leaves out one that an earlier check has rejected."""
+    return referrals.review("older", "!", *IS_REJECTED, *_IS_OLDER)
 
 
 def stream_lines() -> tuple[Words, ...]:

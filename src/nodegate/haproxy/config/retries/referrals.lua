@@ -10,8 +10,9 @@ local referrals = { NOT_INDEXED = "the logs of the newest blocks are not availab
 
 do
   local RELAY_TIMEOUT_MS = 10 * 1000 -- the first referral may start the relay, which takes seconds on a busy machine
-  local RELAY_DELAYS_MS = { 0, 20, 100 } -- the daemon listens in place of a dead relay within that time
-  local LOG_CHECK_DELAYS_MS = { 0, 20, 100, 300, 600 } -- without the relay, the call fails, so it outwaits a busy daemon
+  local RELAY_PATIENCE_MS = 120 -- the daemon listens in place of a dead relay within that time
+  local LOG_CHECK_PATIENCE_MS = 1020 -- without the relay, the call fails, so it outwaits a busy daemon
+  local RELAY_DELAYS_MS = { 0, 20, 100, 300, 300, 300, 500, 500 } -- before each try to reach the relay
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
   local RECENT_BLOCKS = 128 -- as in relay/routing/logs.py
 
@@ -19,13 +20,27 @@ do
   local RECEIVED = { "ahead", "own_node", "steered_to", "indexed", "unindexed" }
   local SENT = {
     "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
-    "has_executor", "may_hide_gap", "referred", "tried", "pinned", "serving", "doubtful", "resent", table.unpack(RECEIVED),
+    "has_executor", "may_hide_gap", "referred", "tried", "pinned", "serving", "doubtful", "resent", "waited",
+    table.unpack(RECEIVED),
   }
 
   function referrals.lane_of(socket, retries, max_bytes, traits)
     local lane = { socket = socket, retries = tonumber(retries), max_bytes = max_bytes }
     for trait in string.gmatch(traits, "[^,]+") do lane[trait] = true end
     return lane
+  end
+
+  -- An iterator that sleeps before each try to reach the relay. It ends before it would have slept more than `patience_ms`.
+  function referrals.relay_tries(patience_ms)
+    local try, slept = 0, 0
+    return function()
+      try = try + 1
+      local delay = RELAY_DELAYS_MS[try]
+      if not delay or slept + delay > patience_ms then return end
+      slept = slept + delay
+      if delay > 0 then core.msleep(delay) end
+      return try
+    end
   end
 
   -- The servers that the record must have, even that of a large pool.
@@ -73,14 +88,14 @@ do
     describe_request(txn, lane, referral)
     local timeout = RELAY_TIMEOUT_MS + (referral.server and tonumber(guard.cut(referral.decision, "timeout")) or 0)
     local needs_members = referral.tried or (referral.server and referral.cause ~= "range")
-    for _, delay in ipairs(referral.logs_method and LOG_CHECK_DELAYS_MS or RELAY_DELAYS_MS) do
-      if delay > 0 then core.msleep(delay) end
+    for _ in referrals.relay_tries(referral.logs_method and LOG_CHECK_PATIENCE_MS or RELAY_PATIENCE_MS) do
       record.write(txn.f, referral, referral, needs_members)
       local started = now_ms()
       local status, body = post(lane.socket, record.encode(referral), timeout)
       if body then
         local instruction = record.decode(body)
         if instruction.log_check then guard.record_log_check(referral.pool, instruction.log_check == "late") end
+        if instruction.waited then txn:set_var(Var.WAITED, instruction.waited) end
         return instruction
       end
       if status == RELAY_IS_FULL or now_ms() - started >= RELAY_TIMEOUT_MS then return end

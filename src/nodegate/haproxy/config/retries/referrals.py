@@ -14,9 +14,12 @@ from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HI
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.contract.headers import POOLED, REFERRAL
+from nodegate.haproxy.contract.headers import REFERRAL, WAITED
 from nodegate.haproxy.contract.referrals import RECORD_PATH
 from nodegate.haproxy.contract.variables import Var
+
+IS_REJECTED = cond(f"var({Var.IN_DOUBT})", "-m", "str", "=")
+"""The condition that an earlier rule has referred the response, and `nodegate_finish` is to carry out the instruction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +68,11 @@ def keeping_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
 
 def header_lines() -> tuple[Words, ...]:
     """For the frontend `calls`, before it removes the relay's headers. The first trip of a referred request logs it."""
+    waited = f"%[var({Var.WAITED})]"
     return (
-        set_var(Var.HAS_EXECUTOR, "int(1)", *cond(f"req.hdr({POOLED})", "-m", "found")),
+        set_var(Var.WAITED, f"req.hdr({WAITED})"),
+        set_var(Var.HAS_EXECUTOR, "int(1)", *if_found(Var.WAITED)),
+        words("http-after-response", "set-header", WAITED, waited, "if", *if_found(Var.HAS_EXECUTOR)),
         set_var(Var.REFERRED, f"req.hdr({REFERRAL})"),
         words("http-request", "set-log-level", "silent", "if", *if_found(Var.REFERRED)),
     )

@@ -150,6 +150,7 @@ do
       local instruction = referrals.refer(txn, lane, referral) or review_without_relay(txn, referral)
       local action = instruction.action
       instruction.server = referral.server
+      instruction.is_fault = referral.fault ~= nil
       if action == "proceed" or action == "recheck" or action == "retry" then txn:unset_var(Var.IN_DOUBT) end
       if action == "proceed" then return false end
       if instruction.tried then txn:set_var(Var.TRIED, instruction.tried) end
@@ -169,7 +170,7 @@ do
     txn:set_var(Var.TRIED, (string.gsub(txn:get_var(Var.TRIED), " ?#?%d* ?%S+$", "")))
     txn:unset_var(Var.STEERED_TO)
     txn:set_var(Var.IN_DOUBT, REFERRED)
-    -- A ticket holds only for a request that starts after it.
+    -- The new ticket was for the retry. It would credit this earlier response with blocks that its node has got since.
     if txn:get_var(Var.FORMER_FLOOR) then txn:set_var(Var.FLOOR, txn:get_var(Var.FORMER_FLOOR)) end
   end
 
@@ -214,6 +215,19 @@ do
     return txn:reply({ status = status, body = body .. "\n", headers = headers })
   end
 
+  -- True if the response is a single call's error, and so shows nothing of the chain.
+  local function is_only_error(txn)
+    local outcome, method, _, is_null = guard.classify(txn:get_var(Var.DECISION), txn.f:be_name(), txn.f:status(), txn.f:res_body() or "")
+    return outcome ~= "ok" and method ~= "batch" and not is_null
+  end
+
+  -- The client gets a rejected response if no further attempt follows, so that has to pass the remaining checks. A node's
+  -- fault is spared them: they would record it as a read, and the next node would have to catch up with the failing one.
+  local function may_reach_client(txn, instruction)
+    if instruction.is_fault and is_only_error(txn) then return true end
+    return not (checks.range(txn) or checks.older(txn))
+  end
+
   core.register_action("nodegate_finish", { "http-res" }, function(txn, ...)
     local lane = referrals.lane_of(...)
     local discarded, status = match(txn:get_var(Var.REPLACED) or "", "^(.+) (%d+)$")
@@ -238,12 +252,12 @@ do
     end
     if is_invalid and instruction.action ~= "respond" then return act.DENY end
     if lane.grpc then return end -- a rule refuses its older responses
+    end_uncached(txn)
     if instruction.action ~= "respond" and not instruction.refusal then
-      -- The client gets this response if no further attempt follows, so it has to pass the remaining checks.
-      if not (checks.range(txn) or checks.older(txn)) then return end
+      txn:unset_var(Var.CACHE) -- the repeat must not find the rejected response there
+      if may_reach_client(txn, instruction) then return end
       instruction.refusal = UNAVAILABLE
     end
-    end_uncached(txn)
     end_with(txn, instruction.refusal and error_reply(txn, instruction.refusal) or node_reply(txn, instruction))
   end, 4)
 
