@@ -1124,6 +1124,33 @@ async def test_after_its_node_has_died_a_client_gets_no_higher_block_of_the_bran
         await assert_unavailable_after_own_node_has_died(pool, seen_before)
 
 
+@pytest.mark.parametrize("is_announced", [False, True])
+@pytest.mark.parametrize(("growth", "is_served"), [(9, True), (3, False)])
+async def test_a_dead_nodes_block_is_left_for_a_branch_that_has_grown_further_than_an_orphaned_one_could(
+    is_announced: bool, growth: int, is_served: bool
+) -> None:
+    """No node is seen to replace that block, so the fork at its height is never decided."""
+    async with two_nodes() as pool:
+        await pool.reorganise(pool.own, "b")
+        client = "192.0.2.2" if is_announced else "192.0.2.1"
+        pool.own.height = 6
+        await pool.probe()
+        seen_before = time.monotonic()
+        if is_announced:
+            hashes = hash_prefix(pool.own.hash(6))
+            reads_socket = pool.rig.driver.paths.reads_socket
+            await announce_block(reads_socket, "main", height=6, hashes=hashes, clients=[client])
+        else:
+            await pool.read(*LATEST)
+        await pool.own_node.stop()
+        pool.other.height = 6 + growth
+        response = await pool.rig.ask(encoded(rpc(*NONCE)), by=client)
+        if is_served:
+            assert response.json.get("result") == "15a"
+        else:
+            assert rule(response) == "block-unavailable" or time.monotonic() - seen_before > 4.9
+
+
 async def test_a_client_that_has_seen_the_newer_of_two_orphans_does_not_read_from_the_older_one() -> None:
     async with two_nodes() as pool:
         await pool.rig.driver.set_heights({"main": Heights(head=5)})

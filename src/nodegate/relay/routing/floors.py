@@ -121,6 +121,8 @@ async def await_floor(case: Case, seconds: float = MAX_WAIT) -> Node | None:
         # If the floor is an orphan, only a higher head shows that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
         servers = _servers_to_ask(case, look, only_preferred=look == 0 or needs_home)
+        if look >= _PATIENT_LOOKS and node is None:
+            servers += _absent_holders(case)
         await _probe_all(case, servers, None if asks_for_head else case.record.height)
         node = await _best_after_closing(case)
         if may_release:
@@ -162,6 +164,13 @@ def _servers_to_ask(case: Case, look: int, *, only_preferred: bool) -> list[str]
         return [] if home.has_floor else [home.server]
     lacking = (node for node in _rotated(usable_nodes(case), case.turn + look) if not node.has_floor)
     return [node.server for node in lacking if node.is_preferred or not only_preferred][:MAX_ASKS]
+
+
+def _absent_holders(case: Case) -> list[str]:
+    """The few nodes that alone have the floor, but are down in the lane. The guard insists on their block until it learns
+    that they are dead, which a probe shows."""
+    holders = [node for node in case.record.by_floor if node.has_floor and node.is_reachable]
+    return [node.server for node in holders if not node.is_up] if len(holders) <= MAX_ASKS else []
 
 
 async def _probe_all(case: Case, servers: Sequence[str], height: int | None) -> None:

@@ -9,6 +9,7 @@
 
 const std = @import("std");
 const history = @import("block_history.zig");
+const Node = @import("node_heights.zig").Node;
 const Pool = @import("node_heights.zig").Pool;
 const reorg_blocks = @import("node_heights.zig").reorg_blocks;
 const Block = history.Block;
@@ -26,6 +27,9 @@ pub const Shown = struct { block: Block, evidence: history.Evidence };
 /// Instead of a floor's hash: only the block that wins at that height will do. The client has seen two of its blocks or
 /// an orphan, and it is unknown which of the others are older.
 const either_branch = std.math.maxInt(u64);
+
+/// A branch that a reorg has ended may be this much longer than any node has shown.
+const unseen_orphans = 4;
 
 /// The newest block that a client has seen, and when which `node` (0 if none) has last shown it.
 pub const Floor = struct {
@@ -197,7 +201,7 @@ pub const Floor = struct {
         }
         const node = pool.byId(read.node) orelse return false;
         if (node.history.contained(self.block, read.started)) return true;
-        if (needs_hash) return self.isReplacedFor(pool, read);
+        if (needs_hash) return self.isReplacedFor(pool, read) or self.isOutgrownFor(pool, read, now);
         const known = node.history.highest(read.started);
         if (known.height != self.block.height) return known.height > self.block.height;
         if (self.block.hash == 0) return true;
@@ -231,6 +235,34 @@ pub const Floor = struct {
         const node = pool.byId(read.node) orelse return false;
         if (!pool.branches.isNewer(winner, self.block) or !node.history.contained(winner, read.started)) return false;
         return pool.countHolders(winner) > @max(1, pool.countHolders(self.block));
+    }
+
+    /// True if the floor is an orphan that only lost nodes have had, so that no node can be seen to replace it. The
+    /// evidence is that the other nodes' branch has grown since, further than one that the floor could have ended.
+    /// One node alone may be on a fork, so it suffices only if no other is left.
+    fn isOutgrownFor(self: Floor, pool: *Pool, read: Read, now: i64) bool {
+        const reader = pool.byId(read.node) orelse return false;
+        if (!self.hasGrownAbove(reader, self.block.height +| unseen_orphans, read.started)) return false;
+        var known_end = self.block.height;
+        for (pool.nodes()) |*node| {
+            if (node.id != self.node and !node.history.contained(self.block, pool.last_stamp)) continue;
+            if (node.listed and node.isReachable(now)) return false;
+            known_end = @max(known_end, node.history.top().height, node.history.dropped_height);
+        }
+        const possible_end = known_end +| unseen_orphans;
+        var live: usize = 0;
+        var grown: usize = 0;
+        for (pool.nodes()) |*node| {
+            if (!node.listed or !node.isReachable(now) or !pool.trust.includes(node.id)) continue;
+            live += 1;
+            grown += @intFromBool(self.hasGrownAbove(node, possible_end, pool.last_stamp));
+        }
+        return grown >= std.math.clamp(live, 1, 2) and self.hasGrownAbove(reader, possible_end, read.started);
+    }
+
+    /// True if the node had a block above `height` at `at`, and has got that since the floor was shown.
+    fn hasGrownAbove(self: Floor, node: *const Node, height: u64, at: Stamp) bool {
+        return node.history.highest(at).height > @max(height, node.history.highest(self.at).height);
     }
 
     /// For a floor on `either_branch`: true if the node of `read` had a higher block, or the one that has won.
