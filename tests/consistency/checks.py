@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from consistency.history import Ejection, Guarantee, Harm, Operation, Read, Violation
+from consistency.history import Ejection, Guarantee, Harm, HealthEvent, Operation, Read, Violation
 from consistency.truth import FOREVER, Condition, NodeFault, Truth
 
 
@@ -99,6 +99,7 @@ def count_exempt(history: Sequence[Operation], truth: Truth, limits: Limits) -> 
     """How many further violations `check_reads` would find if failed nodes were no excuse."""
     strict = copy.copy(truth)
     strict.faults = []
+    strict.delayed_ejections = []
     results = [each for each in history if each.error is None]
     return len(list(check_reads(results, strict, limits))) - len(list(check_reads(results, truth, limits)))
 
@@ -242,12 +243,18 @@ def _is_held(operation: Operation, seen: _Seen, truth: Truth, limits: Limits) ->
 
 
 def _may_be_lost(operation: Operation, truth: Truth) -> bool:
-    """True if the node that accepted the write has been unavailable since. No other node may have
-    the write yet."""
+    """True if the node that accepted the write has been unavailable since, or was taken out of service before the others
+    had the write. No other node may have it yet."""
     assert operation.missing_write is not None
     if operation.missing_write not in truth.writes:
         return False
     node, accepted = truth.writes[operation.missing_write]
+    spread = truth.spread.get(operation.missing_write, math.inf)
+    # The event follows the change that it reports.
+    latest_report = min(spread, operation.completed) + UNOBSERVED_SECONDS
+    is_ejected = any(name == node and accepted <= at <= latest_report for name, at in truth.delayed_ejections)
+    if is_ejected and operation.invoked < spread:
+        return True
     return any(
         fault.node == node and fault.start <= operation.completed and accepted <= fault.end
         for fault in truth.outages
@@ -328,6 +335,20 @@ def check_ejections(
             outcome = f"{min(times):7.3f} s  it is out" if times else "it is never taken out"
             lines = (f"{fault.start:7.3f} s  {fault.node} begins to return wrong data: {fault.name}", outcome)
             yield Violation(Guarantee.EJECTION, "wrong node stayed in service", lines)
+
+
+def delayed_ejections(events: Iterable[HealthEvent]) -> Iterator[tuple[str, float]]:
+    """The nodes that were still down when the safety checks stopped withholding their ejection, with that time."""
+    down: set[str] = set()
+    withheld: frozenset[str] = frozenset()
+    for event in events:
+        if event.kind == "node-down":
+            down |= event.nodes
+        elif event.kind in {"withheld", "released"}:
+            yield from ((node, event.at) for node in sorted(down & withheld - event.nodes))
+            withheld = event.nodes
+        else:
+            down -= event.nodes
 
 
 def _justifies(fault: NodeFault, ejection: Ejection, limits: Limits) -> bool:

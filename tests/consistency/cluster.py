@@ -114,6 +114,9 @@ class Cluster(Target):
     async def ejections(self) -> Sequence[Ejection]:
         return [ejection for member in self._members for ejection in await member.ejections()]
 
+    async def delayed_ejections(self) -> Sequence[tuple[str, float]]:
+        return [each for member in self._members for each in await member.delayed_ejections()]
+
 
 def _inject_one(faults: Sequence[Fault], random: Random) -> AbstractAsyncContextManager[None]:
     return random.choice(faults).inject(random)

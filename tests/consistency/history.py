@@ -107,6 +107,15 @@ class Ejection:
 
 
 @dataclass(frozen=True, slots=True)
+class HealthEvent:
+    """A gateway's event of this `kind`: a new status of one of the `nodes`, or those whose changes it now withholds."""
+
+    kind: str
+    at: float
+    nodes: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
 class Violation:
     guarantee: Guarantee | Harm
     rule: str

@@ -105,6 +105,7 @@ async def run_seed(seed: int, options: Options) -> Result:
                     tasks.create_task(play(episode, run, schedule))
         end = run.now()
         ejections = await target.ejections()
+        run.truth.delayed_ejections += await target.delayed_ejections()
 
     history = workload.history()
     found: list[Violation] = []

@@ -23,7 +23,8 @@ import psutil
 
 from consistency import cache_server
 from consistency.cache_server import CacheServer
-from consistency.history import Ejection
+from consistency.checks import delayed_ejections
+from consistency.history import Ejection, HealthEvent
 from consistency.schedule import Fault
 from consistency.workload import Pool, Run
 from nodegate.common.errors import NodegateError
@@ -36,11 +37,19 @@ from support.daemon.starting import Started, start
 START_TIMEOUT = 180.0
 """Seconds for a gateway to become ready."""
 
+_HEALTH_EVENTS = ("node-up", "node-degraded", "node-down", "withheld", "released")
+
 _WRONG_DATA = re.compile(r"fork|wrong (?!chain)|missing|incomplete")
 """Matches the reasons for which comparisons eject a node."""
 
 RunOnFork = Callable[[Callable[[Run], "Target"]], Awaitable[object]]
 """Runs clients against a target in front of a fork of the run's chain."""
+
+
+def _nodes_of(event: dict[str, Any]) -> frozenset[str]:
+    if event["subject"].startswith("node/"):
+        return frozenset({event["subject"].removeprefix("node/")})
+    return frozenset(reason.partition(":")[0] for reason in event["data"].get("withheld", ()))
 
 
 class Target(ABC):
@@ -62,6 +71,10 @@ class Target(ABC):
     async def ejections(self) -> Sequence[Ejection] | None:
         """The nodes taken out so far; None if the target does not report them."""
         return None
+
+    async def delayed_ejections(self) -> Sequence[tuple[str, float]]:
+        """See `Truth.delayed_ejections`."""
+        return ()
 
 
 class Direct(Target):
@@ -132,6 +145,18 @@ class Nodegate(Target):
             )
             for event in document["events"]
         ]
+
+    async def delayed_ejections(self) -> Sequence[tuple[str, float]]:
+        kinds = "&".join(f"kind={kind}" for kind in _HEALTH_EVENTS)
+        document = await self._get(f"/api/v1/events?{kinds}&limit=1000")
+        origin = time.time() - self.run.now()
+        events = (
+            HealthEvent(
+                event["kind"], datetime.fromisoformat(event["at"]).timestamp() - origin, _nodes_of(event)
+            )
+            for event in document["events"]
+        )
+        return list(delayed_ejections(events))
 
     def _write_settings(self) -> None:
         lines = ["[pools.main]"]

@@ -8,8 +8,15 @@ from typing import Any
 
 import pytest
 
-from consistency.checks import LOST_SESSION, Limits, check_ejections, check_reads, count_exempt
-from consistency.history import Defect, Ejection, Guarantee, Harm, Operation, Read, Violation
+from consistency.checks import (
+    LOST_SESSION,
+    Limits,
+    check_ejections,
+    check_reads,
+    count_exempt,
+    delayed_ejections,
+)
+from consistency.history import Defect, Ejection, Guarantee, Harm, HealthEvent, Operation, Read, Violation
 from consistency.truth import Condition, GatewayDeath, NodeFault, Truth
 
 LIMITS = Limits()
@@ -186,6 +193,40 @@ def test_a_write_may_be_missing_only_if_its_node_has_failed(truth: Truth) -> Non
     assert broken(truth, lookup) == [Guarantee.READ_YOUR_WRITES]
     truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 4.5))
     assert broken(truth, lookup) == []
+
+
+@pytest.mark.parametrize(
+    ("node", "ejected", "spread", "is_exempt"),
+    [
+        ("fast", 4.5, 5.5, True),
+        ("slow", 4.5, 5.5, False),  # another node
+        ("fast", 3.5, 5.5, False),  # it has accepted the write afterwards, so it was in service again
+        ("fast", 7.0, 9.0, False),  # it was in service throughout the read
+        ("fast", 4.5, 4.8, False),  # all nodes had the write when the read began
+    ],
+)
+def test_a_write_is_counted_apart_only_if_its_node_left_service_before_the_others_had_it(
+    truth: Truth, node: str, ejected: float, spread: float, is_exempt: bool
+) -> None:
+    truth.writes["transfer"] = ("fast", 4)
+    truth.spread["transfer"] = spread
+    truth.delayed_ejections.append((node, ejected))
+    lookup = call(5, missing_write="transfer")
+    assert broken(truth, lookup) == ([] if is_exempt else [Guarantee.READ_YOUR_WRITES])
+    assert count_exempt([lookup], truth, LIMITS) == is_exempt
+    assert broken(truth, head(4, "3"), head(5, "2")) == [Guarantee.MONOTONIC]
+
+
+def test_a_withheld_ejection_takes_effect_at_its_release_unless_the_node_has_recovered() -> None:
+    first, second = frozenset({"a"}), frozenset({"b"})
+    events = [
+        HealthEvent("node-down", 1, first),
+        HealthEvent("node-down", 2, second),
+        HealthEvent("withheld", 2, second),
+    ]
+    released = HealthEvent("released", 5)
+    assert list(delayed_ejections([*events, HealthEvent("node-up", 5, first), released])) == [("b", 5)]
+    assert list(delayed_ejections([*events, HealthEvent("node-up", 5, second), released])) == []
 
 
 def test_a_counterexample_shows_both_calls_and_the_nodes(truth: Truth) -> None:

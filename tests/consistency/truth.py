@@ -66,6 +66,10 @@ class Truth:
         self.relay_deaths: list[float] = []
         self.writes: dict[str, tuple[str, float]] = {}
         """The node that first accepted each write, and when."""
+        self.spread: dict[str, float] = {}
+        """When the last of the other nodes got each write, if the workload knows that."""
+        self.delayed_ejections: list[tuple[str, float]] = []
+        """The nodes whose ejection a safety check has withheld, and when each was reported to have taken effect."""
         self.finalized_height = -1
         """Blocks up to this height were final on all nodes when the run began."""
         self.wrong_nodes: set[str] = set()

@@ -36,6 +36,7 @@ class Network:
         self.null_round_share = 0.0
         self.chain = Chain(run.seed, is_fork=is_fork, block_type=block_type)
         self._random = run.random("network")
+        self._receivers: dict[str, set[str]] = {}
         self._sent: dict[str, Transaction] = {}
         self._timers: list[asyncio.TimerHandle] = []
         self.chain.views.append(self._old_blocks())
@@ -165,7 +166,14 @@ class Network:
         self.run.truth.writes.setdefault(transaction.hash, (origin.name, self.run.now()))
         self._sent[transaction.hash] = transaction
         for node in self.nodes:
-            self._call_later(self._random.uniform(*GOSSIP_SECONDS), node.receive, transaction)
+            self._call_later(self._random.uniform(*GOSSIP_SECONDS), self._gossip, node, transaction)
+
+    def _gossip(self, node: Node, transaction: Transaction) -> None:
+        node.receive(transaction)
+        receivers = self._receivers.setdefault(transaction.hash, set())
+        receivers.add(node.name)
+        if len(receivers) == len(self.nodes):
+            self.run.truth.spread.setdefault(transaction.hash, self.run.now())
 
     def _call_later(self, delay: float, function: Callable[..., object], *arguments: object) -> None:
         """Call a function after `delay` seconds, unless the network has stopped by then."""
