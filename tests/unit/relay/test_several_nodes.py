@@ -17,6 +17,7 @@ from aiohttp import web
 from nodegate.common.documents import parse
 from nodegate.common.model.trust import Trust
 from nodegate.enforcement.program import guard_entries
+from nodegate.haproxy.contract import referrals
 from nodegate.haproxy.contract.headers import (
     CACHED_CALLS,
     CLIENT,
@@ -28,6 +29,7 @@ from nodegate.haproxy.contract.headers import (
     SOURCE,
 )
 from nodegate.haproxy.contract.paths import GUARD, Paths
+from nodegate.haproxy.contract.referrals import RECORD_PATH, RecordText
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import HttpServer
@@ -65,6 +67,8 @@ async def service(
         paths.members.write_bytes(msgspec.json.encode({"main": Members(trust=trust)}))
 
     async def node(request: web.BaseRequest) -> web.StreamResponse:
+        if request.path == RECORD_PATH:
+            return web.Response(body=referrals.encode(RecordText(listing="a b c d e f")))
         call = await request.json()
         if isinstance(call, list):
             results = [{"jsonrpc": "2.0", "id": each["id"], "result": respond(each)} for each in call]

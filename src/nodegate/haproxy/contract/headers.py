@@ -75,9 +75,10 @@ ANSWERED = "x-nodegate-answered"
 `PICK`, it is only the node's id."""
 
 PICK = "x-nodegate-pick"
-"""`SEED INDEX`: the call is for that node of its lane, counted from 0 in an order that depends on the seed. With
-` primary` appended, backups count only if there is no other node. `0 0 =SERVER` names the node. If the lane has no such
-node, the response has this header with the number of nodes that it has, and the names of the first ones."""
+"""`0 0 =SERVER`: the call is for this node of its lane. If the lane lacks it, the response has this header.
+
+A relay of 0.6.0 also sends `SEED POSITION`, possibly with ` primary`. The response's header then lists the lane: the number
+of its nodes, and their names."""
 
 TRIED = "x-nodegate-tried"
 """A request's discarded attempts (`contract.attempts`). In a response, it asks the relay's executor for another one."""

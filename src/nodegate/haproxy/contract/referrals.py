@@ -79,6 +79,8 @@ class RecordText(Struct, frozen=True, kw_only=True):
     has_checked_logs: bool = False
     learned: int | None = None
     """The height in `RecordQuery.text`."""
+    listing: str | None = None
+    """The servers for `RecordQuery.listing`, separated by spaces. Such a record has no other field."""
 
 
 class Flag(StrEnum):
@@ -201,6 +203,10 @@ class RecordQuery(Struct, frozen=True, kw_only=True):
     learn: str = ""
     """`ID|SERVER|STAMP|EVIDENCE|FIELD` for the `text` that a node has returned for a block."""
     text: bytes = b""
+    listing: str = ""
+    """Asks only for the servers of the decision's lane, best first: `all`, or `balanced` for backups only if there is no other."""
+    seed: int = 0
+    """Orders the equal servers of a listing."""
 
 
 class Instruction(Struct, frozen=True, kw_only=True):

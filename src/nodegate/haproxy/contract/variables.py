@@ -77,7 +77,7 @@ class Var(StrEnum):
     REPLACED = "txn.replaced"  # the server and the status of the last discarded response
     LOOKUPS = "txn.lookups"  # what the request looks up (`Request` in guard/failover/lookups.zig)
     OWN_NODE = "txn.own_node"  # `ID HEIGHT SERVER` of the node that load balancing chooses, in a pool with third parties
-    PICK = "txn.pick"  # which node of its lane the relay wants
+    PICK = "txn.pick"  # the node of its lane that the relay wants
     PINNED = "txn.pinned"  # that node's server
 
     # `backend.screening`.

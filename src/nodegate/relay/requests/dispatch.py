@@ -34,6 +34,7 @@ from nodegate.relay.requests.finalized import FinalizedRequests
 from nodegate.relay.requests.iri_transactions import handle_get_trytes
 from nodegate.relay.requests.large_batches import LargeBatches
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.picks import Lanes
 from nodegate.relay.requests.quorum import handle_quorum_read
 from nodegate.relay.requests.rest_broadcasts import RestBroadcasts
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
@@ -72,9 +73,10 @@ class Dispatcher:
         self.confirm_backlog = self._finalized.confirm_backlog
         batches = Batches(gateway, self._validator, self._finalized, ranges, finality)
         members = MembersFile(paths.members)
+        self._lanes = Lanes(paths.reads_socket)
         self._broadcasts = Broadcasts(paths.reads_socket, members)
-        self._rest_broadcasts = RestBroadcasts(gateway)
-        self._validators = ValidatorRequests(paths.directory.parent, gateway)
+        self._rest_broadcasts = RestBroadcasts(self._lanes)
+        self._validators = ValidatorRequests(paths.directory.parent, self._lanes)
         self._handlers: dict[Route, Handler] = {
             Route.NODE: _forward,
             Route.BATCH: batches.handle,
@@ -82,10 +84,10 @@ class Dispatcher:
             Route.FINALIZED: self._finalized.handle,
             Route.BLOCK_RANGE: ranges.handle,
             Route.FINALITY: finality.handle,
-            Route.QUORUM: partial(handle_quorum_read, paths.reads_socket, members),
+            Route.QUORUM: partial(handle_quorum_read, paths.reads_socket, self._lanes, members),
             Route.BROADCAST: self._broadcasts.handle,
             Route.NOTIFICATION: _notify,
-            Route.IRI_TRANSACTIONS: partial(handle_get_trytes, members),
+            Route.IRI_TRANSACTIONS: partial(handle_get_trytes, self._lanes, members),
             Route.URL_CALL: partial(handle_url_call, self._validator),
             Route.REST_BROADCAST: partial(_at_chosen_nodes, self._rest_broadcasts.handle),
             Route.VALIDATOR: partial(_at_chosen_nodes, self._validators.handle),
@@ -94,6 +96,7 @@ class Dispatcher:
     async def close(self) -> None:
         for handler in (self._broadcasts, self._rest_broadcasts, self._finalized, self._validators):
             await handler.close()
+        self._lanes.close()
 
     async def handle(self, request: Request) -> None:
         """Handle one request; HAProxy has already checked its Content-Length, if any. If no response is sent from

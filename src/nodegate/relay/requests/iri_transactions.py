@@ -20,7 +20,7 @@ from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.bodies import BodyWriter
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
-from nodegate.relay.requests.picks import indexed_pick
+from nodegate.relay.requests.picks import Lanes
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 TRANSACTION_TRYTES = 2673
@@ -42,23 +42,26 @@ Fetch = Callable[[bytes, str], Awaitable[Fetched | None]]
 """Sends a call to the node that a `PICK` chooses. None if there is no such node, or it fails."""
 
 
-async def handle_get_trytes(members: MembersFile, sender: Sender, request: ParsedRequest) -> None:
+async def handle_get_trytes(
+    lanes: Lanes, members: MembersFile, sender: Sender, request: ParsedRequest
+) -> None:
     """Handle an allowed call. If the memory budget is short, return the first node's response as it is. Raises
     OverBudget and OSError."""
     decision = admitted(request.decision, sender.request)
+    refetch = decision.without_cost().in_lane(HISTORY_LANE)
 
     async def fetch(body: bytes, pick: str) -> Fetched | None:
         with suppress(OverBudget, OSError):
-            other = await sender.fetch(body, decision.without_cost().in_lane(HISTORY_LANE), {PICK: pick})
+            other = await sender.fetch(body, refetch, {PICK: pick})
             return other.headers.get(SOURCE, ""), other.body
         return None
 
     await sender.reservation.grow(parsed_size(request.body))
     response = await sender.fetch(request.body, decision)
     transactions = None
-    if sender.reservation.try_grow(2 * len(response.body)):  # for two copies
-        seed = random.randrange(1000)
-        picks = [indexed_pick(seed, index, backups=False) for index in range(MAX_REFETCHES)]
+    may_lack_some = _MISSING.encode() in response.body
+    if may_lack_some and sender.reservation.try_grow(2 * len(response.body)):  # for two copies
+        picks = await lanes.picks(sender, refetch, random.randrange(1000), backups=False)
         trust = members.of(sender.pool).trust
         transactions = await completed(json_object(request.body), response.body, picks, fetch, trust)
     if transactions is None:

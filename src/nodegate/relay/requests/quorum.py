@@ -26,7 +26,7 @@ from nodegate.relay.requests.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of
 from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
-from nodegate.relay.requests.picks import lane_picks, named_pick
+from nodegate.relay.requests.picks import Lanes, OneCharge, named_pick
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 from nodegate.relay.requests.votes import at_block, newest_common, reads_latest, vote_of
 
@@ -117,7 +117,7 @@ class _Round:
 
 
 async def handle_quorum_read(
-    reads_socket: Path, members: MembersFile, sender: Sender, request: ParsedRequest
+    reads_socket: Path, lanes: Lanes, members: MembersFile, sender: Sender, request: ParsedRequest
 ) -> None:
     """Respond with what `decision.allowed.nodes` nodes agree on, or with an error. The call is charged once."""
     decision = admitted(request.decision, sender.request)
@@ -127,7 +127,9 @@ async def handle_quorum_read(
     # HAProxy must not move a call to a node that votes anyway.
     decision = decision.without_retries()
     try:
-        votes, shown = await _decide(sender, decision, request.calls[0], needed, members.of(sender.pool))
+        votes, shown = await _decide(
+            sender, lanes, decision, request.calls[0], needed, members.of(sender.pool)
+        )
         if shown is not None:
             hashes = hash_prefix(shown.hash)
             clients = [sessions_of(sender.request.headers)]
@@ -158,7 +160,7 @@ async def handle_quorum_read(
 
 
 async def _decide(
-    sender: Sender, decision: Decision, call: Call, needed: int, members: Members
+    sender: Sender, lanes: Lanes, decision: Decision, call: Call, needed: int, members: Members
 ) -> tuple[_Round, BlockRef | None]:
     """The last round of votes, and the newest block that its winner may show. Raises OverBudget."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
@@ -167,9 +169,10 @@ async def _decide(
     floor = floor_of(sender.request)
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
-    picks = await _picks(sender, decision, members, 2 * needed - 1 + SPARE_NODES)
-    votes = await _vote(sender, decision, call.text, _Round(needed, members.trust, cosmetic), picks)
-    decision = decision.without_cost()
+    picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
+    charge = OneCharge(decision, sender.bill)
+    votes = await _vote(sender, charge, call.text, _Round(needed, members.trust, cosmetic), picks)
+    decision = charge.free
     voters = list(votes.picks.values())
     for repeat in range(MAX_REPEATS):
         if votes.winner is not None or len(votes.groups) < 2:
@@ -183,9 +186,10 @@ async def _decide(
         if repeat and not members.trust.owners:
             wanted = max(needed, sum(head.height >= floor for head in heads.values()))
         repeated, able = _at_common_block(call, heads, wanted) or (call, picks)
-        votes = await _vote(sender, decision, repeated.text, _Round(needed, members.trust, cosmetic), able)
+        votes = await _vote(sender, charge, repeated.text, _Round(needed, members.trust, cosmetic), able)
         if len(set(heads.values())) <= 1:  # no new block or reorg explains a further disagreement
             break
+    charge.settle()
     if votes.winner is None or not is_evm:
         return votes, None
     shown = await block_in_response(sender, votes.winner)
@@ -203,11 +207,11 @@ def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> 
     return pinned, [pick for pick, head in heads.items() if head.height >= common.height]
 
 
-async def _picks(sender: Sender, decision: Decision, members: Members, count: int) -> list[str]:
+async def _picks(sender: Sender, lanes: Lanes, decision: Decision, members: Members, count: int) -> list[str]:
     """The nodes to ask, in order. Trusted nodes come first, then one node of each owner with a vote. Raises OverBudget."""
     trust = members.trust
     if not trust.owners:
-        return (await lane_picks(sender, decision, random.randrange(1000)))[:count]
+        return (await lanes.picks(sender, decision, random.randrange(1000)))[:count]
     nodes = random.sample(list(members.servers), len(members.servers))
     delegates = {names[0] for names in trust.by_owner(nodes).values()}
     nodes.sort(key=lambda node: (not trust.is_trusted(node), node not in delegates))
@@ -237,21 +241,15 @@ async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> 
 
 
 async def _vote(
-    sender: Sender, decision: Decision, body: bytes, votes: _Round, picks: Sequence[str]
+    sender: Sender, charge: OneCharge, body: bytes, votes: _Round, picks: Sequence[str]
 ) -> _Round:
     """Call `votes.needed` of the nodes in `picks`, and more while they fail, are slow or disagree. Raises OverBudget."""
-    unpaid = [decision]
 
     async def call(pick: str) -> HttpResponse | None:
-        charged = unpaid.pop() if unpaid else decision.without_cost()
         try:
-            response = await sender.fetch(body, charged, {PICK: pick})
+            return await charge.send(lambda decision: sender.fetch(body, decision, {PICK: pick}))
         except OSError:
             return None
-        # If the lane lacks this node, nothing was charged.
-        if charged is decision and PICK in response.headers:
-            unpaid.append(decision)
-        return response
 
     async with fan_out(
         call,

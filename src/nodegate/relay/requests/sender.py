@@ -162,8 +162,14 @@ class Sender:
     ) -> HttpResponse:
         """Like `send`, but read the whole response. It stays reserved, and need not be closed. `node` are headers that
         choose the node."""
-        headers = {**call_headers(self.request.headers), **(node or {})}
-        response = await self._exchange("POST", headers.items(), body, decision, Read.WHOLE)
+        return await self.fetch_at("POST", self.target, body, decision, node or {})
+
+    async def fetch_at(
+        self, method: str, target: str, body: bytes, decision: Decision | None, headers: Mapping[str, str]
+    ) -> HttpResponse:
+        """Like `fetch`, with any method and target. The lower-case `headers` are added to the client's."""
+        fields = {**call_headers(self.request.headers), **headers}
+        response = await self._exchange(method, fields.items(), body, decision, Read.WHOLE, target)
         response.reserved = 0
         return response
 
@@ -230,13 +236,19 @@ class Sender:
         await self.request.end(rest.trailers if rest else None)
 
     async def _exchange(
-        self, method: str, fields: Fields, body: bytes, decision: Decision | None, read: Read
+        self,
+        method: str,
+        fields: Fields,
+        body: bytes,
+        decision: Decision | None,
+        read: Read,
+        target: str = "",
     ) -> HttpResponse:
         # An idle connection may be closing, which only a request that may be repeated can afford.
         reuse = bool(decision and decision.allowed and decision.allowed.idempotent)
         job = Job(
             method=method,
-            target=self.target,
+            target=target or self.target,
             fields=fields,
             body=body,
             decision=decision,

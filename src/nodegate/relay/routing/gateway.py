@@ -10,41 +10,26 @@ from http import HTTPStatus
 from nodegate.common.model import Heights
 from nodegate.common.model.call_stats import CallOutcome
 from nodegate.common.model.node_errors import Classification
-from nodegate.haproxy.contract import referrals
 from nodegate.haproxy.contract.attempts import Advice, parse_responder
 from nodegate.haproxy.contract.decision import BatchCall
-from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, LOG_INDEX, PICK, POOL, REFERRAL
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, LOG_INDEX, PICK, POOL
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.haproxy.contract.referrals import RECORD_PATH, RecordQuery, RecordText, Referral
+from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.billing import Bill
 from nodegate.relay.guards import Guards
 from nodegate.relay.http.client import Client
-from nodegate.relay.http.messages import Content, Fields
+from nodegate.relay.http.messages import Fields
 from nodegate.relay.members import Members, MembersFile
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
-from nodegate.relay.requests.bodies import CHUNK_BYTES
 from nodegate.relay.requests.executor import Executor, Job, Results
+from nodegate.relay.requests.own_reads import exchange, read_record
 from nodegate.relay.requests.sender import parse_heights
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.subscriptions.block_logs import IndexState
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
-MAX_BODY_BYTES = 2**20
-"""Of a referral, a record or a block without its transactions' bodies."""
-
 LOG_CHECK_TIMEOUT = 10.0
-
-
-async def read_whole(content: Content) -> bytes:
-    """Raises OSError, also if the body is too large."""
-    if (body := content.read_if_complete(MAX_BODY_BYTES)) is not None:
-        return body
-    parts = bytearray()
-    while await content.read_into(parts, CHUNK_BYTES):
-        if len(parts) > MAX_BODY_BYTES:
-            raise ConnectionAbortedError("the body is too large")
-    return bytes(parts)
 
 
 class HaproxyGateway:
@@ -69,11 +54,7 @@ class HaproxyGateway:
         await asyncio.sleep(seconds)
 
     async def read_record(self, query: RecordQuery) -> RecordText:
-        fields = [("host", "reads"), (REFERRAL, "1")]
-        response = await _exchange(self._reads, "POST", RECORD_PATH, fields, referrals.encode(query))
-        if response.status != HTTPStatus.OK or response.body is None:
-            raise ConnectionRefusedError(f"HAProxy has no lane {query.backend}")
-        return referrals.decode(response.body, RecordText)
+        return await read_record(self._reads, query)
 
     async def call(
         self, pool: str, request: NodeRequest, node: Mapping[str, str], within: float
@@ -139,13 +120,9 @@ class HaproxyGateway:
 
 
 async def _exchange(client: Client, method: str, target: str, fields: Fields, body: bytes) -> Response:
-    """For requests that change nothing, so one that has met a closing connection is sent again. Raises OSError."""
-    try:
-        reply = await client.request(method, target, fields, body, reuse=True)
-    except ConnectionResetError:
-        reply = await client.request(method, target, fields, body, reuse=False)
-    with reply:
-        return _response(reply.status, reply.headers, await read_whole(reply.content), is_whole=True)
+    """Raises OSError."""
+    reply, text = await exchange(client, method, target, fields, body)
+    return _response(reply.status, reply.headers, text, is_whole=True)
 
 
 def _response(status: int, headers: Mapping[str, str], start: bytes, *, is_whole: bool) -> Response:

@@ -114,8 +114,12 @@ do
     local query, out = record.decode(applet:receive()), {}
     if query.unreachable then guard.report_unreachable(query.pool, query.unreachable) end
     if query.learn then out.learned = guard.learn_block(query.pool .. "|" .. query.learn, query.text or "") end
-    local has_lane = core.backends[query.backend] ~= nil -- a reload may have removed it
-    if has_lane then record.write(applet.f, query, out) end
+    local has_lane = query.listing or core.backends[query.backend] ~= nil -- a reload may have removed it
+    if query.listing then
+      out.listing = concat(servers.listing(query.pool, query.decision, tonumber(query.seed) or 0, query.listing == "balanced"), " ")
+    elseif has_lane then
+      record.write(applet.f, query, out)
+    end
     local text = record.encode(out)
     applet:set_status(has_lane and 200 or 404)
     applet:add_header("content-length", tostring(#text))

@@ -78,6 +78,20 @@ do
     return all
   end
 
+  -- The lanes of a crowded pool share its main backend.
+  local function backend_of(pool, decision)
+    local lane = "pool_" .. pool .. ":" .. (guard.cut(decision, "lane") or "")
+    return core.backends[lane] and lane or "pool_" .. pool
+  end
+
+  -- The names of the servers in the decision's lane, as `servers.ranked` orders them.
+  function servers.listing(pool, decision, seed, only_balanced)
+    local list_of = only_balanced and servers.balanced or servers.of
+    local listed = {}
+    for index, server in ipairs(servers.ranked(pool, list_of(backend_of(pool, decision)), seed)) do listed[index] = server.name end
+    return listed
+  end
+
   local names = {} -- by backend and id
   function servers.with_id(backend, id)
     local all, key = core.backends[backend].servers, backend .. " " .. id
@@ -148,23 +162,19 @@ do
     if best then txn:set_var(Var.AHEAD, best) end
   end)
 
-  -- Sets txn.pinned to the node that txn.pick asks for, among those that are not in txn.tried. Without such a node, txn.pick
-  -- becomes the value for the response. contract/headers.py describes both.
+  -- Sets txn.pinned to the node that txn.pick names, unless that is in txn.tried. Without such a node, txn.pick becomes the
+  -- value for the response. contract/headers.py describes both.
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
-    local seed, index, tier = match(txn:get_var(Var.PICK), "^(%d+) (%d+) ?(%S*)$")
-    local named, pool = match(tier, "^=(.+)"), txn:get_var(Var.POOL)
-    local _, tried = attempts.of(txn)
-    local lane = "pool_" .. pool .. ":" .. (guard.cut(txn:get_var(Var.DECISION), "lane") or "")
-    local untried = servers.ranked(pool, servers.of(core.backends[lane] and lane or "pool_" .. pool), tonumber(seed), function(each)
-      return not tried[each.name] and (not named or each.name == named)
-    end)
-    while tier == "primary" and #untried > 0 and untried[#untried].is_backup and not untried[1].is_backup do
-      table.remove(untried)
+    local pool, decision, pick = txn:get_var(Var.POOL), txn:get_var(Var.DECISION), txn:get_var(Var.PICK)
+    local named, _, tried = match(pick, " =(.+)"), attempts.of(txn)
+    if not named then -- from a relay of 0.6.0, during a rollback
+      local listed = servers.listing(pool, decision, tonumber(match(pick, "^%d+")) or 0, match(pick, "primary$"))
+      local first = table.move(listed, 1, math.min(#listed, MAX_LISTED), 1, {})
+      return txn:set_var(Var.PICK, concat({ #first, table.unpack(first) }, " "))
     end
-    local server = untried[tonumber(index) + 1]
-    if server then return txn:set_var(Var.PINNED, server.name) end
-    local words = { #untried }
-    for number = 1, math.min(#untried, MAX_LISTED) do words[number + 1] = untried[number].name end
-    txn:set_var(Var.PICK, concat(words, " "))
+    for _, server in ipairs(servers.of(backend_of(pool, decision))) do
+      if server.name == named and not tried[named] then return txn:set_var(Var.PINNED, named) end
+    end
+    txn:set_var(Var.PICK, "0")
   end)
 end

@@ -8,8 +8,8 @@ from functools import partial
 from pathlib import Path
 
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.relay.http.client import Client
 from nodegate.relay.requests.bodies import HttpResponse
+from nodegate.relay.requests.picks import Lanes
 from nodegate.relay.requests.sender import Sender, heights_of
 from nodegate.relay.requests.validators.lane import Lane
 from nodegate.relay.requests.validators.proposals import Proposal
@@ -22,12 +22,10 @@ _TOPIC_OF_PATH = {topic.path: topic for topic in TOPICS}
 
 
 class ValidatorRequests:
-    """`gateway` is the client for HAProxy."""
-
-    def __init__(self, state_directory: Path, gateway: Client) -> None:
+    def __init__(self, state_directory: Path, lanes: Lanes) -> None:
         self._store = RegistrationStore(state_directory)
         self._registrar = Registrar(self._store)
-        self._gateway = gateway
+        self._lanes = lanes
 
     async def close(self) -> None:
         await self._registrar.close()
@@ -36,11 +34,14 @@ class ValidatorRequests:
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
         """The response; None for a route that needs no registrations. Raises RelayRefusal and OverBudget."""
         request = sender.request
-        lane = Lane(self._gateway, sender, decision)
+        lane = Lane(self._lanes, sender, decision)
         scope = partial(Scope, sender.pool, now=time.time(), head=heights_of(request).head)
         path = request.path.removesuffix("/")
         if request.method == "POST" and (topic := _TOPIC_OF_PATH.get(path)):
-            return await self._registrar.register(lane, scope(topic), request.content_type, body)
-        if request.method == "GET" and (match := _BLOCK_ROUTE.fullmatch(path)):
-            return await Proposal(lane, self._store, scope, int(match[1]), request.raw_path).produce()
-        return None
+            response = await self._registrar.register(lane, scope(topic), request.content_type, body)
+        elif request.method == "GET" and (match := _BLOCK_ROUTE.fullmatch(path)):
+            response = await Proposal(lane, self._store, scope, int(match[1]), request.raw_path).produce()
+        else:
+            return None
+        lane.settle()
+        return response

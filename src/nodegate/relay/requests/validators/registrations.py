@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from functools import partial
+from collections.abc import Sequence
 from http import HTTPStatus
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.offload import offload
 from nodegate.haproxy.contract.errors import REGISTRATION_ERRORS
 from nodegate.relay.requests.bodies import HttpResponse
-from nodegate.relay.requests.validators.lane import Copies, Lane, RelayRefusal, best_response, error_response
+from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response
 from nodegate.relay.tasks import BackgroundTasks
 from nodegate.relay.validators.formats import SSZ, Registration, TooMany, error_message, json_body, parse
 from nodegate.relay.validators.store import RegistrationStore, Scope
@@ -29,6 +29,8 @@ MAX_BODY_MIB = 12
 
 _SSZ_UNSUPPORTED = frozenset({HTTPStatus.UNSUPPORTED_MEDIA_TYPE, HTTPStatus.BAD_REQUEST})
 """Only JSON is mandatory for nodes. Prysm parses every body as JSON, and so responds with 400."""
+
+Copies = Sequence[asyncio.Task[HttpResponse]]
 
 
 class Registrar:
@@ -48,9 +50,11 @@ class Registrar:
         await lane.reservation.grow(PARSED_SIZE_FACTOR * len(body))
         registrations = await self._validated(scope, content_type, body)
         picks = await lane.picks()
+        # It goes on if the client leaves, or nodes could have newer registrations than the store.
+        lane = await lane.detached(len(body), len(picks))
         is_ssz = content_type == SSZ and scope.topic.ssz is not None
 
-        async def send_copy(lane: Lane, pick: str) -> HttpResponse:
+        async def send_copy(pick: str) -> HttpResponse:
             if not is_ssz:
                 return await lane.send(pick, "POST", scope.topic.path, body)
             response = await lane.send(pick, "POST", scope.topic.path, body, {"content-type": SSZ})
@@ -59,10 +63,11 @@ class Registrar:
             as_json = json_body(each.item for each in registrations)
             return await lane.send(pick, "POST", scope.topic.path, as_json)
 
-        # It goes on if the client leaves, or nodes could have newer registrations than the store.
-        conclude = partial(self._conclude, scope, registrations)
-        outcome = await lane.broadcast(self._tasks, picks, len(body), send_copy, conclude)
-        return await outcome
+        copies = [self._tasks.start(send_copy(pick)) for pick in picks]
+        outcome = self._tasks.start(self._conclude(scope, registrations, copies))
+        everything = asyncio.gather(outcome, *copies, return_exceptions=True)
+        everything.add_done_callback(lambda _: lane.reservation.release())
+        return await asyncio.shield(outcome)
 
     async def _validated(self, scope: Scope, content_type: str, body: bytes) -> list[Registration]:
         topic = scope.topic
@@ -84,7 +89,7 @@ class Registrar:
     async def _conclude(
         self, scope: Scope, registrations: list[Registration], copies: Copies
     ) -> HttpResponse:
-        accepted = await best_response(copies)
+        accepted = await _best_response(copies)
         if accepted.status != HTTPStatus.OK:
             return accepted
         try:
@@ -100,6 +105,14 @@ class Registrar:
         reason = error_message(rejections[0].status, rejections[0].body)
         message = f"{len(rejections)} of {len(copies)} nodes rejected the {scope.topic.label} ({reason})"
         return error_response(HTTPStatus.BAD_REQUEST, f"{message}; they are in effect on those that accepted")
+
+
+async def _best_response(copies: Copies) -> HttpResponse:
+    """The first response with status 200, or else the one with the lowest status."""
+    for next_done in asyncio.as_completed(copies):
+        if (response := await next_done).status == HTTPStatus.OK:
+            return response
+    return min((task.result() for task in copies), key=lambda response: response.status)
 
 
 def _refusal(rule: str, detail: str) -> RelayRefusal:
