@@ -6,5 +6,6 @@
 - `case`: one referral's state, and its requests to nodes. `record`: what the guard knows; pure.
 - `ports`: the I/O that these need. `gateway` implements it, and `handler` serves the referrals.
 
-Nothing is kept between the referrals of a request: its attempts travel with it. See docs/decisions/failover.md.
+Nothing is kept between the referrals of a request: its attempts travel with it, and so does the time that it has waited.
+See docs/decisions/failover.md.
 """

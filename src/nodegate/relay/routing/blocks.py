@@ -1,4 +1,8 @@
-"""Policy: a range of blocks waits briefly for a node that has its last one. Any other would cut it short."""
+"""Policy: a range of blocks waits briefly for a node that has its last one. Any other would cut it short.
+
+For example, an indexer asks for the logs of blocks 90 to 100, while the nodes were last seen at block 99. A node at 99 would
+return the logs up to there, without an error. So the nodes are asked for block 100 in turn, and the first that has it gets the
+call. If none has it after two seconds, the indexer gets an error. A range up to block 1,000,000 gets that error at once."""
 
 from __future__ import annotations
 

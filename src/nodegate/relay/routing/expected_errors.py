@@ -1,4 +1,8 @@
-"""Recognises the requests for which correct nodes lack the data. A third party could invent a result for those."""
+"""Recognises the requests for which correct nodes lack the data. A third party could invent a result for those.
+
+For example, a pool has only third parties' nodes, and its head is block 1,000. A client asks for a balance at block 2,000, and
+its node returns "header not found". Every correct node would, so only a liar could return a result, and the call is not
+retried. The same error for block 999 is unexpected, so another node gets that call."""
 
 from __future__ import annotations
 

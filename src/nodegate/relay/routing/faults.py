@@ -1,4 +1,8 @@
-"""Policy: after a node's fault, which node gets the request next, and whether any does."""
+"""Policy: after a node's fault, which node gets the request next, and whether any does.
+
+For example, node A responds to `eth_getBalance` with "missing trie node". B and C have not been tried, and only C is known to
+have the newest block that the client has seen, so C gets the call. If C fails in the same way, B gets it. After three such
+nodes the client gets the error, because the call is then more likely at fault than the nodes."""
 
 from __future__ import annotations
 
@@ -104,8 +108,8 @@ def node_after(case: Case, fault: RetryReason) -> Node | None:
         lacking = [case.referral.server, *(each.server for each in case.attempts if each.reason is fault)]
         useless = frozenset().union(*(case.holdings_of(server).features for server in lacking))
         nodes.sort(key=lambda node: case.holdings_of(node.server).features <= useless)
-    # The "not found" of a node that was only behind is better than an error. But if it is still behind, the request
-    # must be able to come back, or the client would get neither response.
+    # With no untried node left, return to one that was only behind: its "not found" is better than an error. If it is
+    # still behind, its response is discarded too. So one more attempt must be allowed after that one.
     if not nodes and fault not in BLAMELESS and may_retry(case, RetryReason.OLDER):
         nodes = candidates(case, may_return=True)
     return nodes[0] if nodes else None

@@ -1,6 +1,16 @@
 """Policy: a client's request waits briefly for a node that has everything that the client has seen.
 
-`guard/chain/floors.zig` has the rule. This gathers the evidence that the guard lacks, by asking nodes for their heads."""
+For example, a wallet has seen block 100 in a notification, and asks for its balance. The guard last saw nodes A and B at
+block 99, so it cannot choose. The relay asks the wallet's own node A for block 100, then B too. Neither has it yet. At the next
+look B has it, and gets the call. If no node gets the block within five seconds, the wallet gets an error instead of an old balance.
+
+- The *floor* is the newest block that the client has seen: here, block 100.
+- An *open read* is a response that named no block, such as that balance. B may have had block 101 by then. So before another
+  node serves the wallet, B is asked for its head. That *closes* the read, and raises the floor.
+- A *ticket* records the floor, the open reads and the time at which an attempt starts. The response is checked against what its
+  node was known to have at that time. So what the relay learns counts only once the attempt has a new ticket.
+
+`guard/chain/floors.zig` has the rule. This module gathers the evidence that the guard lacks."""
 
 from __future__ import annotations
 
@@ -14,16 +24,17 @@ MAX_ASKS = 3
 """Nodes per look."""
 
 THIRD_PARTY_LOOKS = 5
-"""Until a trusted node serves in place of a third party that lags: 0.4 s."""
+"""Looks for which a client waits for its own node, if that is a third party's. After these 0.4 s, a trusted node serves."""
 
 CLOSE_ROUNDS = 2
-"""A head does not count if a reorg of its node is found meanwhile, and the chosen node may change."""
+"""How often the nodes with open reads are asked. A second round is needed if the first has revealed a reorg, or has raised
+the floor so that another node is chosen."""
 
 RELEASE_STEPS = 3
 """See `Floor.release` in floors.zig."""
 
 _PATIENT_LOOKS = 2
-"""These ask only for the floor's block, and give nothing up."""
+"""The first looks ask only for the floor's block. Later ones also ask for heads, and may give up a floor that no node has."""
 
 
 def no_floor(case: Case) -> str:

@@ -1,5 +1,9 @@
 """Policy: which node gets a request whose result has gaps, or would not show them. `requests/gaps.py` finds them.
 
+For example, a wallet asks node A for its last ten payments. A keeps transactions for two days, so it returns the three oldest
+as bare digests. Node B keeps more, gets the call next, and returns all ten. A call for the wallet's *first* ten payments starts
+at B: the list of A would simply begin later, and nothing would show that.
+
 The executor keeps the best response, so a node that turns out to have less does no harm."""
 
 from __future__ import annotations

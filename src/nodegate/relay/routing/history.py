@@ -1,4 +1,8 @@
-"""Policy: a pruned node's "not found" proves nothing, so the least-pruned nodes are asked."""
+"""Policy: a pruned node's "not found" proves nothing, so the least-pruned nodes are asked.
+
+For example, a client asks for a transaction of last year by its hash. Its own node A keeps only one week, and responds with
+"not found". The call then goes to node B, which keeps everything, and the client gets the transaction. If B lacks it too, the
+client gets "not found". A is asked first because a hash does not show its age, and A knows best what its client has just sent."""
 
 from __future__ import annotations
 

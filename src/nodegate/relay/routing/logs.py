@@ -1,5 +1,9 @@
 """Policy: a call for logs avoids the nodes that have a new block, but have not yet indexed all of its logs.
 
+For example, block 100 has five logs. Node A has the block, but returns only three of them so far, and B returns all five. A
+call for the logs up to `latest` goes to B. If B imports block 101 meanwhile, its response may have only a part of that block's
+logs. The response is then discarded, and the call is repeated once block 101 has been checked.
+
 `subscriptions/log_index.py` checks the nodes. The response is checked again, because a reorg or a new block may come between."""
 
 from __future__ import annotations
@@ -43,7 +47,7 @@ REUSE = 0.1
 """Seconds for which a check holds for further requests, unless a late node was seen."""
 
 REPEATABLE_REUSE = 10.0
-"""The same where a reorg only causes a repeat."""
+"""The same for a range with a fixed end, if the executor can repeat it. An outdated check then costs only that repeat."""
 
 FIXED, REORG, NEW = "fixed", "reorg", "new"
 """What can change a range's last block after the check: nothing, a reorg, or also a new block."""

@@ -1,4 +1,8 @@
-"""Selects the node for an attempt, the first one or a repeat, if the guard cannot do so from its record alone."""
+"""Selects the node for an attempt, the first one or a repeat, if the guard cannot do so from its record alone.
+
+For example, a client that has seen block 100 asks for the logs of blocks 90 to 100. `blocks` waits for a node with block 100,
+`floors` for one with everything else that the client has seen, and `logs` for one that has indexed that block. If the executor
+repeats the call, the same happens again among the nodes that have not failed it."""
 
 from __future__ import annotations
 
