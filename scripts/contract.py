@@ -24,7 +24,7 @@ pub fn letters(self: Outcome) [2]u8 {
 }"""
 
 
-ZIG_VARIABLES = (Var.AHEAD, Var.DECISION, Var.LOOKUPS, Var.POOL, Var.VERDICT)
+ZIG_VARIABLES = (Var.AHEAD, Var.DECISION, Var.LOOKUPS, Var.POOL, Var.RESEND, Var.VERDICT)
 """Those that Zig reads itself. HAProxy's rules pass it the others."""
 
 
@@ -76,6 +76,7 @@ def lua() -> str:
     sections = [
         f"-- {NOTICE}",
         f'local BATCH_ID = "{decision.BATCH_ID}"\nlocal NO_ID = "{decision.NO_ID}"',
+        f"local PENDING_BLOCK = {decision.PENDING_BLOCK}",
         _lua_table("DECISION_PARTS", (f'"{each}"' for each in Part)),
         _lua_table("Var", (f'{each.name} = "{each}"' for each in Var)),
         _lua_table(

@@ -242,6 +242,8 @@ _COPIED_FIELDS = {
     "transaction_lookup",
     "null_is_missing",
     "compare_heads",
+    "small",
+    "nonce",
 }
 """Fields of a method that the guard gets unchanged."""
 
@@ -269,6 +271,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
             for path, values in method.persist_if.items()
         ],
         "resend": method.is_resendable,
+        "transaction": argument("0") if method.transaction_hash else None,
         "lookup": method.is_lookup,
         "lookup_ids": [argument(path) for path in method.lookup_ids],
         "not_found": [_hex(text) for text in method.not_found] or None,
@@ -305,7 +308,9 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         }
     if policy.head.url_calls:
         part["url_arguments"] = url_arguments(method)  # for the relay
-    if method.partial or method.fill or method.compare_heads:
+    if method.transaction_result:
+        part["result_template"] = msgspec.json.encode(dict(method.transaction_result)).hex()
+    if method.partial or method.fill or method.compare_heads or method.nonce:
         part["result_rules"] = msgspec.json.encode(result_rules(method)).hex()  # for the relay
     if method.subscription:
         part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}  # for the relay
@@ -333,6 +338,7 @@ def result_rules(method: Method) -> ResultRules:
     return ResultRules(
         compare_heads=method.compare_heads,
         history=method.history,
+        is_nonce=method.nonce,
         is_partial=method.partial is not None or fill is not None,
         options=tuple(map(argument, gaps.options)),
         new_texts=method.not_found,

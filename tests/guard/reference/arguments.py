@@ -199,6 +199,16 @@ def ends_beyond(method: Method, root: Value, heights: Heights) -> bool:
     return isinstance(end, bytes) and (quantity(end) or 0) > heights.head
 
 
+def may_have_gaps(method: Method, root: Value) -> bool:
+    """Whether the relay looks for gaps in the call's result."""
+    paths = method.held_if
+    return paths is not None and (not paths or any(find(root, path) is True for path in paths))
+
+
+def reads_pending_nonce(method: Method, root: Value, heights: Heights) -> bool:
+    return method.nonce and heights.head is not None and _block(method.state, root) == b"pending"
+
+
 def _block(path: str | None, root: Value) -> bytes | None:
     """The text that names a block or transaction, None for the latest block."""
     block = find(root, path) if path is not None else None

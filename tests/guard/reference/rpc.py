@@ -13,10 +13,12 @@ from guard.reference.arguments import (
     is_wide,
     lane_of_past,
     lane_of_search,
+    may_have_gaps,
     names_hash,
     names_other_block,
     price,
     reads_finality,
+    reads_pending_nonce,
     with_hex_heights,
 )
 from guard.reference.refusal import Refusal
@@ -111,6 +113,7 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
             lane is not None and name in policy.hash_lookups and names_hash(method, params, heights)
         )
         alone = may_be_pruned or name in policy.variants or ends_beyond(method, params, heights)
+        alone = alone or may_have_gaps(method, params) or reads_pending_nonce(method, params, heights)
         return Call(name, method, cost, asked, uncached, lane, route, alone)
 
 
@@ -145,7 +148,7 @@ def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
     most = int(policy.body.split_batches)  # 0: any number
     if len(items) == 1:
         call = call_of(policy, items[0], heights)
-        return Calls((call,), together=most != 1 and call.route is Route.NODE)
+        return Calls((call,), together=most != 1 and call.stays)
     validated = tuple(_validate_call(policy, item, heights) for item in items)
     # What is refused, or counted or limited by itself, goes alone.
     stay = all(isinstance(call, Call) and call.stays for call in validated)

@@ -304,15 +304,23 @@ class Method(Section):
     resend: bool = False
     """The call submits a signed transaction, which is [sent to another node](concepts/failover.md#transactions) if the
     first one dies or fails. It has an effect only with `batch = false`. JSON-RPC only."""
-    transaction_hash: Literal["ethereum"] | None = None
-    """How to compute the result of a `resend` method from its first argument. The client gets that result if the next
-    node already has the transaction. If unset, it gets the node's error."""
+    transaction_hash: Literal["ethereum", "bitcoin", "cometbft"] | None = None
+    """How to compute the hash of the transaction in a `resend` method's first argument. The client gets it as the result
+    if the next node already has the transaction. If unset, it gets the node's error."""
+    transaction_result: Mapping[FieldName, int | str] = Field(default_factory=dict)
+    """The fields of that result, if it is an object. The value `"{hash}"` stands for the hash."""
     transaction_lookup: MethodName | None = None
     """The method that finds a transaction by that hash. It decides if the next node's error is `maybe-known`."""
     fill: Fill | None = None
     null_is_missing: Literal["always", "known-block"] | None = None
     """A `null` result means that the node lacks the data, so the call is retried: `always`, or only for a `known-block`,
     which is given by number and is not beyond the pool's head. JSON-RPC only."""
+    nonce: bool = False
+    """The result is an account's nonce in hex. At `pending`, a client whose node is behind gets the greater one of that
+    node's and of a node that has [the client's newest block](concepts/consistency.md#read-your-writes)."""
+    small: bool = False
+    """The result has at most about 100 bytes. A batch of such calls fits into HAProxy's buffer, so the relay need not
+    [hold it back](concepts/failover.md#sizes)."""
     nodes: int = Field(1, ge=1, le=9)
     """Minimum number of nodes to which the call is broadcast; the first good response is returned. Use it for
     transactions, so that one stuck node does not delay them. EVM JSON-RPC and REST only."""

@@ -21,6 +21,7 @@ class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     compare_heads: bool = False
     history: bool = False
+    is_nonce: bool = False
     is_partial: bool = False
     options: tuple[Argument, ...] = ()
     new_texts: tuple[str, ...] = ()

@@ -3,6 +3,8 @@
 local BATCH_ID = "["
 local NO_ID = "*"
 
+local PENDING_BLOCK = 999999999999999
+
 local DECISION_PARTS = {
   "concurrent",
   "budget_10s",

@@ -130,5 +130,6 @@ pub const variables = struct {
     pub const decision = "txn.decision";
     pub const lookups = "txn.lookups";
     pub const pool = "txn.pool";
+    pub const resend = "txn.resend";
     pub const verdict = "txn.verdict";
 };

@@ -110,6 +110,9 @@ def _library() -> ctypes.CDLL:
         _Slice,
         ctypes.POINTER(_Classification),
     ]
+    library.guard_may_lack.restype = library.guard_is_miss.restype = ctypes.c_bool
+    library.guard_may_lack.argtypes = [ctypes.c_void_p, _Slice]
+    library.guard_is_miss.argtypes = [ctypes.c_void_p, _Slice, _Slice]
     library.guard_transaction.restype = ctypes.c_size_t
     library.guard_transaction.argtypes = [ctypes.c_void_p, _Slice, _Slice, ctypes.c_char_p]
     library.guard_classify_status.restype = ctypes.c_char_p
@@ -205,6 +208,14 @@ class Guard:
             suggested_blocks=_optional(found.suggested_blocks),
             is_throttling=found.is_throttling,
         )
+
+    def may_lack(self, responses: bytes) -> bool:
+        """False if none of these JSON-RPC responses is an error, or lacks anything. They may be cut off at both ends."""
+        return bool(self._library.guard_may_lack(self._policy, _slice(responses)))
+
+    def is_miss(self, method: str, response: bytes) -> bool:
+        """True if `method` is a lookup, and the response has not found its item, or not in a block."""
+        return bool(self._library.guard_is_miss(self._policy, _slice(method.encode()), _slice(response)))
 
     def transaction(self, method: str, body: bytes) -> str | None:
         """The hash of the transaction in a call of `method`, `-` if it is unknown. None if the call is not resent."""

@@ -56,7 +56,7 @@ do
   function attempts.conclude(txn, status, body)
     local backend, list, reasons = txn.f:be_name(), attempts.of(txn)
     if #list == 0 then return end
-    local outcome, method, needs_more, is_null = guard.classify(txn:get_var(Var.DECISION), backend, status, body)
+    local outcome, method, needs_more, is_null = guard.classify(txn:get_var(Var.DECISION), backend, status, body, txn:get_var(Var.RESEND) or "")
     if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
     -- A redirect or a page from this node too shows that the request has asked for it.
     local is_document = status // 100 == 2 and not string.find(txn.f:res_fhdr("content-type") or "", "html", 1, true)

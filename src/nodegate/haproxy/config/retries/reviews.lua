@@ -56,7 +56,7 @@ do
 
   function checks.fault(txn, is_counted)
     local f = txn.f
-    local function classify() return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "") end
+    local function classify() return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "", txn:get_var(Var.RESEND) or "") end
     local outcome, method, needs_more, _, unmatched = classify()
     if not outcome then return end
     if not is_counted then -- do the converter's work
@@ -90,6 +90,8 @@ do
     return txn:get_var(Var.LOOKUPS) and read_lookups(txn) or {}
   end
 
+  local function reads_pending(txn) return tonumber(guard.cut(txn:get_var(Var.DECISION), "newest")) == PENDING_BLOCK end
+
   -- A plain retry can replace most responses. Without one, those that may be wrong are refused.
   local function review_without_relay(txn, referral)
     local cause = referral.cause
@@ -98,7 +100,8 @@ do
       if not is_older(txn) then return { action = "proceed" } end
     end
     local is_miss = cause == "lookup" and not referral.is_usable and not referral.lacks_old_item
-    local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) -- the next node may be pruned
+    -- The next node may be pruned, or lack the client's pending transactions.
+    local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) and not reads_pending(txn)
     local is_worth_retry = is_older_worth_retry or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
     local server = referral.can_retry and is_worth_retry and failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault))
     if server then
@@ -263,6 +266,12 @@ do
 
   -- ---- Transactions
 
+  -- A success in the dialect of the node's `failure`. JSON-RPC 1.0 has both fields, and some clients read up to the newline.
+  local function response_like(failure, id, result)
+    local others = string.find(failure, '"result":%s*null') and '"error":null' or '"jsonrpc":"2.0"'
+    return "{" .. others .. ',"id":' .. id .. ',"result":' .. result .. "}" .. (match(failure, "\n$") or "")
+  end
+
   core.register_action("nodegate_confirm", { "http-res" }, function(txn, ...)
     local f, pool = txn.f, txn:get_var(Var.POOL)
     local hash, decision = txn:get_var(Var.RESENT), txn:get_var(Var.DECISION)
@@ -274,7 +283,8 @@ do
       if (referrals.refer(txn, referrals.lane_of(...), referral) or {}).action == "confirm" then class = "known" end
     end
     if class ~= "known" then return end
-    local body = '{"jsonrpc":"2.0","id":' .. id .. ',"result":"' .. hash .. '"}'
+    local result = string.gsub(guard.transaction_result(pool, decision) or '"{hash}"', "{hash}", hash)
+    local body = response_like(f:res_body(), id, result)
     -- Read-your-writes: record that this node has the transaction, as for its own success.
     local lookups = txn:get_var(Var.LOOKUPS)
     if lookups then guard.alternatives(f:be_name(), decision, lookups, f:srv_id(), 200, body, false) end

@@ -3,6 +3,7 @@
 
 const std = @import("std");
 const api = @import("../lua.zig");
+const batch_calls = @import("batch_calls.zig");
 const classify = @import("classify.zig");
 const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
@@ -11,8 +12,11 @@ const error_patterns = @import("error_patterns.zig");
 const find = @import("../validation/headers.zig").find;
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
+const json = @import("../validation/json.zig");
+const lookups = @import("lookups.zig");
 const pools = @import("../pools.zig");
 const transactions = @import("transactions.zig");
+const Document = @import("../cache/keys.zig").Document;
 const Lua = api.Lua;
 const Policy = @import("../validation/policy.zig").Policy;
 const Sample = haproxy.Sample;
@@ -28,7 +32,10 @@ const Response = struct {
     status: i64,
     /// Null for a REST response, whose status decides.
     body: ?[]const u8,
+    /// The body of a batch that `has_batched_null`, for the methods of its calls.
+    request: []const u8 = "",
     reading: classify.Reading = .{ .outcome = .ok },
+    has_batched_null: bool = false,
 
     /// A response that causes a panic is passed on as it is.
     fn read(self: *Response) classify.Reading {
@@ -45,6 +52,24 @@ const Response = struct {
         if (self.reading.outcome == .ok and self.isPrunedResult()) {
             self.reading = .{ .outcome = .pruned, .class = .pruned };
         }
+        if (self.reading.outcome.isFault() or !json.eql(decisions.extract(self.decision, .id), contract.batch_id)) return;
+        self.has_batched_null = classify.hasNullResult(classify.decompressed(self.body.?, .all));
+    }
+
+    /// The reading once the `request` is known. It does not need the decision.
+    fn readNulls(self: *Response, request: []const u8) classify.Reading {
+        self.request = request;
+        _ = guard.protected(runNulls, self);
+        return self.reading;
+    }
+
+    fn runNulls(context: *anyopaque) callconv(.c) void {
+        const self: *Response = @ptrCast(@alignCast(context));
+        const policy = self.policy orelse return;
+        const request = Document.parse(guard.threadScratch(), self.request, policy.depth, policy.values) orelse return;
+        const text = classify.decompressed(self.body.?, .all);
+        if (!batch_calls.hasMissingData(policy, request, text, pools.headOf(poolOf(self.backend)))) return;
+        self.reading = .{ .outcome = .missing };
     }
 
     fn isPrunedResult(self: *const Response) bool {
@@ -133,6 +158,38 @@ export fn guard_classify(
     out.suggested_blocks = match.numbers.suggestedBlocks() orelse -1;
 }
 
+/// Runs one of the checks of a batch's calls under panic protection.
+const CallCheck = struct {
+    policy: *const Policy,
+    method: []const u8 = "",
+    text: []const u8,
+    result: bool = false,
+
+    fn mayLack(context: *anyopaque) callconv(.c) void {
+        const self: *CallCheck = @ptrCast(@alignCast(context));
+        self.result = batch_calls.mayLack(self.policy, self.text);
+    }
+
+    fn isMiss(context: *anyopaque) callconv(.c) void {
+        const self: *CallCheck = @ptrCast(@alignCast(context));
+        const method = self.policy.by_name.get(self.method) orelse return;
+        const found = lookups.resultOfCall(self.policy, method, 200, self.text);
+        self.result = method.lookup and (found.isMissing() or found == .pending);
+    }
+};
+
+/// C API: see `batch_calls.mayLack`.
+export fn guard_may_lack(loaded: *const guard.LoadedPolicy, text: guard.String) bool {
+    var check: CallCheck = .{ .policy = &loaded.policy, .text = text.slice() };
+    return guard.protected(CallCheck.mayLack, &check) and check.result;
+}
+
+/// C API: true if the response to a lookup has not found its item, or not in a block.
+export fn guard_is_miss(loaded: *const guard.LoadedPolicy, method: guard.String, response: guard.String) bool {
+    var check: CallCheck = .{ .policy = &loaded.policy, .method = method.slice(), .text = response.slice() };
+    return guard.protected(CallCheck.isMiss, &check) and check.result;
+}
+
 /// C API: the name of a REST response's outcome.
 export fn guard_classify_status(status: i64) [*:0]const u8 {
     return @tagName(classify.ofStatus(status));
@@ -182,6 +239,8 @@ pub const may_change = 1 << 1;
 /// More than this is not awaited: the buffer may be full before HAProxy says so.
 pub const enough_bytes = 12_288;
 
+threadlocal var method_buffer: [128]u8 = undefined;
+
 var fetches: struct {
     body: *const haproxy.Fetch,
     backend: *const haproxy.Fetch,
@@ -213,7 +272,7 @@ pub fn register() !void {
 pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
     const decision = variable(sample, contract.variables.decision) orelse return 1;
-    const method = methodOf(decision, status);
+    var method = methodOf(decision, status);
     if (method.len == 0) return 1;
     if (!fetches.backend.of(sample)) return 0;
     const backend = sample.bytes();
@@ -229,8 +288,14 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
         .status = status,
         .body = if (is_rpc) sample.bytes() else null,
     };
-    const reading = response.read();
+    var reading = response.read();
     if (reading.needs_more and sample.flags & may_change != 0 and response.body.?.len < enough_bytes) return 0;
+    if (response.has_batched_null) {
+        // The request takes the decision's buffer.
+        method = method_buffer[0..@min(method.len, method_buffer.len)];
+        @memcpy(method_buffer[0..method.len], response.method[0..method.len]);
+        if (variable(sample, contract.variables.resend)) |request| reading = response.readNulls(request);
+    }
     count(.{ backend, server, @tagName(reading.outcome), method });
     if (reading.unmatched) |failure| count(.{ backend, server, unmatched, error_patterns.describe(failure) });
     haproxy.setString(sample, @tagName(reading.outcome));
@@ -239,8 +304,8 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
 
 // ---- Lua
 
-/// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, whether the body was too short,
-/// whether the result is null, and the description of an unmatched error.
+/// classify(DECISION, BACKEND, STATUS, BODY, REQUEST): the outcome, the name to count it under, whether the body was
+/// too short, whether the result is null, and the description of an unmatched error.
 fn luaClassify(lua: *Lua) callconv(.c) c_int {
     const decision = toString(lua, 1);
     const backend = toString(lua, 2);
@@ -255,7 +320,8 @@ fn luaClassify(lua: *Lua) callconv(.c) c_int {
         .status = status,
         .body = if (decisions.hasCallId(decision)) toString(lua, 4) else null,
     };
-    const reading = response.read();
+    var reading = response.read();
+    if (response.has_batched_null) reading = response.readNulls(toString(lua, 5));
     var pushed = api.pushString(lua, @tagName(reading.outcome));
     pushed += api.pushString(lua, method);
     pushed += api.pushBoolean(lua, reading.needs_more);

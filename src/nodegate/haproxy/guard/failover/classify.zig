@@ -153,11 +153,9 @@ fn readBatch(table: Table, status: i64, body: []const u8) Reading {
     var batch: Reading = .{ .outcome = .ok, .needs_more = true };
     if (nextError(body) == null) return batch;
     var has_results = false;
-    var at: usize = 0;
-    while (find(body, at, '{')) |start| {
-        at = start + (endOfObject(body[start..]) orelse body.len - start);
-        verify(at > start);
-        var call = readCall(table, status, body[start..at]);
+    var responses: Responses = .{ .batch = body };
+    while (responses.next()) |response| {
+        var call = readCall(table, status, response);
         if (call.needs_more) break;
         has_results = has_results or call.outcome == .ok;
         batch.is_throttling = batch.is_throttling or call.is_throttling;
@@ -171,15 +169,38 @@ fn readBatch(table: Table, status: i64, body: []const u8) Reading {
     return batch;
 }
 
-/// The text from the next error object on. Quotes within strings are escaped, so these cannot imitate the field.
-fn nextError(text: []const u8) ?[]const u8 {
-    // Searches for the field's first r, since hexadecimal data has none.
-    const before_letter = "\"e".len;
+/// Iterates over the responses to a batch's calls. The last one may be cut off.
+pub const Responses = struct {
+    batch: []const u8,
+    at: usize = 0,
+
+    pub fn next(self: *Responses) ?[]const u8 {
+        const start = find(self.batch, self.at, '{') orelse return null;
+        self.at = start + (endOfObject(self.batch[start..]) orelse self.batch.len - start);
+        verify(self.at > start);
+        return self.batch[start..self.at];
+    }
+};
+
+/// The text from the next error object on.
+pub fn nextError(text: []const u8) ?[]const u8 {
+    return nextValue(text, "\"error\"", 'r', "{");
+}
+
+pub fn hasNullResult(text: []const u8) bool {
+    return nextValue(text, "\"result\"", 'u', "null") != null;
+}
+
+/// The text from the next value on that has this field and starts with `prefix`. It searches for the field's `letter`,
+/// which hexadecimal data must not have. Quotes within strings are escaped, so these cannot imitate the field.
+pub fn nextValue(text: []const u8, comptime field: []const u8, comptime letter: u8, prefix: []const u8) ?[]const u8 {
+    const before_letter = comptime std.mem.findScalar(u8, field, letter).?;
     var at: usize = before_letter;
-    while (find(text, @min(at, text.len), 'r')) |letter| : (at = letter + 1) {
-        if (!startsWith(u8, text[letter - before_letter ..], "\"error\"")) continue;
-        const value = valueAt(text, letter + "rror\"".len) orelse continue;
-        if (startsWith(u8, value, "{")) return value;
+    while (find(text, @min(at, text.len), letter)) |found| : (at = found + 1) {
+        const start = found - before_letter;
+        if (!startsWith(u8, text[start..], field)) continue;
+        const value = valueAt(text, start + field.len) orelse continue;
+        if (startsWith(u8, value, prefix)) return value;
     }
     return null;
 }

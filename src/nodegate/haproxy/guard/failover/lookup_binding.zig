@@ -100,10 +100,18 @@ const ResponseReader = struct {
         // Read-your-writes: only the client's own node is sure to count its transactions in a pending nonce.
         const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
         if (!may_be_behind or reads_pending) return &.{};
-        const compares_heads = if (self.context.method()) |method| method.compare_heads else false;
-        self.needs_heads = compares_heads and !is_paid and response.pool.nodes().len > 1;
+        self.needs_heads = self.comparesHeads() and !is_paid and response.pool.nodes().len > 1;
         self.has_usable_results = response.hasUsableResults();
         return response.alternatives(&server_ids);
+    }
+
+    /// True if a method with `compare_heads` has not found something.
+    fn comparesHeads(self: *const ResponseReader) bool {
+        for (request.all(), results[0..request.count]) |item, result| {
+            const method = self.context.methodOf(&request, item) orelse continue;
+            if (method.compare_heads and result != .found and result != .unknown) return true;
+        }
+        return false;
     }
 
     fn run(pointer: *anyopaque) callconv(.c) void {

@@ -30,8 +30,9 @@ const ok_status = 200;
 const first_redirect_status = 300;
 const not_found_status = 404;
 
-/// One thing that is looked up. `key` identifies it within all pools, and `call` is the hash of its JSON-RPC call's id.
-pub const Item = extern struct { key: u64, call: u64 = 0 };
+/// One thing that is looked up. `key` identifies it within all pools. `call` is the hash of its JSON-RPC call's id, and
+/// `method` the index of that call's method in the policy.
+pub const Item = extern struct { key: u64, call: u32 = 0, method: u32 = 0 };
 
 /// A request's lookups. HAProxy keeps the bytes in use in a variable until the response arrives.
 pub const Request = extern struct {
@@ -83,6 +84,12 @@ pub const Context = struct {
         return self.policy.by_name.get(key[slash + 1 ..]);
     }
 
+    /// The method of the call that looks the item up.
+    pub fn methodOf(self: Context, request: *const Request, item: Item) ?*const policies.Method {
+        if (request.shape != .batch) return self.method();
+        return if (item.method < self.policy.methods.len) &self.policy.methods[item.method] else null;
+    }
+
     fn isBatch(self: Context) bool {
         return json.eql(decisions.extract(self.decision, .id), "[");
     }
@@ -91,8 +98,7 @@ pub const Context = struct {
     /// latest and for old ones, which all nodes have, and the end of a range is routed to a node that has it.
     fn isLookup(self: Context, called: *const policies.Method) bool {
         if (!called.lookup) return false;
-        const names_block = called.state != null or called.blocks != null or called.receipts != null;
-        if (!names_block or self.policy.form == .rest) return true;
+        if (called.blockArgument() == null or self.policy.form == .rest) return true;
         const newest = decisions.newestOf(self.decision);
         return newest != 0 and (called.range == null or newest < blocks.required);
     }
@@ -104,7 +110,9 @@ pub const Context = struct {
         // IRI only returns the result of proof of work, while HORNET also submits it.
         if (json.eql(called.class, "pow") and self.policy.form == .rest) return .write;
         if (!self.isBatch()) return if (self.isLookup(called)) .single else null;
-        return if (decisions.newestOf(self.decision) == 0) null else .batch;
+        if (decisions.newestOf(self.decision) != 0) return .batch;
+        for (self.policy.methods) |*each| if (each.batch and self.isLookup(each)) return .batch;
+        return null;
     }
 
     /// The key of an id in an argument. A write returns a hash in hexadecimal, which a lookup may give in base64, or
@@ -170,16 +178,25 @@ fn readCall(context: Context, document: Document, call: *const Value, request: *
     }
     if (!context.isLookup(method)) return;
     const arguments = if (is_command) call else document.field(call, "params") orelse return;
-    const call_hash = if (document.field(call, "id")) |id| Wyhash.hash(0, rawText(id)) else 0;
+    var item: Item = .{
+        .key = context.keyOf(method.name, arguments.text),
+        .call = if (document.field(call, "id")) |id| hashOfCall(rawText(id)) else 0,
+        .method = @intCast(method - context.policy.methods.ptr),
+    };
     const before = request.count;
     for (method.lookup_ids) |path| {
         const argument = argumentAt(document, arguments, path) orelse continue;
         for (stringsIn(document, argument)) |*id| {
-            request.add(.{ .key = context.keyOfId(id.text), .call = call_hash });
+            item.key = context.keyOfId(id.text);
+            request.add(item);
         }
     }
-    if (request.count == before) request.add(.{ .key = context.keyOf(method.name, arguments.text), .call = call_hash });
+    if (request.count == before) request.add(item);
     if (request.count > 1 and request.shape == .single) request.shape = .list;
+}
+
+fn hashOfCall(id: []const u8) u32 {
+    return @truncate(Wyhash.hash(0, id));
 }
 
 /// Add the addresses and bundles of the transactions that an IRI command stores. Its response names nothing.
@@ -197,7 +214,7 @@ fn stringsIn(document: Document, value: *const Value) []const Value {
     return if (value.kind == .array) document.values[document.firstChild(value)..][0..value.count] else value[0..1];
 }
 
-fn argumentAt(document: Document, arguments: *const Value, path: policies.Path) ?*const Value {
+pub fn argumentAt(document: Document, arguments: *const Value, path: policies.Path) ?*const Value {
     var value = arguments;
     for (path.parts) |part| switch (value.kind) {
         .object => value = document.field(value, part.name) orelse for (part.synonyms) |name| {
@@ -239,7 +256,7 @@ pub const Result = union(enum) {
 };
 
 /// The block hash of a preconfirmed receipt, on most nodes.
-const zero_hash = "\"0x00000000000000000000000000000000";
+pub const zero_hash = "\"0x00000000000000000000000000000000";
 /// How much of a result is searched for its block.
 const block_search_bytes = 2048;
 
@@ -254,28 +271,36 @@ pub fn needsMore(context: Context, request: *const Request, body: []const u8) bo
 /// Write the result for each item of the request.
 pub fn readResponse(context: Context, request: *const Request, status: i64, body: []const u8, results: []Result) void {
     assert(results.len == request.count);
-    if (request.shape != .batch) return @memset(results, resultOfCall(context, status, body));
+    if (request.shape != .batch) return @memset(results, resultOfCall(context.policy, context.method(), status, body));
     if (status != ok_status or !std.mem.startsWith(u8, body, "[")) return @memset(results, .unknown);
     @memset(results, if (context.is_diverted) .unread else .unknown);
-    var at: usize = 0;
-    while (find(body, at, '{')) |start| {
-        at = start + (classify.endOfObject(body[start..]) orelse body.len - start);
-        const response = body[start..at];
-        const call = Wyhash.hash(0, callIdOf(response) orelse continue);
+    var responses: classify.Responses = .{ .batch = body };
+    while (responses.next()) |response| {
+        const call = hashOfCall(callIdOf(response) orelse continue);
         for (request.all(), results) |item, *result| {
-            if (item.call == call) result.* = resultOfRpc(context, status, response);
+            if (item.call != call) continue;
+            result.* = resultOfCall(context.policy, context.methodOf(request, item), status, response);
         }
     }
 }
 
-fn resultOfCall(context: Context, status: i64, body: []const u8) Result {
-    const is_rpc = context.policy.form == .jsonrpc;
+pub fn resultOfCall(
+    policy: *const policies.Policy,
+    called: ?*const policies.Method,
+    status: i64,
+    body: []const u8,
+) Result {
+    const is_rpc = policy.form == .jsonrpc;
     if (status != ok_status and !is_rpc) return if (status == not_found_status) .not_found else .unknown;
     // JSON-RPC 1.0 has errors under other statuses.
     if (status != ok_status and classify.readSingle(body).failure == null) return .unknown;
-    const method = context.method() orelse return .unknown;
-    for (method.not_found orelse &.{}) |phrase| if (hasPhrase(body, phrase)) return .not_found;
-    return if (is_rpc) resultOfRpc(context, status, body) else .found;
+    if (saysNotFound(called orelse return .unknown, body)) return .not_found;
+    return if (is_rpc) resultOfRpc(policy, status, body) else .found;
+}
+
+pub fn saysNotFound(method: *const policies.Method, body: []const u8) bool {
+    for (method.not_found orelse &.{}) |phrase| if (hasPhrase(body, phrase)) return true;
+    return false;
 }
 
 /// A `*` in the phrase stands for the text up to the next quote.
@@ -290,8 +315,8 @@ fn hasPhrase(body: []const u8, phrase: []const u8) bool {
     return false;
 }
 
-fn resultOfRpc(context: Context, status: i64, response: []const u8) Result {
-    const reading = classify.readCall(context.policy.errors, status, response);
+fn resultOfRpc(policy: *const policies.Policy, status: i64, response: []const u8) Result {
+    const reading = classify.readCall(policy.errors, status, response);
     if (reading.is_null or reading.class == .@"not-found") return .not_found;
     if (reading.outcome == .missing) return .no_block;
     if (reading.outcome != .ok or reading.needs_more) return .unknown;
@@ -307,7 +332,7 @@ fn resultOfRpc(context: Context, status: i64, response: []const u8) Result {
 }
 
 /// The source of a response's own `id`, which may follow its result.
-fn callIdOf(response: []const u8) ?[]const u8 {
+pub fn callIdOf(response: []const u8) ?[]const u8 {
     var at: usize = 1;
     while (at < response.len) switch (response[at]) {
         '{' => at += classify.endOfObject(response[at..]) orelse return null,

@@ -307,7 +307,8 @@ fn optionsOf(
         // Read-your-writes: only its own node is sure to know a client's pending transaction.
         if (writes.isWriter(pool, sessions.of(decision), now)) {
             options.accepts_pending = options.is_lookup and !is_pinned;
-            options.is_checked = options.accepts_pending;
+            // Another node's nonce replaces it only if that is greater.
+            options.is_checked = options.accepts_pending or (is_single and method.nonce and !is_pinned);
             return options;
         }
     }
@@ -575,7 +576,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const is_short = response.body.len <= max_null_bytes;
     // Nodes such as geth compress even the shortest response. Most calls need not have that inflated.
     const needs_text = ticket.fields.len > 0 or (is_short and options.dependsOnNull());
-    const text = if (needs_text) classify.decompressed(response.body, .start) else response.body;
+    const whole = if (needs_text) classify.decompressed(response.body, .start) else response.body;
+    // A batch of one call counts as that call.
+    const text = if (options.is_batch) whole else std.mem.trimStart(u8, whole, "[ \t\r\n");
     const may_be_null = is_short and std.mem.startsWith(u8, text, "{");
     const envelope: classify.Envelope = if (may_be_null) classify.readSingle(text) else .{};
     const is_null = envelope.is_null;

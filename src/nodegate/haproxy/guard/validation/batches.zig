@@ -60,7 +60,7 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
             split = true;
             continue;
         };
-        if (call.isBatchable() or (items.count == 1 and call.route == .node)) {
+        if (call.isBatchable()) {
             self.add(&totals, call);
         } else {
             split = true;

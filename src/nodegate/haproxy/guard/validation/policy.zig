@@ -92,9 +92,16 @@ pub const Method = struct {
     /// Its arguments may be given by name, where the policy allows that.
     takes_names: bool,
     null_is_missing: ?enum { always, @"known-block" },
+    /// A hundred of its results fit into HAProxy's buffer.
+    small: bool,
+    /// Its result at `pending` counts a client's transactions; see relay/routing/nonces.py.
+    nonce: bool,
     /// A signed transaction that may be sent to a second node; see `failover/transactions.zig`.
     resend: bool,
-    transaction_hash: ?enum { ethereum },
+    transaction_hash: ?enum { ethereum, bitcoin, cometbft },
+    transaction: ?Path,
+    /// The JSON text of its result, in which `{hash}` stands for that hash.
+    result_template: ?[]const u8,
     transaction_lookup: ?[]const u8,
     rates: Rates,
     batch: bool,
@@ -127,10 +134,9 @@ pub const Method = struct {
         return self.persist != null and self.height != null;
     }
 
-    /// True if a few of its results may fill HAProxy's buffer. Lookups of state, such as balances, are mostly small.
-    pub fn mayBeLarge(self: *const Method) bool {
-        const returns_item = self.isChainData() or (self.lookup and self.state == null);
-        return returns_item or std.mem.eql(u8, self.class, "heavy");
+    /// The argument that names the block or transaction which it reads.
+    pub fn blockArgument(self: *const Method) ?Path {
+        return self.state orelse self.blocks orelse self.receipts;
     }
 };
 pub const Header = struct {
@@ -316,6 +322,9 @@ const Reader = struct {
         .null_is_missing = null,
         .resend = false,
         .transaction_hash = null,
+        .transaction = null,
+        .small = false,
+        .nonce = false,
         .transaction_lookup = null,
         .jsonrpc_1 = false,
         .basic_auth = false,
@@ -425,6 +434,9 @@ const Reader = struct {
         }
         if (comptime T == Method and std.mem.eql(u8, name, "not_found")) {
             return self.options(self.require(value, name) catch return null);
+        }
+        if (comptime T == Method and std.mem.eql(u8, name, "result_template")) {
+            return try self.decodeHex(self.require(value, name) catch return null);
         }
         if (comptime T == Method and std.mem.eql(u8, name, "cached_for")) {
             if (try self.field(i64, value, "cache") == 0) return .nothing;

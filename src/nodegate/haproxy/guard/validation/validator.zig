@@ -82,7 +82,9 @@ pub const Call = struct {
 
     /// True if it may be sent to a node in a batch with other calls.
     pub fn isBatchable(self: Call) bool {
-        return self.method.batch and self.route == .node and !self.blocks.may_be_missing;
+        const is_pending_nonce = self.method.nonce and self.blocks.newest == blocks.pending;
+        const needs_own_checks = self.blocks.may_be_missing or self.may_have_gaps or is_pending_nonce;
+        return self.method.batch and self.route == .node and !needs_own_checks;
     }
 };
 
@@ -96,7 +98,7 @@ pub const Totals = struct {
     any_cached: bool = false,
     blocks: blocks.Blocks = .{},
     finalized: bool = false,
-    /// See `Method.mayBeLarge`.
+    /// Some call is not `Method.small`.
     may_be_large: bool = false,
     count: i64 = 0,
 
@@ -401,7 +403,7 @@ pub const Validator = struct {
         totals.any_cached = totals.any_cached or cached;
         totals.ms = @max(totals.ms, method.ms);
         totals.finalized = totals.finalized or call.finalized;
-        totals.may_be_large = totals.may_be_large or method.mayBeLarge();
+        totals.may_be_large = totals.may_be_large or !method.small;
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
         if (call.blocks.lane) |lane| {
             const needs_archive = totals.blocks.lane != null and eql(totals.blocks.lane.?, self.policy.archive_lane);

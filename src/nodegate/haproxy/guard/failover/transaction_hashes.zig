@@ -1,0 +1,158 @@
+//! The hashes of signed transactions, as their chains' nodes return them. Each is null for an unknown format. Pure.
+
+const std = @import("std");
+const Keccak256 = std.crypto.hash.sha3.Keccak256;
+const Sha256 = std.crypto.hash.sha2.Sha256;
+const base64 = std.base64.standard.Decoder;
+
+const digest_bytes = 32;
+const chunk_bytes = 512;
+
+pub const Buffer = ["0x".len + 2 * digest_bytes]u8;
+
+fn addHex(hasher: anytype, hex: []const u8) !void {
+    var buffer: [chunk_bytes]u8 = undefined;
+    var chunks = std.mem.window(u8, hex, 2 * chunk_bytes, 2 * chunk_bytes);
+    while (chunks.next()) |chunk| hasher.update(try std.fmt.hexToBytes(&buffer, chunk));
+}
+
+fn byteAt(hex: []const u8, index: usize) ?u8 {
+    if (hex.len < 2 * index + 2) return null;
+    var byte: [1]u8 = undefined;
+    _ = std.fmt.hexToBytes(&byte, hex[2 * index ..][0..2]) catch return null;
+    return byte[0];
+}
+
+fn asHex(digest: [digest_bytes]u8, case: std.fmt.Case, out: *Buffer) []const u8 {
+    out[0 .. 2 * digest_bytes].* = std.fmt.bytesToHex(digest, case);
+    return out[0 .. 2 * digest_bytes];
+}
+
+// ---- Ethereum
+
+const blob_type = 3;
+const last_known_type = 4;
+/// The first bytes of RLP lists: with up to 55 bytes, and longer ones.
+const short_list = 0xc0;
+const long_list = 0xf8;
+
+/// The hash of a transaction in hex (EIP-2718). Null for the types of other chains, which may be hashed differently.
+pub fn ethereum(text: []const u8, out: *Buffer) ?[]const u8 {
+    const hex = std.mem.cutPrefix(u8, text, "0x") orelse return null;
+    const first = byteAt(hex, 0) orelse return null;
+    if (first == 0 or (first > last_known_type and first < short_list)) return null;
+    var hasher: Keccak256 = .init(.{});
+    hasher.update(&.{first});
+    const rest = if (first == blob_type) withoutSidecar(hex[2..]) orelse return null else hex[2..];
+    addHex(&hasher, rest) catch return null;
+    var digest: [digest_bytes]u8 = undefined;
+    hasher.final(&digest);
+    out.* = ("0x" ++ std.fmt.bytesToHex(digest, .lower)).*;
+    return out;
+}
+
+/// A blob transaction is sent as a list of the transaction and its blobs (EIP-4844). Only the former is hashed.
+fn withoutSidecar(hex: []const u8) ?[]const u8 {
+    const outer = listAt(hex) orelse return null;
+    const items = hex[2 * outer.header_bytes ..];
+    const inner = listAt(items) orelse return hex;
+    return items[0 .. 2 * (inner.header_bytes + inner.content_bytes)];
+}
+
+const List = struct { header_bytes: usize, content_bytes: usize };
+
+/// The complete RLP list with which `hex` starts.
+fn listAt(hex: []const u8) ?List {
+    const first = byteAt(hex, 0) orelse return null;
+    if (first < short_list) return null;
+    var list: List = .{ .header_bytes = 1, .content_bytes = first - short_list };
+    if (first >= long_list) {
+        list = .{ .header_bytes = @as(usize, first - long_list) + 2, .content_bytes = 0 };
+        for (1..list.header_bytes) |index| {
+            const byte = byteAt(hex, index) orelse return null;
+            list.content_bytes = list.content_bytes *| 256 +| byte;
+        }
+    }
+    return if (list.header_bytes +| list.content_bytes <= hex.len / 2) list else null;
+}
+
+// ---- Bitcoin
+
+const version_bytes = 4;
+const lock_time_bytes = 4;
+const outpoint_bytes = 36;
+const sequence_bytes = 4;
+const amount_bytes = 8;
+/// It follows the version of a transaction that has witnesses (BIP 144). Other flags are those of other chains.
+const witness_flag = "0001";
+/// The first byte of a count that continues in 2, 4 or 8 bytes.
+const first_long_count = 0xfd;
+
+/// The txid of a transaction in hex, which does not cover its witnesses.
+pub fn bitcoin(hex: []const u8, out: *Buffer) ?[]const u8 {
+    var hasher: Sha256 = .init(.{});
+    const inputs = byteAt(hex, version_bytes) orelse return null;
+    if (inputs != 0) {
+        addHex(&hasher, hex) catch return null;
+    } else {
+        const rest = std.mem.cutPrefix(u8, hex[2 * version_bytes ..], witness_flag) orelse return null;
+        var fields: BitcoinFields = .{ .hex = rest };
+        fields.skipScripts(outpoint_bytes, sequence_bytes) orelse return null;
+        fields.skipScripts(amount_bytes, 0) orelse return null;
+        if (2 * (fields.at + lock_time_bytes) > rest.len) return null;
+        const parts = .{ hex[0 .. 2 * version_bytes], rest[0 .. 2 * fields.at], hex[hex.len - 2 * lock_time_bytes ..] };
+        inline for (parts) |part| addHex(&hasher, part) catch return null;
+    }
+    var digest: [digest_bytes]u8 = undefined;
+    Sha256.hash(&hasher.finalResult(), &digest, .{});
+    std.mem.reverse(u8, &digest);
+    return asHex(digest, .lower, out);
+}
+
+/// Reads a transaction's inputs and outputs. `at` is in bytes.
+const BitcoinFields = struct {
+    hex: []const u8,
+    at: usize = 0,
+
+    /// Skip a list whose items have a script, with this many bytes before and after it.
+    fn skipScripts(self: *BitcoinFields, before: usize, after: usize) ?void {
+        for (0..self.count() orelse return null) |_| {
+            self.at += before;
+            const script_bytes = self.count() orelse return null;
+            self.at += script_bytes + after;
+        }
+    }
+
+    /// Null if it is cut off, or larger than the transaction.
+    fn count(self: *BitcoinFields) ?usize {
+        const first = byteAt(self.hex, self.at) orelse return null;
+        self.at += 1;
+        if (first < first_long_count) return first;
+        const length = @as(usize, 2) << @intCast(first - first_long_count);
+        var number: u64 = 0;
+        for (0..length) |index| number = number << 8 | (byteAt(self.hex, self.at + length - 1 - index) orelse return null);
+        self.at += length;
+        return if (number <= self.hex.len) @intCast(number) else null;
+    }
+};
+
+// ---- CometBFT
+
+/// The hash of a transaction in base64. `text` is a JSON string's content, in which some libraries escape slashes.
+pub fn cometbft(text: []const u8, out: *Buffer) ?[]const u8 {
+    var hasher: Sha256 = .init(.{});
+    var chunk: [chunk_bytes]u8 = undefined;
+    var used: usize = 0;
+    for (text, 1..) |char, following| {
+        if (std.mem.startsWith(u8, text[following - 1 ..], "\\/")) continue;
+        chunk[used] = char;
+        used += 1;
+        if (used < chunk.len and following < text.len) continue;
+        var buffer: [chunk_bytes]u8 = undefined;
+        const decoded = buffer[0 .. base64.calcSizeForSlice(chunk[0..used]) catch return null];
+        base64.decode(decoded, chunk[0..used]) catch return null;
+        hasher.update(decoded);
+        used = 0;
+    }
+    return asHex(hasher.finalResult(), .upper, out);
+}
