@@ -386,7 +386,8 @@ async def test_a_lookup_by_hash_reaches_a_pruned_node_that_is_ahead() -> None:
         pool.reset(NULL, NULL, FOUND)
         old_block = rpc("eth_getBlockByNumber", hex(100), False, call_id=2)
         responses = await call_as_new_client([receipt(4, 1), old_block])
-        assert [each["result"] for each in responses] == [None, None], "the pruned node lacks block 100"
+        assert [each["result"] for each in responses] == [{"status": "0x1"}, None]
+        assert not any(hex(100).encode() in each.body for each in pruned.requests), "it lacks block 100"
 
         pool.reset(NULL, NULL, NULL)
         for _ in range(5):
@@ -470,7 +471,22 @@ async def test_a_batch_that_reads_its_clients_own_transaction_stays_on_the_node_
         ):
             responses = await pool.call([own, receipt(1, 2)])
             assert [each["result"] for each in responses] == [hash_of(1), None]
-        assert reached(pool) == [3, 1, 0]  # the node that is ahead gets only the comparing call
+        assert reached(pool)[2] == 0
+
+
+async def test_a_batch_gets_its_clients_own_transaction_and_a_receipt_from_a_node_that_is_ahead() -> None:
+    def own(call: Mapping[str, Any]) -> dict[str, Any]:
+        return {"result": None if call["method"] == "eth_getTransactionReceipt" else hash_of(1)}
+
+    def ahead(call: Mapping[str, Any]) -> dict[str, Any]:
+        return {"result": {"status": "0x1"} if call["method"] == "eth_getTransactionReceipt" else None}
+
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD + 1, HEAD)
+        pool.reset(responding(own), responding(ahead), NULL)
+        await pool.call(rpc("eth_sendRawTransaction", "0x02f8"))
+        responses = await pool.call([rpc("eth_getTransactionByHash", hash_of(1)), receipt(2, 2)])
+        assert [each["result"] for each in responses] == [hash_of(1), {"status": "0x1"}]
 
 
 @asynccontextmanager

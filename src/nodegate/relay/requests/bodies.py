@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import zlib
 from collections.abc import AsyncIterator, Mapping
 from enum import Enum, auto
 from functools import lru_cache
@@ -10,6 +11,7 @@ from http import HTTPStatus
 from typing import Self
 
 from msgspec import Struct
+from multidict import CIMultiDict
 
 from nodegate.relay.http.client import Reply
 from nodegate.relay.http.messages import Content
@@ -31,6 +33,10 @@ STREAM_BYTES = 6 * CHUNK_BYTES
 
 MAX_HELD_BYTES = 4 * 2**20
 """A response is held back up to this size, so that another node's can still replace it."""
+
+GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
+
+_FRAMING = frozenset({"content-encoding", "content-length"})
 
 _STREAM_TYPES = ("application/grpc", "text/event-stream")
 
@@ -158,6 +164,38 @@ async def chunks_of(text: Buffer) -> AsyncIterator[bytes]:
         if offset:
             await take_turn()
         yield bytes(text[offset : offset + CHUNK_BYTES])
+
+
+async def plain_chunks(response: HttpResponse, *, with_end: bool = False) -> AsyncIterator[bytes]:
+    """The whole body without its compression, and an empty chunk `with_end`. Raises OSError."""
+    inflater = zlib.decompressobj(GZIP_OR_ZLIB) if "content-encoding" in response.headers else None
+    async for received in _received_chunks(response):
+        if inflater is None:
+            yield received
+            continue
+        unread = received
+        try:
+            while chunk := inflater.decompress(unread, CHUNK_BYTES):
+                yield chunk
+                unread = inflater.unconsumed_tail
+                if unread:
+                    await take_turn()
+        except zlib.error as error:
+            raise ConnectionResetError("the compressed body is damaged") from error
+    if with_end:
+        yield b""
+
+
+async def _received_chunks(response: HttpResponse) -> AsyncIterator[bytes]:
+    async for chunk in chunks_of(response.body):
+        yield chunk
+    while response.rest is not None and (chunk := await response.rest.read(CHUNK_BYTES)):
+        yield chunk
+
+
+def without_framing(headers: Mapping[str, str]) -> CIMultiDict[str]:
+    """The headers for a body that has been decompressed and changed."""
+    return CIMultiDict(each for each in headers.items() if each[0].lower() not in _FRAMING)
 
 
 class BodyWriter:

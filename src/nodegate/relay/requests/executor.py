@@ -16,13 +16,29 @@ from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
-from multidict import CIMultiDict
 
 from nodegate.common.model import Heights
 from nodegate.common.model.call_stats import CallOutcome, RetryReason
-from nodegate.haproxy.contract.attempts import Advice, Attempt, format_advice, format_attempts
+from nodegate.haproxy.contract.attempts import (
+    Advice,
+    Attempt,
+    format_advice,
+    format_attempts,
+    parse_attempts,
+    parse_responder,
+)
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, DECISION, PICK, RESENT, RULE, TRIED, WAITED
+from nodegate.haproxy.contract.headers import (
+    ANSWERED,
+    CHARGED,
+    DECISION,
+    FILL,
+    PICK,
+    RESENT,
+    RULE,
+    TRIED,
+    WAITED,
+)
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.haproxy.guard import receipts
@@ -30,10 +46,24 @@ from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.billing import Bill, billed_only
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields
-from nodegate.relay.jsonrpc import json_field
+from nodegate.relay.jsonrpc import join_batch, json_field
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.acceptance import Rejection, Spent, rejection_of
-from nodegate.relay.requests.bodies import MAX_HELD_BYTES, HttpResponse, Read, hold_back, receive
+from nodegate.relay.requests.batch_calls import (
+    BatchCalls,
+    checked_bytes,
+    decision_for_part,
+    has_retried_calls,
+)
+from nodegate.relay.requests.bodies import (
+    GZIP_OR_ZLIB,
+    MAX_HELD_BYTES,
+    HttpResponse,
+    Read,
+    hold_back,
+    receive,
+    without_framing,
+)
 from nodegate.relay.requests.fill import filled
 from nodegate.relay.requests.gaps import FAILURE, Gaps, gaps_of_error, gaps_of_result
 from nodegate.relay.requests.ranges import ending_at
@@ -43,14 +73,13 @@ NO_ADVICE = Advice()
 
 _NO_BLOCK = "block-unavailable"
 
-_OF_BODY = frozenset({"content-encoding", "content-length"})
-
-_GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
+_NOT_FOR_PARTS = frozenset({CHARGED, FILL, TRIED, "accept-encoding"})
 
 
 class Job(Struct, frozen=True, kw_only=True):
     """A request for HAProxy, which validates it unless it has a `decision`. With `reuse`, its first attempt may take an
-    idle connection. `waited_ms` is how long the client's request has waited for nodes before this job."""
+    idle connection. `waited_ms` is how long the client's request has waited for nodes before this job. One that
+    `is_part` repeats some calls of another job's batch."""
 
     method: str = "POST"
     target: str
@@ -60,6 +89,7 @@ class Job(Struct, frozen=True, kw_only=True):
     read: Read = Read.FIRST_CHUNK
     reuse: bool = False
     waited_ms: int = 0
+    is_part: bool = False
 
 
 class Results(NamedTuple):
@@ -160,6 +190,8 @@ class Executor:
                     last.close()
             if best.response and best.gaps:
                 await self._fill(first_job, best.response)
+            if best.response and is_array(job.body):
+                return await self._with_repeated_calls(first_job, best.response, lambda: clock() - started)
         except BaseException:
             best.close()
             raise
@@ -187,7 +219,7 @@ class Executor:
             )
         is_unbuffered = len(job.body) > MAX_BUFFERED_BODY_BYTES
         gaps = self._gaps(job, response)
-        fault = gaps.reason if gaps else self._late_fault(job, response)
+        fault = gaps.reason if gaps else None
         rejection = rejection_of(reply.status, reply.headers, fault, is_unbuffered=is_unbuffered)
         if TRIED in reply.headers and RULE in reply.headers and reply.headers.get("content-length") == "0":
             return _Outcome(None, rejection)  # only the lane's report of a lost connection
@@ -224,35 +256,64 @@ class Executor:
             rules.fill, json_field(job.body, "params"), _text_of(response), partial(self._fetch, job)
         ):
             response.body = text
-            response.headers = CIMultiDict(
-                each for each in response.headers.items() if each[0].lower() not in _OF_BODY
-            )
+            response.headers = without_framing(response.headers)
 
     async def _fetch(self, job: Job, body: bytes) -> bytes | None:
         """The response to another call for the job's client; None if the gateway refuses it, or there is none."""
         fields = [field for field in job.fields if field[0] not in {CHARGED, RESENT, TRIED}]
-        call = Job(
-            target=job.target,
-            fields=[*fields, (CHARGED, receipts.CHARGED)],
-            body=body,
-            read=Read.WHOLE,
-            waited_ms=self.waited_ms,
-        )
-        with suppress(OSError, OverBudget), Bill(self._bill.pool) as bill:
-            executor = Executor(self._gateway, self._reservation, bill, self._guard, self._results)
-            with await executor.run(call) as response:
-                return None if RULE in response.headers else _text_of(response)
-        return None
+        call = Job(target=job.target, fields=fields, body=body, read=Read.WHOLE, waited_ms=self.waited_ms)
+        if (response := await self._run_free(call)) is None:
+            return None
+        with response:
+            return None if RULE in response.headers else _text_of(response)
 
-    def _late_fault(self, job: Job, response: HttpResponse) -> RetryReason | None:
-        """A node's fault in the response to a batch, if that is too long for its lane to have seen all of it."""
-        if response.rest is not None or not is_array(job.body) or ANSWERED not in response.headers:
-            return None
-        text = _text_of(response)
-        if len(text) <= INSPECTED_BYTES or b'"error"' not in text or (guard := self._guard()) is None:
-            return None
-        outcome = guard.classify(response.status, text).outcome
-        return RetryReason(outcome) if outcome.is_fault else None
+    async def _with_repeated_calls(
+        self, job: Job, response: HttpResponse, elapsed: Callable[[], float]
+    ) -> HttpResponse:
+        """The response to a batch, in which each call has the outcome that it would have alone."""
+        decision = job.decision or decision_in(self._lanes_decision)
+        guard = self._guard()
+        if not (guard and decision and (allowed := decision.allowed) and allowed.idempotent):
+            return response
+        if ANSWERED not in response.headers or RULE in response.headers:  # it is not a node's
+            return response
+
+        fields = [field for field in job.fields if field[0].lower() not in _NOT_FOR_PARTS]
+        server = parse_responder(response.headers[ANSWERED]).server
+
+        async def send(calls: Sequence[bytes], fault: RetryReason | None) -> HttpResponse | None:
+            if elapsed() >= allowed.timeout_ms / 1000:
+                return None
+            tried = tried_header([Attempt(server, fault)] if fault else [], NO_ADVICE)
+            part = Job(
+                target=job.target,
+                fields=[*fields, *tried.items()],
+                body=join_batch(calls),
+                decision=decision_for_part(decision, len(calls)),
+                waited_ms=self.waited_ms,
+                is_part=True,
+            )
+            return await self._run_free(part)
+
+        attempts = parse_attempts(response.headers.get(TRIED) or response.headers[ANSWERED])
+        calls = BatchCalls(
+            job.body,
+            guard,
+            send,
+            self._reservation,
+            checked_bytes=checked_bytes(job.body, allowed, attempts),
+            one_by_one=job.is_part or has_retried_calls(attempts),
+        )
+        return await calls.completed(response)
+
+    async def _run_free(self, job: Job) -> HttpResponse | None:
+        """Run a further job for the same client, which is not billed. None if there is no response."""
+        free = replace(job, fields=[*job.fields, (CHARGED, receipts.CHARGED)])
+        with suppress(OSError, OverBudget), Bill(self._bill.pool) as bill:
+            return await Executor(self._gateway, self._reservation, bill, self._guard, self._results).run(
+                free
+            )
+        return None
 
     def _repeat(self, job: Job, rejection: Rejection, spent: Spent) -> Job | None:
         """The job for the next attempt; None if the request must not be sent again."""
@@ -312,6 +373,6 @@ def _text_of(response: HttpResponse) -> bytes:
 def inflated(body: bytes | bytearray, max_bytes: int) -> bytes:
     """The beginning of a compressed body; empty if the format is unknown or damaged."""
     try:
-        return zlib.decompressobj(_GZIP_OR_ZLIB).decompress(body, max_bytes)
+        return zlib.decompressobj(GZIP_OR_ZLIB).decompress(body, max_bytes)
     except zlib.error:
         return b""

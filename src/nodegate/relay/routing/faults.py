@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Attempt
 from nodegate.haproxy.contract.referrals import Flag
+from nodegate.relay.requests.batch_calls import has_retried_calls
 from nodegate.relay.routing.case import Case
 from nodegate.relay.routing.record import Node
 
@@ -78,6 +79,14 @@ def is_worth_waiting(case: Case, fault: RetryReason) -> bool:
     if fault is RetryReason.MISSING:
         return False
     return may_retry(case, fault) and bool(_others(case, may_return=fault not in BLAMELESS))
+
+
+def may_hide_results(case: Case) -> bool:
+    """True for a batch that HAProxy has retried, but whose last node may fail other calls than the earlier ones did."""
+    is_in_lane = not case.referral.has_executor and not case.referral.referred
+    return (
+        is_in_lane and case.decision.is_batch and case.referral.is_whole and has_retried_calls(case.attempts)
+    )
 
 
 def has_refused(case: Case, server: str) -> bool:

@@ -1,7 +1,10 @@
 """Policy: what a node has not found, the highest one may have. See `compare_heads` in the policy.
 
 A page of events or a list of coins names no height, so the guard cannot know that its node is ahead. And on a chain with
-several blocks a second, the probes' heights are too old to tell."""
+several blocks a second, the probes' heights are too old to tell.
+
+For example, Bitcoin node A announces a block over ZeroMQ, and the client asks for it at node B, which returns "Block not found".
+The relay asks all nodes for their heads. A is one block higher than the others, so it gets the call."""
 
 from __future__ import annotations
 

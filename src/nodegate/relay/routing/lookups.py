@@ -1,4 +1,8 @@
-"""Policy: what one node has not found, another one may have. `guard/failover/sightings.zig` names those nodes."""
+"""Policy: what one node has not found, another one may have. `guard/failover/sightings.zig` names those nodes.
+
+For example, a shop asks node A for a receipt that a wallet has just got from node B, and A returns `null`. The guard knows that
+B has returned this receipt, so the call goes there. If A returns the transaction as pending instead, that is a usable result.
+It is replaced only if B has the transaction in a block."""
 
 from __future__ import annotations
 
@@ -111,10 +115,10 @@ async def _replace_if_better(case: Case, node: Node) -> Instruction | None:
 
 
 def _is_better(case: Case, response: Response) -> bool:
-    """True if it lacks nothing that the present response has, and has something more."""
+    """True if it has something more than the present response. What its node lacks of a batch, the executor has added."""
     own = case.referral.grades
     grades = response.headers.get(GRADES, own)
-    if not steps.is_result(response) or grades == own or any(map(str.__lt__, grades, own)):
+    if not steps.is_result(response) or not any(map(str.__gt__, grades, own)):
         return False
     # A pruned node may return an empty list for what it lacks.
     counts = ((len(sign.findall(text)) for text in (response.start, case.text)) for sign in _SIGNS_OF_PRUNING)

@@ -76,6 +76,15 @@ async def take(case: Case, step: Step) -> Instruction:
     return deliver(case, step, response)
 
 
+async def hand_over(case: Case, reason: RetryReason) -> Instruction | None:
+    """Have an executor fetch the present response to a batch again, and repeat its failed calls one by one."""
+    case.discard(reason)
+    response = await execute(case, Advice(case.referral.server))
+    return (
+        _respond(case, response) if response and response.body is not None and is_result(response) else None
+    )
+
+
 def deliver(case: Case, step: Step, response: Response | None) -> Instruction:
     """Replace the present response, which is already discarded, with this one from the executor."""
     if response and response.body is not None:
