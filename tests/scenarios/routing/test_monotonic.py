@@ -29,7 +29,7 @@ from nodegate.relay.routing.gateway import HaproxyGateway
 from support import until
 from support.dataplane.dataplane_support import Answer, CutOff, Node, Request, Response, drained, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
-from support.dataplane.rpc_nodes import MISSING, encoded, gzipped, rpc
+from support.dataplane.rpc_nodes import MISSING, encoded, gzipped, responding, rpc
 
 pytestmark = pytest.mark.scenario
 
@@ -1251,3 +1251,40 @@ async def test_the_parts_of_a_split_batch_share_one_budget_of_waiting(
         responses = (await pool.rig.ask(encoded(calls))).json
     assert all("block 6 is not available" in each["error"]["message"] for each in responses)
     assert 0 < sum(pauses) <= 0.51 * MAX_CONCURRENT_PARTS
+
+
+@pytest.mark.parametrize("form", ["alone", "batch of one", "batch", "websocket"])
+@pytest.mark.parametrize(
+    ("own_nonce", "expected"), [("0x7", "0x8"), ("0x9", "0x9")], ids=["mined", "pending"]
+)
+async def test_a_pending_nonce_counts_the_clients_block_and_its_own_transactions(
+    form: str, own_nonce: str, expected: str
+) -> None:
+    def with_nonce(chain: Chain, nonce: str) -> Answer:
+        def respond(request: Request) -> bytes:
+            if b"pending" not in request.body:
+                return chain.respond(request)
+            return responding({"result": nonce})(request)
+
+        return respond
+
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await pool.read("eth_sendRawTransaction", "0x02f8")
+        pool.other.height = 7
+        await pool.probe()
+        assert await pool.read("eth_getBlockByNumber", "0x7", False) is not None
+        pool.own_node.answer = with_nonce(pool.own, own_nonce)
+        pool.other_node.answer = with_nonce(pool.other, "0x8")
+        call = rpc("eth_getTransactionCount", ADDRESS, "pending")
+        if form == "websocket":
+            async with aiohttp.ClientSession(headers={"X-Forwarded-For": "192.0.2.1"}) as session:
+                socket = await session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}")
+                await socket.send_json(call)
+                response = await socket.receive_json()
+        elif form == "alone":
+            response = (await pool.rig.ask(encoded(call))).json
+        else:
+            others = [rpc(*CALL, call_id=2)] if form == "batch" else []
+            response = (await pool.rig.ask(encoded([call, *others]))).json[0]
+        assert response["result"] == expected

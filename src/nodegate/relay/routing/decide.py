@@ -20,6 +20,7 @@ from nodegate.relay.routing import (
     history,
     logs,
     lookups,
+    nonces,
     selection,
     steps,
 )
@@ -71,6 +72,8 @@ async def _after_fault(case: Case) -> Instruction | None:
         return await steps.take(case, Step(fault, Advice(node.server)))
     if faults.is_worth_waiting(case, fault):
         return await steps.take(case, Step(fault))
+    if faults.may_hide_results(case):
+        return await steps.hand_over(case, fault)
     return await history.await_history(case) if fault is RetryReason.PRUNED else None
 
 
@@ -86,7 +89,8 @@ async def _after_lookup(case: Case) -> Instruction | None:
         is_first_miss = all(each.reason is not RetryReason.BEHIND for each in case.attempts)
         if is_first_miss and (instruction := await _ask_highest(case)):
             return await history.after_retry(case, instruction)
-        if not is_first_miss and referral.may_be_old and heads.covers_pool(case):
+        is_settled = not is_first_miss and heads.covers_pool(case) and not referral.lacks_old_item
+        if is_settled and referral.may_be_old:
             return None
     if instruction := await history.find_old_item(case):
         return instruction
@@ -132,6 +136,8 @@ async def _after_older(case: Case) -> Instruction:
         return (
             Instruction(action=Action.DEFER) if referral.is_hurried else steps.refuse(floors.no_floor(case))
         )
+    if nonces.is_pending_nonce(case):
+        return await nonces.take_greater(case, node.server)
     # A node that has not found more than the first one is not asked for the item again.
     is_search = (
         any(each.reason is RetryReason.BEHIND for each in case.attempts) and node.server != referral.server
