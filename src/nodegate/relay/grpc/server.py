@@ -6,13 +6,11 @@ import asyncio
 import base64
 import binascii
 import re
-import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Self
 
-import h11
 from aiohttp import web
 
 from nodegate.common.errors import Malformed
@@ -33,6 +31,8 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, repeated
 from nodegate.relay.billing import Bill
+from nodegate.relay.http.client import Reply, StreamClient
+from nodegate.relay.http.messages import decode, encode
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
 
@@ -48,8 +48,6 @@ MAX_BASE64_PADDING = 2000
 """Padding characters in a request. Each padded part is decoded by itself, and clients send one or two."""
 
 _CHUNK_BYTES = 16_384
-_MAX_HEAD_BYTES = 131_072
-"""Limit for headers, and for trailers."""
 
 NODE_LOST = ((b"grpc-status", b"14"), (b"grpc-message", b"the node has ended the call, call again"))
 """The status of a call whose node is gone: UNAVAILABLE, which clients retry."""
@@ -72,7 +70,7 @@ _DROPPED_RESPONSE_HEADERS = frozenset(
 
 
 class Upstream:
-    """One call to HAProxy's listener at `socket_path`, as a context manager. `reservation` covers the response,
+    """One call through a `client` of HAProxy, as a context manager. `reservation` covers the response,
     and `bill` gets its receipt.
 
     `part` is the current message with its prefix, empty after the last one; `trailers` are valid from then on. Messages are
@@ -80,14 +78,11 @@ class Upstream:
     or for the memory budget, comes in several parts: `remaining` is the number of its bytes after `part`.
     """
 
-    def __init__(self, socket_path: str, reservation: Reservation, bill: Bill) -> None:
-        self.socket_path = socket_path
+    def __init__(self, client: StreamClient, reservation: Reservation, bill: Bill) -> None:
+        self.client = client
         self._bill = bill
         self._reservation = reservation
-        self._http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_MAX_HEAD_BYTES)
-        # Not an asyncio stream: after a failed write that discards the response, and HAProxy refuses calls without reading them.
-        self._socket = socket.socket(socket.AF_UNIX)
-        self._socket.setblocking(False)
+        self._reply: Reply | None = None
         self._buffer = bytearray()
         self._has_messages = False
         self.part = bytearray()
@@ -103,30 +98,20 @@ class Upstream:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._socket.close()
+        if self._reply is not None:
+            self._reply.content.abandon()
         self._reservation.release()
 
     async def start(self, path: str, headers: Pairs, body: bytes) -> None:
         """Send the request, and read the response up to its first `part`. Failures show in `trailers`."""
-        length = (b"content-length", b"%d" % len(body))
-        request = self._http.send(h11.Request(method="POST", target=path, headers=[*headers, length]))
+        fields = [(decode(name), decode(value)) for name, value in headers]
         try:
-            await asyncio.get_running_loop().sock_connect(self._socket, self.socket_path)
+            self._reply = await self.client.request("POST", path, fields, body, reuse=False)
         except OSError:
             return
-        sending = asyncio.create_task(self._send(request, body))
-        try:
-            if isinstance(head := await self._next(), h11.Response):
-                self._read_head(head)
-                await self.advance()
-                self._has_messages = bool(self.part)
-        finally:
-            sending.cancel()
-            await asyncio.wait([sending])
-
-    def abort(self) -> None:
-        with suppress(OSError):  # not connected
-            self._socket.shutdown(socket.SHUT_RDWR)
+        self._read_head(self._reply)
+        await self.advance()
+        self._has_messages = bool(self.part)
 
     @property
     def status(self) -> bytes | None:
@@ -152,58 +137,44 @@ class Upstream:
         elif (self._buffer or self.remaining) and dict(self.trailers).get(b"grpc-status") == b"0":
             self.trailers = NODE_LOST  # a truncated message is no success
 
-    async def _send(self, *parts: bytes) -> None:
-        with suppress(OSError):
-            for part in parts:
-                await asyncio.get_running_loop().sock_sendall(self._socket, part)
-
     async def _fill(self, size: int) -> bool:
         """Buffer at least `size` bytes. Returns False if the response ends before."""
-        while len(self._buffer) < size and (data := await self._data()):
-            self._buffer += data
+        if self._reply is None:
+            return False
+        content = self._reply.content
+        with suppress(ConnectionError):
+            while len(self._buffer) < size and await content.read_into(self._buffer, _CHUNK_BYTES):
+                pass
+        if content.at_eof() and content.trailers:
+            self._read_trailers(_pairs(content.trailers))
         return len(self._buffer) >= size
 
-    def _read_head(self, head: h11.Response) -> None:
-        received = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+    def _read_head(self, head: Reply) -> None:
+        received = head.headers
         if receipt := received.get(CHARGED):
             self._bill.add(receipt)
-            self._bill.check(head.status_code, received)
-        self.account = compat.value_of(received, ACCOUNT).encode("latin-1")
+            self._bill.check(head.status, received)
+        self.account = encode(compat.value_of(received, ACCOUNT))
         self.max_streams = int(compat.value_of(received, SUBSCRIPTION_LIMIT) or 0)
-        headers = [(name, value) for name, value in head.headers if name not in _DROPPED_RESPONSE_HEADERS]
+        headers = [pair for pair in _pairs(received) if pair[0] not in _DROPPED_RESPONSE_HEADERS]
         self.headers = [pair for pair in headers if not pair[0].startswith(b"grpc-")]
         status = [pair for pair in headers if pair[0].startswith(b"grpc-")]
-        if head.status_code != 200:
-            code = GRPC_CODES.get(head.status_code, 2)
-            status = [(b"grpc-status", b"%d" % code), (b"grpc-message", b"HTTP status %d" % head.status_code)]
+        if head.status != 200:
+            code = GRPC_CODES.get(head.status, 2)
+            status = [(b"grpc-status", b"%d" % code), (b"grpc-message", b"HTTP status %d" % head.status)]
         if b"grpc-status" in dict(status):
             self.trailers = status
         else:
             self.headers += status
 
-    async def _data(self) -> bytes:
-        """The next chunk of the body; empty at the end."""
-        if self._http.their_state is not h11.SEND_BODY:
-            return b""
-        event = await self._next()
-        if isinstance(event, h11.EndOfMessage) and event.headers:
-            # A third party's trailers are not screened, and become headers in a response without messages.
-            is_screened = NO_SNIFFING in self.headers
-            self.trailers = [pair for pair in event.headers if not is_screened or pair[0] in _STATUS_TRAILERS]
-        return bytes(event.data) if isinstance(event, h11.Data) else b""
+    def _read_trailers(self, trailers: Pairs) -> None:
+        # A third party's trailers are not screened, and become headers in a response without messages.
+        is_screened = NO_SNIFFING in self.headers
+        self.trailers = [pair for pair in trailers if not is_screened or pair[0] in _STATUS_TRAILERS]
 
-    async def _next(self) -> object:
-        """The next h11 event; None if the response is cut off."""
-        with suppress(OSError, h11.RemoteProtocolError):
-            while True:
-                event = self._http.next_event()
-                if event is h11.NEED_DATA:
-                    self._http.receive_data(
-                        await asyncio.get_running_loop().sock_recv(self._socket, _CHUNK_BYTES)
-                    )
-                elif not isinstance(event, h11.InformationalResponse):
-                    return event
-        return None
+
+def _pairs(fields: Mapping[str, str]) -> Pairs:
+    return [(encode(name.lower()), encode(value)) for name, value in fields.items()]
 
 
 WEB = "application/grpc-web"
@@ -239,7 +210,10 @@ _DROPPED_REQUEST_HEADERS = frozenset(
 
 class GrpcProxy:
     def __init__(self, paths: Paths, budget: MemoryBudget) -> None:
-        self._socket_paths = {STREAM: str(paths.grpc_streams_socket), CALL: str(paths.grpc_socket)}
+        self._clients = {
+            STREAM: StreamClient(paths.grpc_streams_socket),
+            CALL: StreamClient(paths.grpc_socket),
+        }
         self._budget = budget
         self._open: set[Upstream] = set()
 
@@ -293,7 +267,7 @@ class GrpcProxy:
 
     def _upstream(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream:
         upstream = stack.enter_context(
-            Upstream(self._socket_paths[request.headers[GRPC]], self._reserve(request), bill)
+            Upstream(self._clients[request.headers[GRPC]], self._reserve(request), bill)
         )
         self._open.add(upstream)
         stack.callback(self._open.discard, upstream)
@@ -303,23 +277,21 @@ class GrpcProxy:
         """The number of requested items that the node lacks; 0 if the call failed for another reason."""
         if upstream.status not in _SUCCESS:
             return sum(upstream.status == b"%d" % code for code in MISSING)
-        if upstream.socket_path != self._socket_paths[CALL] or upstream.remaining:
+        if upstream.client is not self._clients[CALL] or upstream.remaining:
             return 0
         return count_not_found(bytes(upstream.part[GRPC_PREFIX_BYTES:]))
 
     def _has_too_many(self, new: Upstream) -> bool:
         """True if a new stream takes its client over the limit."""
-        if new.socket_path != self._socket_paths[STREAM] or not new.account or new.status is not None:
+        if new.client is not self._clients[STREAM] or not new.account or new.status is not None:
             return False
-        streams = (
-            each for each in self._open if each.socket_path == new.socket_path and each.account == new.account
-        )
+        streams = (each for each in self._open if each.client is new.client and each.account == new.account)
         return sum(each.status is None for each in streams) > new.max_streams
 
     def close(self) -> None:
         """End all calls, with a status that makes clients retry."""
-        for upstream in self._open:
-            upstream.abort()
+        for client in self._clients.values():
+            client.close()
 
 
 def trailer_frame(trailers: Pairs) -> bytes:

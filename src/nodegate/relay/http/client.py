@@ -27,6 +27,9 @@ from nodegate.relay.http.messages import (
 
 MAX_IDLE_CONNECTIONS = 64
 
+STREAM_READ_BYTES = 16_384
+"""What a `StreamClient` reads at a time. Other connections read up to 256 kB."""
+
 IDLE_CHECK_INTERVAL = 1.0
 """Seconds. A connection is closed once it has been idle for a whole interval: long before HAProxy would close it, and
 soon enough for an old worker to exit after a reload."""
@@ -52,6 +55,8 @@ class Reply:
 class Client:
     """For the frontend at `socket`. It has no timeouts: HAProxy enforces them."""
 
+    _OWN_HEADERS: Fields = ((POOLED, "1"),)
+
     def __init__(self, socket: Path) -> None:
         self._socket = str(socket)
         self._connections: set[_Connection] = set()
@@ -71,7 +76,7 @@ class Client:
 
         With `reuse` it may take an idle connection. If that closes, the request fails and may or may not have reached
         a node, so it is never sent again from here."""
-        fields = [*headers, (POOLED, "1")]
+        fields = [*headers, *self._OWN_HEADERS]
         if body or method not in {"GET", "HEAD"}:
             fields.append(("content-length", str(len(body))))
         head = encode_head(f"{method} {target} HTTP/1.1", fields)
@@ -80,8 +85,11 @@ class Client:
             if not _is_refused_by_old_worker(reply):
                 return reply
         loop = asyncio.get_running_loop()
-        _, connection = await loop.create_unix_connection(lambda: _Connection(self), self._socket)
+        _, connection = await loop.create_unix_connection(self._new_connection, self._socket)
         return await connection.exchange(head, body)
+
+    def _new_connection(self) -> _Connection:
+        return _Connection(self)
 
     def _take_idle(self) -> _Connection | None:
         while self._idle:
@@ -111,6 +119,18 @@ class Client:
             self._timer = asyncio.get_running_loop().call_later(IDLE_CHECK_INTERVAL, self._close_unused)
 
 
+class StreamClient(Client):
+    """For thousands of responses whose readers may stall: each has a connection of its own, which buffers little."""
+
+    _OWN_HEADERS = ()
+
+    def _new_connection(self) -> _Connection:
+        return _StreamConnection(self)
+
+    def _release(self, connection: _Connection) -> None:
+        connection.transport.close()
+
+
 def _is_refused_by_old_worker(reply: Reply) -> bool:
     """After a reload, the old worker refuses requests on kept-alive connections, before it counts or forwards them."""
     return (
@@ -121,7 +141,7 @@ def _is_refused_by_old_worker(reply: Reply) -> bool:
     )
 
 
-class _Connection(asyncio.Protocol):
+class _Connection(asyncio.BaseProtocol):
     """Carries one request at a time. The `on_` methods are the parser's callbacks."""
 
     transport: asyncio.Transport
@@ -231,3 +251,15 @@ class _Connection(asyncio.Protocol):
             self._client._release(self)
         else:
             self.transport.abort()
+
+
+class _StreamConnection(_Connection, asyncio.BufferedProtocol):
+    """uvloop reads into a protocol's buffer only if that is no `asyncio.Protocol`."""
+
+    _BUFFER = memoryview(bytearray(STREAM_READ_BYTES))  # shared, because each read is copied at once
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._BUFFER
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self.data_received(bytes(self._BUFFER[:nbytes]))

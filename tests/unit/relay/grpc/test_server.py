@@ -30,6 +30,7 @@ from nodegate.relay.grpc.server import (
     decode_base64,
     trailer_frame,
 )
+from nodegate.relay.http.client import StreamClient
 from nodegate.relay.memory import uploads
 from nodegate.relay.memory.budget import MemoryBudget
 from support import remove_folder, until
@@ -108,6 +109,14 @@ async def haproxy() -> AsyncIterator[Haproxy]:
         await until(lambda: haproxy.budget.used == 0, what="all memory is released")
         await service.shutdown(0)
     await remove_folder(paths.directory)
+
+
+async def test_a_stream_whose_reader_stalls_buffers_no_more_than_it_is_charged(haproxy: Haproxy) -> None:
+    haproxy.answers = [answer(bytes(2**20))]
+    client = StreamClient(haproxy.paths.grpc_streams_socket)
+    with await client.request("POST", "/p.S/M", [("host", "x")], b"", reuse=False) as reply:
+        await until(lambda: reply.content._paused)
+        assert len(await reply.content.readany()) <= CALL_BYTES
 
 
 @pytest.mark.parametrize("kind", [WEB, TEXT])
