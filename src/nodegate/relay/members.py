@@ -1,8 +1,8 @@
-"""What the daemon publishes for the relay about a pool's nodes: whom to trust, and which have more than others."""
+"""What the daemon publishes for the relay about a pool's nodes: which serve, whom to trust, and which have more than others."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 import msgspec
@@ -22,12 +22,17 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
     spares_calls: bool = False
     holdings: dict[str, Holdings] = {}
 
+    def first_tier(self, nodes: Collection[str]) -> list[str]:
+        """Those of the `nodes` that are in service, sorted. Nodes on standby count only if there are no others."""
+        serving = self.servers.keys() & nodes
+        return sorted(serving - self.backups or serving)
+
     def node_of(self, server: str) -> str:
         """The id of the node that has this name in HAProxy; "" if it is not in service."""
         return next((node for node, name in self.servers.items() if name == server), "")
 
 
-_WITHOUT_THIRD_PARTIES = Members()
+_UNKNOWN = Members()
 
 
 class MembersFile:
@@ -47,4 +52,4 @@ class MembersFile:
                 self._version = version
         except (OSError, ValueError):
             pass
-        return self._pools.get(pool, _WITHOUT_THIRD_PARTIES)
+        return self._pools.get(pool, _UNKNOWN)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -17,9 +17,11 @@ from nodegate.common.documents import parse
 from nodegate.common.model import Change, ChangeKind, Plan, Routing
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.model.trust import Trust
+from nodegate.common.systemfile.private import write_private
 from nodegate.core.policy.active import PolicyApplied
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.config import build
+from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.contract.paths import Paths
@@ -72,6 +74,7 @@ class PolicyRig(Rig):
         self.kind = kind
         self.main_traffic = adapters()[kind].traffic
         self.asked = 0
+        self._trust = Trust()
         self._service = AsyncExitStack()
         self._patches = ExitStack()
         self._toml = f'kind = "{kind}"\n{toml}'
@@ -97,11 +100,22 @@ class PolicyRig(Rig):
         chosen = frozenset(servers.keys() - owners.keys())
         self.main_traffic = replace(self.main_traffic, third_parties=True, chosen_nodes=chosen)
         await self.pass_()
-        trust = Trust(trusted=chosen, owners=owners, voters=frozenset(owners))
-        self.driver.paths.members.write_bytes(
-            msgspec.json.encode({"main": Members(trust=trust, servers=servers)})
-        )
-        await self.driver.set_trust({"main": trust}, (await self.driver.running()).routing)
+        self._trust = Trust(trusted=chosen, owners=owners, voters=frozenset(owners))
+        self._publish(Members(trust=self._trust, servers=servers))
+        await self.driver.set_trust({"main": self._trust}, (await self.driver.running()).routing)
+
+    async def apply(self, changes: Iterable[Change], static: StaticConfig | None = None) -> tuple[str, ...]:
+        """Also publishes the nodes in service for the relay, as the daemon does."""
+        if not self._trust.owners:
+            serving = [each for each in self.wanted.values() if each.backend == "pool_main" and each.is_up]
+            servers = {each.name: server_name(each) for each in serving}
+            self._publish(
+                Members(servers=servers, backups=frozenset(each.name for each in serving if each.backup))
+            )
+        return await super().apply(changes, static)
+
+    def _publish(self, members: Members) -> None:
+        write_private(self.driver.paths.members, msgspec.json.encode({"main": members}))
 
     async def stop_relay(self) -> None:
         await self._service.aclose()

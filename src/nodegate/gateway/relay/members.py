@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
 import msgspec
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Node, Routing, by_pool
+from nodegate.common.model import Node, Routing, Server, by_pool
 from nodegate.common.model.lanes import Lanes, backend_name
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.facts import ReconcileFacts
@@ -19,25 +19,9 @@ from nodegate.relay.members import Members
 
 
 def members_of(facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> dict[str, Members]:
-    with_providers = {node.pool for node in facts.inventory.nodes if node.is_provider}
-    candidates = by_pool(node for node in facts.inventory.nodes if node.pool in with_providers)
     pools = {
-        pool: Members(spares_calls=True)
-        for pool, nodes in candidates.items()
-        if _serve_only_providers(nodes, routing) and not facts.settings.pool(pool).check_log_index
+        pool: _members(pool, nodes, facts, routing) for pool, nodes in by_pool(facts.inventory.nodes).items()
     }
-    for pool, view in facts.health.pools.items():
-        trust = view.trust
-        if trust.owners:
-            # A safety check may keep a stalled node in service, but it must not be followed or believed.
-            names = trust.owners.keys() if view.by_owners else trust.owners.keys() | trust.trusted
-            servers = (routing.servers.get((backend_name(pool), name)) for name in names)
-            serving = [each for each in servers if each and each.is_up]
-            pools[pool] = Members(
-                trust=trust,
-                servers={each.name: server_name(each) for each in serving},
-                backups=frozenset(each.name for each in serving if each.backup),
-            )
     for pool, holdings in holdings_of_pools(facts, lanes, routing).items():
         by_server = {
             server_name(routing.servers[backend_name(pool), node]): own for node, own in holdings.items()
@@ -46,7 +30,34 @@ def members_of(facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> dict[st
     return pools
 
 
-def _serve_only_providers(nodes: Iterable[Node], routing: Routing) -> bool:
+def _members(pool: str, nodes: Collection[Node], facts: ReconcileFacts, routing: Routing) -> Members:
+    view = facts.health.pools.get(pool)
+    if view is None or not view.trust.owners:
+        servers = _up(pool, (node.id for node in nodes), routing)
+        spares_calls = _serve_only_providers(nodes, routing) and not facts.settings.pool(pool).check_log_index
+        return _with_servers(Members(spares_calls=spares_calls), [each for each in servers if each.weight])
+    trust = view.trust
+    # A safety check may keep a stalled node in service, but it must not be followed or believed.
+    names = trust.owners.keys() if view.by_owners else trust.owners.keys() | trust.trusted
+    return _with_servers(Members(trust=trust), _up(pool, names, routing))
+
+
+def _up(pool: str, nodes: Iterable[str], routing: Routing) -> list[Server]:
+    servers = (routing.servers.get((backend_name(pool), node)) for node in nodes)
+    return [each for each in servers if each and each.is_up]
+
+
+def _with_servers(members: Members, servers: Collection[Server]) -> Members:
+    return msgspec.structs.replace(
+        members,
+        servers={each.name: server_name(each) for each in servers},
+        backups=frozenset(each.name for each in servers if each.backup),
+    )
+
+
+def _serve_only_providers(nodes: Collection[Node], routing: Routing) -> bool:
+    if not any(node.is_provider for node in nodes):
+        return False
     tiers: dict[bool, list[Node]] = {False: [], True: []}
     for node in nodes:
         if (server := routing.servers.get((backend_name(node.pool), node.id))) and server.is_up:
