@@ -19,6 +19,7 @@ from nodegate.common.model.trust import Trust
 from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.contract import referrals
 from nodegate.haproxy.contract.headers import (
+    ANSWERED,
     CACHED_CALLS,
     CLIENT,
     CLIENT_NETWORK,
@@ -26,6 +27,7 @@ from nodegate.haproxy.contract.headers import (
     ID,
     NODE,
     ROUTE,
+    SERVER,
     SOURCE,
 )
 from nodegate.haproxy.contract.paths import GUARD, Paths
@@ -52,6 +54,7 @@ async def service(
     memory: int = TOTAL_BYTES,
     branch: Callable[[], str] = lambda: "a",
     trust: Trust | None = None,
+    servers: str = "123",
 ) -> AsyncIterator[Ask]:
     """The relay in front of nodes that `respond` to a call with a result, or raise ValueError with the message of an error, or
     ConnectionError to break off. To a command of IRI they respond with the whole response. `divided` has a 1 for each call that HAProxy has cached.
@@ -63,8 +66,8 @@ async def service(
         "".join(f"{key} {text}\n" for key, text in guard_entries(policy).items())
     )
 
-    if trust is not None:
-        paths.members.write_bytes(msgspec.json.encode({"main": Members(trust=trust)}))
+    members = Members(trust=trust or Trust(), servers={name: name for name in servers})
+    paths.members.write_bytes(msgspec.json.encode({"main": members}))
 
     async def node(request: web.BaseRequest) -> web.StreamResponse:
         if request.path == RECORD_PATH:
@@ -77,7 +80,7 @@ async def service(
         if call.get("method") == "eth_getBlockByNumber":
             height = hex(HEAD) if call["params"][0] == "latest" else call["params"][0]
             return web.json_response({**answer, "result": {"number": height, "hash": "0x" + branch() * 64}})
-        number = request.headers[CLIENT].rpartition(".")[2]
+        number = request.headers.get(SERVER, "1")
         try:
             if "command" in call:
                 assert request.headers["X-IOTA-API-Version"] == "1"
@@ -90,7 +93,7 @@ async def service(
         except ConnectionError:
             assert request.transport is not None
             request.transport.abort()
-        return web.json_response(answer, headers={NODE: number})
+        return web.json_response(answer, headers={NODE: number, ANSWERED: f"{number} {number}"})
 
     gateway = Client(paths.calls_socket)
     budget = MemoryBudget(memory)
@@ -285,9 +288,24 @@ async def test_a_third_partys_success_does_not_replace_the_rejection_of_a_transa
         return "0xabc"
 
     send = {"jsonrpc": "2.0", "id": 7, "method": "eth_sendRawTransaction", "params": ["0xf86c"]}
-    trust = Trust(trusted=frozenset("134"), owners={"2": "eve"}, voters=frozenset("2"))
+    trust = Trust(trusted=frozenset("13"), owners={"2": "eve"}, voters=frozenset("2"))
     async with service(respond, "[methods.eth_sendRawTransaction]\nnodes = 3\n", trust=trust) as ask:
         assert (await ask(send))["error"]["message"] == "insufficient funds"
+
+
+async def test_copies_of_a_transaction_go_to_trusted_nodes_first() -> None:
+    reached = set()
+
+    def respond(call: dict[str, Any]) -> str:
+        reached.add(call["node"])
+        raise ValueError("insufficient funds")
+
+    send = {"jsonrpc": "2.0", "id": 7, "method": "eth_sendRawTransaction", "params": ["0xf86c"]}
+    trust = Trust(trusted=frozenset("189"), owners=dict.fromkeys("234567", "eve"))
+    policy = "[methods.eth_sendRawTransaction]\nnodes = 3\n"
+    async with service(respond, policy, trust=trust, servers="123456789") as ask:
+        await ask(send)
+    assert reached == set("189")
 
 
 async def test_transactions_that_one_node_lacks_are_requested_from_others() -> None:

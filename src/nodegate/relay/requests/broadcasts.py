@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+import random
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -15,7 +16,7 @@ from nodegate.haproxy.contract.decision import NO_ID, Decision
 from nodegate.haproxy.contract.headers import RESENT
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import OVER_BUDGET, result_of
-from nodegate.relay.members import MembersFile
+from nodegate.relay.members import Members, MembersFile
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.reads import NodeClient
 from nodegate.relay.requests.bodies import CHUNK_BYTES, REQUEST_BYTES, HttpResponse, failure
@@ -25,7 +26,7 @@ from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, trace_heade
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_ATTEMPTS_PER_NODE = 4
-"""Requests per wanted node, at most: HAProxy may pick the same node again."""
+"""Nodes to try for each wanted one, at most."""
 
 
 class Broadcasts:
@@ -56,8 +57,11 @@ class Broadcasts:
         reached: set[str] = set()
         if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
             send = partial(reads.send, body, once=True, extra=trace_headers(sender.request))
-            trust = self._members.of(sender.pool).trust
-            copies = self._copies.start(_send_copies(send, decision.id, nodes, trust, accepted, reached))
+            members = self._members.of(sender.pool)
+            servers = _servers_for_copies(members)[: MAX_ATTEMPTS_PER_NODE * nodes]
+            copies = self._copies.start(
+                _send_copies(send, servers, decision.id, nodes, members.trust, accepted, reached)
+            )
             copies.add_done_callback(lambda _: reservation.release())
         else:
             accepted.set_result(b"")
@@ -79,6 +83,14 @@ class Broadcasts:
         return await sender.relay(
             HttpResponse(status=HTTPStatus.OK, headers=RESPONSE_HEADERS, body=response), decision.id
         )
+
+
+def _servers_for_copies(members: Members) -> list[str]:
+    """In random order, but trusted nodes first: an owner must not get more transactions by adding nodes."""
+    nodes = members.first_tier(members.servers)
+    random.shuffle(nodes)
+    nodes.sort(key=lambda node: not members.trust.is_trusted(node))
+    return [members.servers[node] for node in nodes]
 
 
 def _is_known(sender: Sender, response: bytes | bytearray) -> bool:
@@ -105,19 +117,19 @@ def _is_accepted(response: bytes | bytearray, call_id: str) -> bool:
 
 
 async def _send_copies(
-    send: Callable[[int], Coroutine[Any, Any, tuple[str, bytes]]],
+    send: Callable[[str], Coroutine[Any, Any, tuple[str, bytes]]],
+    servers: Sequence[str],
     call_id: str,
     nodes: int,
     trust: Trust,
     accepted: asyncio.Future[bytes],
     reached: set[str],
 ) -> None:
-    """`send` a transaction to up to `nodes` distinct nodes. `accepted` gets the first confirmed success, or else b"".
+    """`send` a transaction to up to `nodes` of the `servers`. `accepted` gets the first confirmed success, or else b"".
     `reached` gets the nodes that have responded, and "" for a copy whose fate is in doubt."""
     senders: dict[bytes, list[str]] = {}
-    numbers = range(1, MAX_ATTEMPTS_PER_NODE * nodes + 1)
     try:
-        async with fan_out(send, numbers, needed=lambda: nodes - len(reached - {""})) as responses:
+        async with fan_out(send, servers, needed=lambda: nodes - len(reached - {""})) as responses:
             async for _, (node, response) in responses:
                 reached.add(node)
                 if not _is_accepted(response, call_id) or accepted.done():
