@@ -1,5 +1,7 @@
-"""The relay's own calls to nodes, through HAProxy. A node is chosen by a number, which HAProxy treats as a client
-address: with affinity, the same number reaches the same node for as long as that node serves."""
+"""The relay's own calls to nodes, through HAProxy.
+
+A call goes to exactly the server with a name, or it has a *turn*: a number that counts through the servers in service, as the daemon
+publishes them. HAProxy may fail over from a turn's server, so an outdated list loses no call."""
 
 from __future__ import annotations
 
@@ -16,9 +18,11 @@ import aiohttp
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.attempts import parse_responder
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, ONCE, POOL, SERVER
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import encode_call, json_field
+from nodegate.relay.members import MembersFile
 
 T = TypeVar("T")
 
@@ -30,14 +34,8 @@ HEDGE_DELAY = 0.5
 MAX_ATTEMPTS = 5
 """Nodes to try for one call, if the pool has that many."""
 
-NODE_NUMBERS = 250
-"""Node numbers repeat after this many."""
-
-SURVEY_NUMBERS = 16
-"""Numbers that surveys try in search of nodes: they miss one node of three in 0.5 % of all pools."""
-
-SURVEY_TRIES = 4
-"""Numbers that one survey tries for each node that it lacks."""
+OWN_CLIENT = "127.0.0.1"
+"""The client address of these calls."""
 
 MAX_SOURCES = 64
 """Blocks whose server is remembered."""
@@ -55,7 +53,7 @@ HEARTBEAT_INTERVAL = 10.0
 async def first_result(
     attempt: Callable[[int], Coroutine[Any, Any, T | None]], number: int, hedge_delay: float
 ) -> tuple[int, T | None]:
-    """(number, result) of the first `attempt` whose result is not None, trying node numbers from `number` on. The next
+    """(number, result) of the first `attempt` whose result is not None, trying the turns from `number` on. The next
     one starts when an attempt fails, or after `hedge_delay` seconds."""
     numbers = range(number, number + MAX_ATTEMPTS)
     with suppress(TimeoutError):
@@ -80,11 +78,12 @@ class Response(NamedTuple):
 
 
 async def _require_server(response: aiohttp.ClientResponse) -> None:
-    """Raises ClientError if HAProxy has failed over from the server that the request names."""
-    wanted = response.request_info.headers.get(SERVER)
-    if wanted is not None and parse_responder(response.headers.get(ANSWERED, "")).server != wanted:
+    """Raises ClientError if HAProxy has failed over from the server that a request with `ONCE` names."""
+    headers = response.request_info.headers
+    server = headers.get(SERVER) if ONCE in headers else None
+    if server is not None and parse_responder(response.headers.get(ANSWERED, "")).server != server:
         response.close()
-        raise aiohttp.ClientConnectionError(f"{wanted} is not available")
+        raise aiohttp.ClientConnectionError(f"{server} is not available")
 
 
 class NodeClient:
@@ -93,9 +92,9 @@ class NodeClient:
     def __init__(self, pool: str, path: Path) -> None:
         self.pool = pool
         self.node = ""  # id of the node that responded last
-        self.best = 1  # number of the node that reported the newest block
-        self._servers: dict[int, str] = {}  # HAProxy's server names by node number
-        self._sources: dict[str, str] = {}  # the same by block hash, oldest first
+        self.members = partial(MembersFile(Paths(directory=path.parent).members).of, pool)
+        self.best = 0  # turn of the node that reported the newest block
+        self._sources: dict[str, str] = {}  # servers by block hash, oldest first
         self.session = aiohttp.ClientSession(
             connector=aiohttp.UnixConnector(str(path)),
             timeout=aiohttp.ClientTimeout(total=5),
@@ -103,22 +102,34 @@ class NodeClient:
             raise_for_status=_require_server,
         )
 
-    def headers(self, node: int | str) -> dict[str, str]:
+    def rotation(self) -> list[str]:
+        """The ids of the nodes that turns count through."""
+        members = self.members()
+        return members.first_tier(members.servers)
+
+    def server_at(self, node: int | str) -> str:
+        """The server with this turn or name. Empty if none is known: HAProxy then chooses."""
         if isinstance(node, str):
-            return {**self.headers(0), SERVER: node}
-        client = f"127.0.0.{node % NODE_NUMBERS + 1}"
-        return {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
+            return node
+        nodes = self.rotation()
+        return self.members().servers.get(nodes[node % len(nodes)], "") if nodes else ""
+
+    def _headers(self, server: str, client: str = OWN_CLIENT) -> dict[str, str]:
+        headers = {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
+        if server:
+            headers[SERVER] = server
+        return headers
 
     async def connect(self, node: int | str, max_bytes: int) -> aiohttp.ClientWebSocketResponse:
         """Open a WebSocket to a node, as in `send`. Raises aiohttp.ClientError, OSError or TimeoutError."""
-        headers = self.headers(node)
+        headers = self._headers(self.server_at(node))
         if isinstance(node, str):
             headers[ONCE] = "1"
         return await self._connect(headers, max_bytes)
 
     async def connect_as(self, client: str, max_bytes: int) -> aiohttp.ClientWebSocketResponse:
         """Like `connect`, to the node that the client with this address gets."""
-        return await self._connect({**self.headers(0), CLIENT: client}, max_bytes)
+        return await self._connect(self._headers("", client), max_bytes)
 
     async def _connect(self, headers: Mapping[str, str], max_bytes: int) -> aiohttp.ClientWebSocketResponse:
         closing = aiohttp.ClientWSTimeout(ws_close=1)
@@ -143,14 +154,13 @@ class NodeClient:
     async def survey(
         self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
     ) -> list[Any]:
-        """The results of one call at about this many different `nodes`, `without` the one with that number. While too
-        few nodes are known, further numbers are tried, each only once."""
+        """The results of one call at up to this many different `nodes`, `without` the one with that turn."""
         body = encode_call(method, params)
-        known = {server: number for number, server in self._servers.items()}
-        if without is not None:
-            known.pop(self._servers.get(without % NODE_NUMBERS, ""), None)
-        untried = [number for number in range(SURVEY_NUMBERS) if number not in self._servers]
-        numbers = [*known.values()][:nodes] + untried[: SURVEY_TRIES * max(0, nodes - len(known))]
+        size = max(1, len(self.rotation()))
+        if without is None:
+            numbers = range(self.best, self.best + size)[:nodes]
+        else:
+            numbers = range(without + 1, without + size)[:nodes]
         if not numbers:
             return []
         tasks = [asyncio.create_task(self.send(body, number)) for number in numbers]
@@ -163,14 +173,14 @@ class NodeClient:
         return [json_field(response, "result") for node, response in responses.items() if node]
 
     def source_of(self, block_hash: str) -> str:
-        """The id and name of the server that last returned this block to `call`; empty if none has. A node number does not
-        identify it, because a retry or a change of weights takes a number to another node."""
+        """The id and name of the server that last returned this block to `call`; empty if none has. A turn does not
+        identify it, because HAProxy may have failed over."""
         return self._sources.get(optional_hash(block_hash) or "", "")
 
     async def send(
         self, body: bytes, node: int | str, *, once: bool = False, extra: Mapping[str, str] | None = None
     ) -> tuple[str, bytes]:
-        """Send a call to the node with this number, or to exactly the server with this name. Returns its id and
+        """Send a call to the node with this turn, or to exactly the server with this name. Returns its id and
         response, both empty on failure. With `once`, HAProxy does not retry it. `extra` are further headers."""
         response = await self._post(body, node, once=once, extra=extra)
         return response.node, response.body
@@ -178,7 +188,7 @@ class NodeClient:
     async def _post(
         self, body: bytes, node: int | str, *, once: bool = False, extra: Mapping[str, str] | None = None
     ) -> Response:
-        headers = self.headers(node)
+        headers = self._headers(self.server_at(node))
         if once:
             headers[ONCE] = "1"
         if extra:
@@ -191,17 +201,10 @@ class NodeClient:
             if response.status != HTTPStatus.OK or len(content) > MAX_RESPONSE_BYTES:
                 return Response()
             responder = response.headers.get(ANSWERED, "")
-            if isinstance(node, int):
-                self._remember_server(node, responder)
+            if isinstance(node, str) and parse_responder(responder).server != node:
+                return Response()
             return Response(response.headers.get(NODE, ""), responder, bytes(content))
         return Response()
-
-    def server_of(self, node: int | str) -> int | str:
-        """The server that a number has last led to, or else `node` itself."""
-        return self._servers.get(node % NODE_NUMBERS, node) if isinstance(node, int) else node
-
-    def _remember_server(self, number: int, server: str) -> None:
-        self._servers[number % NODE_NUMBERS] = server
 
     async def _result(self, body: bytes, number: int) -> Any:
         """The call's result; None after an error or without a response."""

@@ -53,7 +53,7 @@ class IndexState(StrEnum):
 
 
 class BlockLogs:
-    """The logs of one pool. A node is a number or a server name, as in `NodeClient.send`.
+    """The logs of one pool. A node is a turn or a server name, as in `NodeClient.send`.
 
     Some chains have blooms or receipts for logs that eth_getLogs never returns. So while one block stays incomplete on
     all nodes, the evidence is ignored. `on_gap` is called when that begins, and when it ends because that block's logs
@@ -71,7 +71,7 @@ class BlockLogs:
         self._has_receipts = False  # any node has returned some
         # By third party's node: the height at which it was last found late.
         self._late_at: dict[str, int] = {}
-        self._no_receipts_until: dict[int | str, float] = {}  # by server, since each poll has a new number
+        self._no_receipts_until: dict[str, float] = {}  # by server
 
     async def complete(self, block: Block) -> list[Log]:
         """All logs of a block, from the first node that has them. Raises Unavailable."""
@@ -168,7 +168,8 @@ class BlockLogs:
     async def _receipts(self, block: Block, node: int | str) -> tuple[bool, list[Log] | None]:
         """Whether a node offers the block's receipts, and their logs if it has all of them already."""
         now = asyncio.get_running_loop().time()
-        if not block.transactions or now < self._no_receipts_until.get(self._reads.server_of(node), 0.0):
+        server = self._reads.server_at(node)
+        if not block.transactions or now < self._no_receipts_until.get(server, 0.0):
             return False, None
         response = await self._reads.request("eth_getBlockReceipts", [block.hash], node)
         result = _result_of(response)
@@ -183,7 +184,7 @@ class BlockLogs:
             self._no_receipts_until = {
                 each: until for each, until in self._no_receipts_until.items() if until > now
             }
-            self._no_receipts_until[self._reads.server_of(node)] = now + NO_RECEIPTS_TTL
+            self._no_receipts_until[server] = now + NO_RECEIPTS_TTL
         has_failed = outcome is CallOutcome.INTERNAL
         return outcome in _NOT_YET or (has_failed and self._has_receipts), None
 

@@ -31,7 +31,7 @@ SPARING_FACTOR = 120
 """Where only providers serve, the latter is this many times as long: a provider may count each refusal as a call."""
 
 MAX_ATTEMPTS = 20
-"""Nodes to try in turn. Some repeat, because HAProxy may map several numbers to one node."""
+"""Nodes to try in turn. In a smaller pool, they repeat."""
 
 SUBSCRIBE_TIMEOUT = 3.0
 """Seconds for a node to confirm a subscription."""
@@ -151,7 +151,7 @@ class NodeSocket:
 
 
 class _NodeFilter(NamedTuple):
-    """A filter at `node`, which the number or server name `route` leads to."""
+    """A filter at `node`, which the turn or server name `route` leads to."""
 
     id: str
     node: str
@@ -207,9 +207,9 @@ class PendingPoller:
         trust = self._reads.trust()
         is_panel = self._reads.needs_panel
         for number in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
-            routes: list[int | str] = (
-                [*self._reads.servers_for(number).values()] if trust.owners else [number]
-            )
+            routes: list[int | str] = [self._reads.server_at(number) or number]
+            if trust.owners:
+                routes = [*self._reads.servers_for(number).values()]
             calls = (
                 self._call("eth_newPendingTransactionFilter", topic.params[1:], route) for route in routes
             )
@@ -241,11 +241,7 @@ class PendingPoller:
             await self._uninstall(filters)
 
     async def _poll_node(self, topic: Topic, filters: _Filters, installed: _NodeFilter) -> None:
-        # Where a pool has no affinity, the same number leads to one node after the other.
-        for _ in range(MAX_ATTEMPTS):
-            node, changes = await self._call("eth_getFilterChanges", [installed.id], installed.route)
-            if node in (installed.node, ""):
-                break
+        node, changes = await self._call("eth_getFilterChanges", [installed.id], installed.route)
         if node != installed.node or not isinstance(changes, list):  # the node is gone, or has restarted
             del filters.by_node[installed.node]
             return

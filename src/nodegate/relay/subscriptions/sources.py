@@ -1,15 +1,13 @@
 """Where subscriptions get their data. It reaches all clients, so it has to satisfy the rule of trust.
 
-In a pool with third parties, a node number stands for a trusted node. While none serves, it stands for a *panel*: one node of
-each of several owners, whose common result counts as that number's."""
+In a pool with third parties, a turn stands for a trusted node. While none serves, it stands for a *panel*: one node of
+each of several owners, whose common result counts as that turn's."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
-from functools import partial
-from pathlib import Path
 from typing import Any
 
 from aiohttp import ClientWebSocketResponse
@@ -17,10 +15,8 @@ from aiohttp import ClientWebSocketResponse
 from nodegate.common.errors import Unavailable
 from nodegate.common.model.trust import Trust
 from nodegate.common.offload import offload
-from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.jsonrpc import encode_call, json_field, json_object, result_response
-from nodegate.relay.members import MembersFile
 from nodegate.relay.reads import MAX_MESSAGE_BYTES, NodeClient, Response
 from nodegate.relay.subscriptions.confirmation import Ballot, ballot_of, elect
 from nodegate.relay.subscriptions.panel_socket import PanelSocket
@@ -42,10 +38,6 @@ _BY_NUMBER = "eth_getBlockByNumber"
 class Sources(NodeClient):
     """Calls to a server by name are not confirmed: the caller has to know whose it is."""
 
-    def __init__(self, pool: str, path: Path) -> None:
-        super().__init__(pool, path)
-        self.members = partial(MembersFile(Paths(directory=path.parent).members).of, pool)
-
     def trust(self) -> Trust:
         return self.members().trust
 
@@ -66,11 +58,14 @@ class Sources(NodeClient):
         members = self.members()
         return bool(members.trust.owners) and members.trust.trusted.isdisjoint(members.servers)
 
-    def servers_for(self, number: int) -> dict[str, str]:
-        """The servers that a number stands for in a pool with third parties, by node id. Empty if they could confirm nothing."""
+    def rotation(self) -> list[str]:
         members = self.members()
-        if trusted := members.trust.trusted.intersection(members.servers):
-            nodes = sorted(trusted - members.backups or trusted)
+        return members.first_tier(members.trust.trusted if members.trust.owners else members.servers)
+
+    def servers_for(self, number: int) -> dict[str, str]:
+        """The servers that a turn stands for in a pool with third parties, by node id. Empty if they could confirm nothing."""
+        members = self.members()
+        if nodes := self.rotation():
             chosen = [nodes[number % len(nodes)]]
         else:
             owners = list(members.trust.by_owner(sorted(members.servers)).values())
@@ -128,10 +123,7 @@ class Sources(NodeClient):
             return await super()._post(body, node, once=True, extra=extra)
         servers = self.servers_for(node)
         if len(servers) == 1:
-            response = await self._post(body, servers.popitem()[1], extra=extra)
-            if response.server:
-                self._remember_server(node, response.server)
-            return response
+            return await self._post(body, servers.popitem()[1], extra=extra)
         result = await self._vote(body, node, VOTE_TIMEOUT)
         return Response() if result is None else Response(body=result_response("1", result.encode()))
 

@@ -12,6 +12,7 @@ import pytest
 from nodegate.common.errors import Unavailable
 from nodegate.common.model.blooms import bloom_of, entries_of
 from nodegate.relay.jsonrpc import to_bytes
+from nodegate.relay.members import Members
 from nodegate.relay.subscriptions import block_logs as module
 from nodegate.relay.subscriptions.block_logs import BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import parse_block
@@ -170,12 +171,11 @@ async def test_a_bloom_for_logs_that_never_arrive_ends_subscriptions_once_and_ag
     assert logs.trusts_evidence
 
 
-async def test_a_node_without_receipts_is_remembered_under_each_of_its_numbers(
+async def test_a_node_without_receipts_is_remembered_under_each_of_its_turns(
     pool: Pool, logs: BlockLogs
 ) -> None:
     pool.logs = LOGS
-    for number in (1, 2):
-        logs._reads._remember_server(number, "1 node")
+    logs._reads.members = lambda: Members(servers={"node": "node"})
     logs._reads.best = 1
     await logs.complete(BLOCK)
     pool.receipts = {"result": None}  # which would make the logs incomplete

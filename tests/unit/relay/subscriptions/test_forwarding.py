@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from nodegate.haproxy.contract.headers import CLIENT
+from nodegate.haproxy.contract.headers import SERVER
+from nodegate.relay.members import Members
 from nodegate.relay.subscriptions import forwarding
 from nodegate.relay.subscriptions.feed import Feed, Subscription
 from nodegate.relay.subscriptions.forwarding import Forwarder
@@ -27,6 +28,7 @@ class Pool:
 
     def __init__(self, path: Path) -> None:
         self.reads = Sources("main", path)
+        self.reads.members = lambda: Members(servers={name: name for name in "12345"})
         self.feed = Feed()
         self.forwarder = Forwarder(self.reads, self.feed)
         self.sockets: dict[str, web.WebSocketResponse] = {}
@@ -34,13 +36,13 @@ class Pool:
         self.closed: list[str] = []
 
     async def serve(self, request: web.BaseRequest) -> web.StreamResponse:
-        if request.headers[CLIENT] == self.reads.headers(1)[CLIENT]:
+        if request.headers[SERVER] == "1":
             return web.Response(status=405)
         socket = web.WebSocketResponse()
         await socket.prepare(request)
         async for message in socket:
             params = message.json()["params"]
-            if request.headers[CLIENT] == self.reads.headers(3)[CLIENT] and params in (
+            if request.headers[SERVER] == "3" and params in (
                 FLASHBLOCKS,
                 PENDING_LOGS,
             ):

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from nodegate.haproxy.contract.headers import CLIENT, NODE
+from nodegate.haproxy.contract.headers import ANSWERED, NODE, SERVER
+from nodegate.relay.members import Members
 from nodegate.relay.subscriptions import node_socket
 from nodegate.relay.subscriptions.feed import Feed, Filter
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
@@ -21,12 +22,13 @@ async def test_when_a_node_refuses_websockets_the_next_is_tried_and_its_notifica
 ) -> None:
     monkeypatch.setattr(node_socket, "SUBSCRIBE_TIMEOUT", TEST_TIMEOUT)
     reads = Sources("main", tmp_path / "reads")
+    reads.members = lambda: Members(servers={name: name for name in "12345"})
     feed = Feed()
     pending = Topic(PENDING)
 
     async def nodes(request: web.BaseRequest) -> web.StreamResponse:
         """Only the fourth one takes WebSockets."""
-        if request.headers[CLIENT] != reads.headers(4)[CLIENT]:
+        if request.headers[SERVER] != "4":
             return web.Response(status=405)
         socket = web.WebSocketResponse()
         await socket.prepare(request)
@@ -73,6 +75,7 @@ async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_
 ) -> None:
     monkeypatch.setattr(node_socket, "POLL_INTERVAL", 0.01)
     reads = Sources("main", tmp_path / "reads")
+    reads.members = lambda: Members(servers={name: name for name in "12345"})
     feed = Feed()
     topic = Topic(PENDING, full=full)
     installed: dict[str, list[object]] = {}
@@ -81,7 +84,8 @@ async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_
         """Only the second one has filters."""
         call = await request.json()
         result = None
-        if request.headers[CLIENT] == reads.headers(2)[CLIENT]:
+        server = request.headers[SERVER]
+        if server == "2":
             if call["method"] == "eth_newPendingTransactionFilter" and call["params"] == [True] * full:
                 installed["0x1"] = []
                 result = "0x1"
@@ -90,7 +94,7 @@ async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_
             elif call["method"] == "eth_getFilterChanges" and installed:
                 result = installed[call["params"][0]]
                 installed["0x1"] = []
-        return web.json_response({"result": result}, headers={NODE: request.headers[CLIENT]})
+        return web.json_response({"result": result}, headers={NODE: server, ANSWERED: f"1 {server}"})
 
     async def offer(*_: Any) -> None:
         """No head comes."""
