@@ -29,6 +29,6 @@ Every handler keeps these invariants:
 BACKLOG = 4096
 """The listen backlog for connections from HAProxy."""
 
-REVISION = 14
+REVISION = 15
 """Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay
 of another revision is replaced, even if it has the same version."""

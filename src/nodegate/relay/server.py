@@ -26,6 +26,7 @@ from nodegate.haproxy.contract.headers import (
     FILL,
     GRPC,
     HEIGHTS,
+    ID,
     LOG_INDEX,
     POLICY_VERSION,
     POOL,
@@ -121,8 +122,9 @@ class Server:
         self._connections: dict[str, Connection] = {}
         self._event_streams: set[EventStream] = set()
         self._names = count(1)
+        self._is_closing = False
         self._budget = MemoryBudget()
-        self._calls = SubscriptionCalls(self._follower, self._budget, paths.reads_socket)
+        self._calls = SubscriptionCalls(self._follower, self._budget, paths)
         self._gateway = CompatibleClient(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
         self._referrals = Referrals(
@@ -160,6 +162,8 @@ class Server:
             await request.respond(HTTPStatus.UPGRADE_REQUIRED, {})
         elif request.method == "PUT":
             await self._auditor.handle(request)
+        elif self._is_closing and request.path == "/alive":  # HAProxy then waits for the next relay
+            await request.respond(HTTPStatus.SERVICE_UNAVAILABLE, {})
         else:
             await request.respond(HTTPStatus.OK, _JSON, to_bytes(self._document(request.path)))
 
@@ -186,7 +190,7 @@ class Server:
 
     def state(self) -> dict[str, Any]:
         """The relay's identity, and the open counts and head of each pool."""
-        counts = count_open(self._open(), self._calls.filters, "pool")
+        counts = count_open(self._open(), self._calls.filters.installed, "pool")
         heads = {
             pool: {"head": follower.chain.head and follower.chain.head.number, "node": follower.reads.node}
             for pool, follower in self._followers.items()
@@ -195,13 +199,13 @@ class Server:
         return {"version": __version__, "revision": REVISION, "pid": os.getpid(), "pools": pools}
 
     def clients(self) -> list[dict[str, Any]]:
-        counts = count_open(self._open(), self._calls.filters, "pool", "client_id")
+        counts = count_open(self._open(), self._calls.filters.installed, "pool", "client_id")
         return [{"pool": pool, "client": client, **numbers} for (pool, client), numbers in counts.items()]
 
     async def maintain(self) -> None:
-        """Expire unused filters, close connections that HAProxy would now refuse, and have cache entries confirmed.
+        """Restore and expire filters, close connections that HAProxy would now refuse, and have cache entries confirmed.
         Runs until cancelled."""
-        jobs = (self._calls.expire, self._admission.run, self._dispatcher.confirm_backlog)
+        jobs = (self._calls.filters.maintain, self._admission.run, self._dispatcher.confirm_backlog)
         await asyncio.gather(*map(keep_running, jobs))
 
     async def disconnect(self) -> None:
@@ -223,6 +227,8 @@ class Server:
 
     async def close(self, within: float = 0.0) -> None:
         """Shut down. Requests that are still in flight after `within` seconds fail."""
+        self._is_closing = True
+        self._calls.filters.hand_over()
         await self.disconnect()
         self._streams.pre_shutdown()  # closes idle connections
         await asyncio.gather(self.http.shutdown(within), self._streams.shutdown(max(within, 0.01)))
@@ -360,6 +366,7 @@ class Server:
                 websocket=bool(headers.get(CONNECTION)),
                 call=lambda method, params: self._call_as_client(request, reservation, method, params),
                 declared=self._dispatcher.guards.subscriptions(headers[POOL]),
+                request=headers.get(ID, ""),
             )
             chunks = await self._calls.handle(call, caller)
             size = sum(map(len, chunks))

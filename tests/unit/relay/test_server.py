@@ -66,6 +66,8 @@ async def test_a_websocket_is_counted_served_without_a_gateway_and_closed_with_s
                 assert response.status == status
         closing = asyncio.create_task(server.close())
         assert (await socket.receive()).data == aiohttp.WSCloseCode.SERVICE_RESTART
+        async with session.get("http://service/alive") as response:
+            assert response.status == 503
         await socket.close()
         await closing
 

@@ -56,7 +56,9 @@ class Paths:
     alias_key = _File("alias-secret")
     """The secret from which node aliases are derived."""
     members = _File("members-1.json")
-    """The pools that have third parties, for the relay."""
+    """Each pool's nodes in service, and whom to trust, for the relay."""
+    filters = _File("filters-1.jsonl")
+    """The installed filters, for the next relay."""
     good_config = _File("haproxy.cfg.good")
     """The last configuration that HAProxy accepted."""
     new_config = _File("haproxy.cfg.new")

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
-from pathlib import Path
-from secrets import token_hex
 from typing import Any
 
 import msgspec
@@ -25,6 +23,7 @@ from nodegate.common.model.refusals import (
     NO_SUCH_METHOD,
     SERVER_ERROR,
 )
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.guards import Declaration
 from nodegate.relay.jsonrpc import (
     OVER_BUDGET,
@@ -34,13 +33,14 @@ from nodegate.relay.jsonrpc import (
     RawJson,
     error,
     error_object,
-    json_object,
     result,
 )
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.declared import DeclaredSubscriptions
-from nodegate.relay.subscriptions.feed import Charge, Filter, Subscriber, Subscription
+from nodegate.relay.subscriptions.feed import Charge, Filter, Position, Subscriber, Subscription
+from nodegate.relay.subscriptions.filter_journal import FilterJournal
+from nodegate.relay.subscriptions.filters import NOT_FOUND, Filters
 from nodegate.relay.subscriptions.follower import Follower
 from nodegate.relay.subscriptions.queries import QuerySubscriptions
 from nodegate.relay.subscriptions.relayed import Limits
@@ -59,11 +59,11 @@ log = logging.getLogger("nodegate.subscriptions")
 BUDGET_FRACTION = 0.4
 """The share of the memory budget for all subscriptions and filters. They are long-lived, and must leave some for calls."""
 
-FILTER_TTL = 300.0
-"""Seconds after which a filter that is not polled expires, as in geth."""
-
 TAKEOVER_SECONDS = 5.0
 """Seconds within which a replaced relay has closed all its connections."""
+
+MAX_ID_CHARS = 64
+"""Of a poll's JSON-RPC id, this much is stored to recognise its repetition."""
 
 _FILTER_TOPICS = {
     "eth_newFilter": LOGS,
@@ -75,7 +75,8 @@ _FILTER_TOPICS = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
     """The origin of a call. `client_id` is what the client's limits apply to, `client` its sessions. `connection` is its WebSocket, if that
-    is still open in this process. `call` calls another method on its behalf. `declared` has its policy's subscription methods."""
+    is still open in this process. `call` calls another method on its behalf. `declared` has its policy's subscription methods.
+    `request` is the id of its HTTP request, which stays the same if HAProxy repeats that."""
 
     client_id: str
     client: str
@@ -85,23 +86,23 @@ class Caller:
     connection: Connection | None
     call: Callable[[str, list[Any]], Any]
     declared: Mapping[str, Declaration] = field(default_factory=dict)
+    request: str = ""
 
 
 _Handler = Callable[[Call, Caller], Awaitable[object]]
 
 
 class SubscriptionCalls:
-    """All subscriptions and filters. `follower` returns a pool's follower. `reads` is HAProxy's socket for the relay's own
-    calls."""
+    """All subscriptions and filters. `follower` returns a pool's follower."""
 
-    def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget, reads: Path) -> None:
+    def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget, paths: Paths) -> None:
         self._follower = follower
-        self._filters: dict[str, Filter] = {}
         self._count: Counter[str] = Counter()  # subscriptions and filters by client
         self._budgets = (MemoryBudget(int(budget.total * BUDGET_FRACTION)), budget)
+        self.filters = Filters(FilterJournal(paths.filters), follower, self._new_charge, self._count)
         limits = Limits()
-        self._queries = QuerySubscriptions(reads, self._new_charge, limits)
-        self._declared = DeclaredSubscriptions(reads, self._new_charge, limits)
+        self._queries = QuerySubscriptions(paths.reads_socket, self._new_charge, limits)
+        self._declared = DeclaredSubscriptions(paths.reads_socket, self._new_charge, limits)
         self._methods: dict[str, _Handler] = {
             "subscribe": self._subscribe_query,
             "unsubscribe": self._unsubscribe_query,
@@ -114,12 +115,8 @@ class SubscriptionCalls:
             "eth_uninstallFilter": self._uninstall,
         }
 
-    @property
-    def filters(self) -> Collection[Filter]:
-        return self._filters.values()
-
     async def handle(self, call: Call, caller: Caller) -> Sequence[Buffer]:
-        """The response, in chunks."""
+        """The response, in chunks. Raises ConnectionError if the next relay has to respond."""
         try:
             return result(call, await self._handler(call.method, caller.declared)(call, caller))
         except CallFailed as failure:
@@ -128,6 +125,8 @@ class SubscriptionCalls:
             return error(call, error_object(INVALID_PARAMS, str(cause)))
         except Unavailable as cause:
             return error(call, error_object(INTERNAL_ERROR, str(cause)))
+        except ConnectionError:
+            raise
         except Exception:
             log.exception("%s failed", call.method)
             return error(call, error_object(INTERNAL_ERROR, "internal error"))
@@ -151,17 +150,9 @@ class SubscriptionCalls:
             self._remove(connection, name)
 
     async def close(self) -> None:
+        await self.filters.close()
         await self._queries.close()
         await self._declared.close()
-
-    async def expire(self) -> None:
-        """Periodically remove filters that are no longer polled, or have overflowed."""
-        while True:
-            await asyncio.sleep(FILTER_TTL / 10)
-            now = asyncio.get_running_loop().time()
-            for name, each in list(self._filters.items()):
-                if now - each.used > FILTER_TTL or each.lost:
-                    self._drop(name)
 
     # Subscriptions
 
@@ -219,57 +210,57 @@ class SubscriptionCalls:
     # Filters
 
     async def _new_filter(self, call: Call, caller: Caller) -> str:
+        await self.filters.ready()
         kind = _FILTER_TOPICS[call.method]
-        with self._charged_topic(caller, [kind, _first_param(call)]) as (topic, charge):
-            criteria = msgspec.json.encode(_first_param(call) or {}) if kind == LOGS else b""
-            if not charge.try_resize(charge.size + len(criteria)):
+        argument = _first_param(call)
+        with self._charged_topic(caller, [kind, argument]) as (topic, charge):
+            params = msgspec.json.encode([kind, argument or {}] if kind == LOGS else topic.params)
+            if not charge.try_resize(charge.size + len(params)):
                 raise CallFailed(OVER_BUDGET)
             follower = await self._ready(caller)
-        name = f"0x{token_hex(16)}"
-        now = asyncio.get_running_loop().time()
-        new = Filter(
-            pool=caller.pool,
-            client_id=caller.client_id,
-            topic=topic,
-            criteria=criteria,
-            used=now,
-            charge=charge,
-        )
-        self._filters[name] = new
-        await self._add(caller, follower, new, lambda: self._drop(name))
+            position = Position(await follower.position(kind))
+            self._require_slot(caller)  # others may have been added meanwhile
+            new = Filter(
+                pool=caller.pool,
+                client_id=caller.client_id,
+                topic=topic,
+                params=params,
+                used=asyncio.get_running_loop().time(),
+                charge=charge,
+                position=position,
+            )
+            name = self.filters.add(new)
+        await self._add(caller, follower, new, lambda: self.filters.remove(name))
         return name
 
     async def _changes(self, call: Call, caller: Caller) -> RawJson:
-        filter_ = self._find_filter(call, caller)
-        count = len(filter_.items)
-        if count and filter_.topic.shows_blocks:
-            await self._follower(caller.pool).announce_to(caller.client)
-            self._find_filter(call, caller)  # it may have been lost meanwhile
-        return RawJson([b"[", b",".join(filter_.take(count)), b"]"])
+        await self.filters.ready()
+        if caller.websocket and caller.connection is None:
+            return RawJson(
+                [b"[]"]
+            )  # its connection ends with the previous relay, which would lose the changes
+        # The calls of a WebSocket share the id of its first request, and none is repeated.
+        is_repeatable = caller.request and not caller.websocket
+        changes = await self.filters.poll(
+            str(_first_param(call)),
+            caller.pool,
+            client=caller.client,
+            poll_id=f"{caller.request} {call.id[:MAX_ID_CHARS]}" if is_repeatable else "",
+            delivery=caller.connection.polls_answered if caller.connection else None,
+        )
+        return RawJson([b"[", b",".join(changes), b"]"])
 
     async def _logs(self, call: Call, caller: Caller) -> object:
-        filter_ = self._find_filter(call, caller)
-        if not filter_.criteria:
-            raise CallFailed(error_object(SERVER_ERROR, "filter not found"))
-        return await caller.call("eth_getLogs", [json_object(filter_.criteria)])
+        await self.filters.ready()
+        filter_ = self.filters.use(str(_first_param(call)), caller.pool)
+        if filter_.topic.name != LOGS:
+            raise CallFailed(NOT_FOUND)
+        _, criteria = msgspec.json.decode(filter_.params)
+        return await caller.call("eth_getLogs", [criteria])
 
     async def _uninstall(self, call: Call, caller: Caller) -> bool:
-        name = str(_first_param(call))
-        if name not in self._filters or self._filters[name].pool != caller.pool:
-            return False
-        self._drop(name)
-        return True
-
-    def _find_filter(self, call: Call, caller: Caller) -> Filter:
-        filter_ = self._filters.get(str(_first_param(call)))
-        if filter_ is None or filter_.pool != caller.pool or filter_.lost:
-            raise CallFailed(error_object(SERVER_ERROR, "filter not found"))
-        filter_.used = asyncio.get_running_loop().time()
-        return filter_
-
-    def _drop(self, name: str) -> None:
-        removed = self._filters.pop(name)
-        self._forget(removed, removed)
+        await self.filters.ready()
+        return self.filters.uninstall(str(_first_param(call)), caller.pool)
 
     # Both
 
@@ -277,10 +268,13 @@ class SubscriptionCalls:
         """The pool's follower, once it knows the head. Raises CallFailed if the client is at its limit."""
         follower = self._follower(caller.pool)
         await follower.ready()
+        self._require_slot(caller)
+        return follower
+
+    def _require_slot(self, caller: Caller) -> None:
         if self._count[caller.client_id] >= caller.max_subscriptions:
             text = f"too many subscriptions and filters: one client may have {caller.max_subscriptions} (client.max_subscriptions)"
             raise CallFailed(error_object(LIMIT_EXCEEDED, text))
-        return follower
 
     def _new_charge(self, client_id: str) -> Charge:
         return Charge(*(budget.reserve(client_id) for budget in self._budgets))
@@ -312,7 +306,7 @@ class SubscriptionCalls:
                 error_object(NO_SUCH_METHOD, f"no node of this pool offers {new.topic.name} now")
             )
 
-    def _forget(self, owner: Connection | Filter, removed: Subscriber) -> None:
+    def _forget(self, owner: Connection, removed: Subscription) -> None:
         self._follower(owner.pool).feed.remove(removed)
         removed.charge.try_resize(0)
         self._count[owner.client_id] -= 1

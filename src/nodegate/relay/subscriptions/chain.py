@@ -107,6 +107,13 @@ class Chain:
     def __contains__(self, block: Block) -> bool:
         return block.hash in self._blocks
 
+    def get(self, block_hash: str) -> Block | None:
+        return self._blocks.get(block_hash)
+
+    def hashes(self) -> list[str]:
+        """Oldest first."""
+        return list(self._blocks)
+
     def is_jump(self, head: Block) -> bool:
         """True if this head cannot be linked to the known blocks: it is older than all of them, or too far ahead.
         Offer such a head only once it is confirmed: a healthy node may lag behind a chain that has just started."""

@@ -53,6 +53,8 @@ EXHAUSTED = "the quota of this API key is exhausted"
 _CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
 """Calls that later ones must not overtake. CometBFT's clients send the next one without waiting for a response."""
 
+_POLL = b"eth_getFilterChanges"
+
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Connection:
@@ -84,6 +86,7 @@ class Connection:
     _held_memory: Reservation = field(init=False)
     # Calls in flight, with the bytes reserved for their requests.
     _calls: dict[asyncio.Task[None], int] = field(default_factory=dict)
+    _polls: set[asyncio.Task[None]] = field(default_factory=set)  # those of them that poll filters
     _large_response: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __post_init__(self) -> None:
@@ -144,6 +147,11 @@ class Connection:
         if not self._calls:
             self._drop_when_idle()
 
+    async def polls_answered(self) -> None:
+        """Returns once the polls of filters that are now in flight have their responses."""
+        if self._polls:
+            await asyncio.wait(self._polls)
+
     async def serve(self, gateway: Client) -> None:
         """Serve the client's calls until it leaves."""
         try:
@@ -194,6 +202,8 @@ class Connection:
             return
         task = asyncio.create_task(self._call(gateway, body, ids, reservation))
         self._calls[task] = reservation.size
+        if _POLL in body:
+            self._polls.add(task)
         task.add_done_callback(self._end_call)
         task.add_done_callback(lambda _: reservation.release())
         if _CHANGES_QUERIES.search(body, 0, REQUEST_BYTES):
@@ -201,6 +211,7 @@ class Connection:
 
     def _end_call(self, task: asyncio.Task[None]) -> None:
         del self._calls[task]
+        self._polls.discard(task)
         if self._drop_when_idle and not self._calls:
             self._drop_when_idle()
 

@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+import msgspec
+
 from nodegate.relay.jsonrpc import notification, to_bytes
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.subscriptions.chain import Block
@@ -37,6 +39,11 @@ class Charge:
             each.try_resize(self.size)
         return False
 
+    def close(self) -> None:
+        """Release everything. Later sizes are in no budget."""
+        self.try_resize(0)
+        self._reservations = ()
+
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Subscription:
@@ -51,18 +58,30 @@ class Subscription:
     charge: Charge = field(default_factory=Charge)
 
 
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """`block` is the hash of the last block whose changes the client has got. `poll` identifies the last poll that returned any,
+    and `before` is what `block` was until then."""
+
+    block: str = ""
+    poll: str = ""
+    before: str = ""
+
+
 @dataclass(eq=False, slots=True, kw_only=True)
 class Filter:
-    """The changes that a client has not polled yet. `criteria` (empty unless it is a log filter) and `items` are JSON. `used` is
-    the time of the last poll, in seconds of the loop's clock. A filter is `lost` once a change did not fit."""
+    """The changes that a client has not polled yet. `params` (as for eth_subscribe) and `items` are JSON. `used` is the time of the
+    last poll, in seconds of the loop's clock. A filter is `lost` once a change did not fit. While it `is_behind`, changes are missing
+    between its `position` and its items."""
 
     pool: str
     client_id: str
     topic: Topic
     used: float
-    criteria: bytes = b""
+    params: bytes = b""
     charge: Charge = field(default_factory=Charge)
     items: list[bytes] = field(default_factory=list)
+    position: Position = field(default_factory=Position)
+    is_behind: bool = False
     lost: bool = False
 
     def append(self, item: bytes) -> None:
@@ -75,6 +94,12 @@ class Filter:
         else:
             self.lost = True
             self.take()
+
+    def prepend(self, copy: Filter) -> None:
+        """Move the items of a copy with the same charge before its own."""
+        self.lost |= copy.lost
+        self.items[:0] = copy.items
+        copy.items = []
 
     def take(self, count: int | None = None) -> list[bytes]:
         """Remove and return the oldest `count` items, or all."""

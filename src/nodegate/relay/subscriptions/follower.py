@@ -31,7 +31,7 @@ from nodegate.relay.subscriptions.forwarding import Forwarder
 from nodegate.relay.subscriptions.log_index import LogIndex
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
 from nodegate.relay.subscriptions.sources import Sources
-from nodegate.relay.subscriptions.topics import HEADS, Topic
+from nodegate.relay.subscriptions.topics import HEADS, LOGS, Topic
 from nodegate.relay.tasks import cancel_all
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -76,7 +76,7 @@ class Follower:
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._forwarder = Forwarder(self.reads, self.feed)
         self._path = path
-        self._turn = 0  # number of the node that was polled last
+        self._turn = 0  # of the node that was polled last
         self._jumps = 0  # consecutive heads that could not be linked to the chain
         self._unopposed_until = 0.0  # loop time
         self._poll_due_at = 0.0  # loop time, where calls are spared
@@ -85,6 +85,8 @@ class Follower:
         # Blocks whose logs have yet to be published: (True if added and False if removed, block).
         self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * MAX_BLOCKS)
         self._logs_due = asyncio.Event()
+        self._publishing_logs = asyncio.Lock()  # those of one block
+        self._positions: dict[str, str] = {}  # see `position`
         # Compressed logs by block hash, while a reorg is possible; None if they have to be fetched.
         self._retained: dict[str, bytes | None] = {}
         self._reservation = budget.reserve(f"pool {pool}")
@@ -94,7 +96,7 @@ class Follower:
     async def ready(self) -> None:
         """Fetch the head, so that all later blocks are published. Raises Unavailable if no node reports it."""
         async with self._first_poll:  # concurrent callers share one poll
-            if not self.feed.has_subscribers:  # otherwise `_watch` is polling
+            if not self.feed.has_subscribers or self.chain.head is None:  # otherwise `_watch` is polling
                 await self._poll()
 
     async def offers(self, topic: Topic) -> bool:
@@ -106,6 +108,19 @@ class Follower:
             or await self._socket.offers(topic)
             or await self._poller.offers(topic)
         )
+
+    async def position(self, name: str) -> str:
+        """The hash of the block up to which the topic with this `name` has been published; empty if it shows no blocks.
+        Until the caller yields, no block is partly published."""
+        if name != LOGS:
+            return self._positions.get(name, "")
+        async with self._publishing_logs:
+            return self._positions.get(name, "")
+
+    def expect_removals(self) -> None:
+        """Some subscribers have the logs of blocks that were not published here, so a reorg has to remove those too."""
+        known = [*self.chain.hashes(), *(block.hash for _, block in self._due)]
+        self._retained = dict.fromkeys(known) | self._retained
 
     async def announce_to(self, client: str) -> None:
         """Keep the reads of this client from being older than the blocks published so far."""
@@ -192,6 +207,8 @@ class Follower:
                     return False
             elif await self._is_minority_fork(head, number):
                 return False
+            if self.chain.head is None:
+                self._positions = dict.fromkeys((HEADS, LOGS), head.hash)
             while isinstance(change := self.chain.offer(head), str):
                 await self._fetch_ancestor(change, number)
             if change.has_gap and change.removed:
@@ -211,6 +228,7 @@ class Follower:
             for block in heads:
                 self.reads.best = number
                 self.feed.publish_head(block)
+                self._positions[HEADS] = block.hash
             if change.has_gap or len(self._due) + len(change.removed) + len(change.added) > 2 * MAX_BLOCKS:
                 self.feed.lose_logs()
             self._due += [(False, block) for block in change.removed]
@@ -320,20 +338,35 @@ class Follower:
             self._logs_due.clear()
             while self._due:
                 added, block = self._due.popleft()
-                if added and self.feed.has_log_subscribers:
-                    await self._publish_logs(self._retain(block, await self._logs_of(block)))
-                elif not added and block.hash in self._retained:
-                    await self._publish_removed(block, self._retained.pop(block.hash))
+                logs = await (self._added_logs(block) if added else self._removed_logs(block))
+                if logs is None:
+                    continue
+                async with self._publishing_logs:
+                    await self._publish_logs(logs)
+                    if added:
+                        self._positions[LOGS] = block.hash
+                    elif self._positions.get(LOGS) == block.hash:
+                        self._positions[LOGS] = block.parent
 
-    async def _publish_removed(self, block: Block, retained: bytes | None) -> None:
+    async def _added_logs(self, block: Block) -> list[dict[str, Any]] | None:
+        """None if a reorg removes the block before any node returns its logs."""
         if not self.feed.has_log_subscribers:
-            return
+            return []
+        logs = self._retain(block, await self._logs_of(block))
+        return None if not logs and (False, block) in self._due else logs
+
+    async def _removed_logs(self, block: Block) -> list[dict[str, Any]]:
+        if block.hash not in self._retained:
+            return []
+        retained = self._retained.pop(block.hash)
+        if not self.feed.has_log_subscribers:
+            return []
         try:
             logs = json.loads(zlib.decompress(retained)) if retained else await self.logs.complete(block)
         except Unavailable:
             self.feed.lose_logs()
-        else:
-            await self._publish_logs({**each, "removed": True} for each in logs)
+            return []
+        return [{**each, "removed": True} for each in logs]
 
     def _retain(self, block: Block, logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Retain a block's `logs` for a reorg, evicting the oldest ones, and return them."""

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import json
 import tracemalloc
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -13,9 +14,11 @@ from typing import Any, cast
 import pytest
 
 from nodegate.common.model.refusals import INVALID_PARAMS, LIMIT_EXCEEDED, NO_SUCH_METHOD, SERVER_ERROR
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.jsonrpc import Call
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import calls as module
+from nodegate.relay.subscriptions import filters
 from nodegate.relay.subscriptions.calls import BUDGET_FRACTION, Caller, SubscriptionCalls
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Feed, Subscription
@@ -34,6 +37,9 @@ class Pool:
 
     async def ready(self) -> None:
         """At once."""
+
+    async def position(self, name: str) -> str:
+        return ""
 
     async def announce_to(self, client: str) -> None:
         self.announced.append(client)
@@ -86,8 +92,13 @@ def budget() -> MemoryBudget:
 
 
 @pytest.fixture
-def calls(pools: dict[str, Pool], budget: MemoryBudget) -> SubscriptionCalls:
-    return SubscriptionCalls(lambda name: cast(Follower, pools[name]), budget, Path("unused"))
+async def calls(
+    pools: dict[str, Pool], budget: MemoryBudget, tmp_path: Path
+) -> AsyncIterator[SubscriptionCalls]:
+    calls = SubscriptionCalls(lambda name: cast(Follower, pools[name]), budget, Paths(directory=tmp_path))
+    await calls.filters.ready()
+    yield calls
+    await calls.close()
 
 
 async def answer(calls: SubscriptionCalls, method: str, *params: object, caller: Caller = CALLER) -> Any:
@@ -134,19 +145,20 @@ async def test_a_filter_that_no_node_supports_is_refused_and_leaks_nothing(
     pools["main"].offered = False
     for _ in range(CALLER.max_subscriptions + 1):
         assert await answer(calls, "eth_newPendingTransactionFilter") == NO_SUCH_METHOD
-    assert not calls.filters
+    assert not calls.filters.installed
     assert isinstance(await answer(calls, "eth_newBlockFilter"), str)
 
 
 async def test_unpolled_filters_expire(calls: SubscriptionCalls, monkeypatch: pytest.MonkeyPatch) -> None:
     await answer(calls, "eth_newBlockFilter")
-    expiring = asyncio.create_task(calls.expire())
+    expiring = asyncio.create_task(calls.filters.maintain())
     await asyncio.sleep(0)
-    assert calls.filters
+    assert calls.filters.installed
     expiring.cancel()
-    monkeypatch.setattr(module, "FILTER_TTL", 0.01)
-    expiring = asyncio.create_task(calls.expire())
-    await until(lambda: not calls.filters)
+    monkeypatch.setattr(filters, "FILTER_TTL", 0.01)
+    monkeypatch.setattr(filters, "MAINTENANCE_INTERVAL", 0.001)
+    expiring = asyncio.create_task(calls.filters.maintain())
+    await until(lambda: not calls.filters.installed)
     expiring.cancel()
 
 

@@ -1,0 +1,184 @@
+"""The file through which filters pass from one relay to the next: a line of JSON for each creation, poll and removal.
+
+It has each filter's position, but none of its changes, which the next relay fetches again (`replay`). An outdated position would
+repeat logs, so the file is either current or absent. Writes do not wait for the disk, and a file from before a reboot is ignored."""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import logging
+import os
+from collections.abc import Iterable
+from contextlib import suppress
+from io import FileIO
+from pathlib import Path
+
+import msgspec
+
+from nodegate.relay.subscriptions.feed import Position
+
+log = logging.getLogger("nodegate.subscriptions")
+
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+SLACK_BYTES = 2**20
+"""The file is rewritten once it has grown by this, or by its initial size if that is more."""
+
+MAX_FILE_BYTES = 256 * 2**20
+"""A larger file is not read. The memory budget for filters keeps it well below that."""
+
+HANDOVER_TIMEOUT = 5.0
+HANDOVER_CHECK_INTERVAL = 0.02
+"""Seconds to wait for a replaced relay to release the file, and between attempts."""
+
+
+class Polled(msgspec.Struct, tag="polled", array_like=True):
+    """`used` is in seconds of the monotonic clock, which all processes share until a reboot."""
+
+    name: str
+    used: float
+    position: Position
+
+
+class Created(Polled, tag="created"):
+    """`params` are the JSON of the arguments for which eth_subscribe has the same topic."""
+
+    pool: str
+    client_id: str
+    params: str
+
+
+class Removed(msgspec.Struct, tag="removed", array_like=True):
+    name: str
+
+
+Record = Created | Polled | Removed
+
+_DECODER = msgspec.json.Decoder(Record)
+
+
+def parse_journal(text: bytes, boot: bytes) -> list[Created]:
+    """The filters that exist at the end of a file from this `boot`. Raises ValueError if it is damaged."""
+    # The rest after the last line break is from a relay that died while writing, and so before it responded.
+    first, *lines = text.split(b"\n")[:-1]
+    if first != boot:
+        return []
+    filters: dict[str, Created] = {}
+    for record in map(_DECODER.decode, lines):
+        if isinstance(record, Created):
+            filters[record.name] = record
+        elif isinstance(record, Removed):
+            filters.pop(record.name, None)
+        elif (known := filters.get(record.name)) is not None:
+            known.used = record.used
+            known.position = record.position
+    return list(filters.values())
+
+
+class FilterJournal:
+    """One relay at a time has the file at `path`, from `open` to `close`. Failures are logged, and never reach a client."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._lock: FileIO | None = None
+        self._file: FileIO | None = None
+        self._rewrite_at = 0  # a size of the file
+
+    @property
+    def is_current(self) -> bool:
+        """False after a failed write, until a `rewrite` succeeds."""
+        return self._file is not None
+
+    @property
+    def is_full(self) -> bool:
+        return self._file is not None and self._file.tell() > self._rewrite_at
+
+    async def open(self) -> list[Created]:
+        """Wait until the previous relay has closed the file, and return its filters. Nothing is written before a `rewrite`."""
+        try:
+            await self._acquire()
+            with self._path.open("rb") as file:
+                if os.fstat(file.fileno()).st_size > MAX_FILE_BYTES:
+                    raise ValueError("it is too large")
+                return parse_journal(file.read(), _boot())
+        except FileNotFoundError:
+            return []
+        except (OSError, ValueError) as error:
+            log.warning("the filters in %s cannot continue: %s", self._path, error)
+            return []
+
+    def append(self, record: Record) -> None:
+        if self._file is None:
+            return
+        try:
+            _write(self._file, msgspec.json.encode(record) + b"\n")
+        except OSError as error:
+            self._discard(error)
+
+    def rewrite(self, filters: Iterable[Created]) -> None:
+        """Replace the file by one with only these `filters`."""
+        if self._lock is None:
+            return
+        self._close_file()
+        draft = self._path.with_suffix(".new")
+        try:
+            self._file = _create(draft)
+            _write(self._file, _boot() + b"\n" + msgspec.json.Encoder().encode_lines(filters))
+            draft.replace(self._path)
+        except OSError as error:
+            with suppress(OSError):
+                draft.unlink()
+            self._discard(error)
+        else:
+            size = self._file.tell()
+            self._rewrite_at = size + max(size, SLACK_BYTES)
+
+    def close(self) -> None:
+        self._close_file()
+        if self._lock is not None:
+            self._lock.close()
+            self._lock = None
+
+    async def _acquire(self) -> None:
+        """Raises OSError."""
+        path = self._path.with_suffix(".lock")
+        self._lock = _create(path)
+        for _ in range(round(HANDOVER_TIMEOUT / HANDOVER_CHECK_INTERVAL)):
+            with suppress(BlockingIOError):
+                fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return
+            await asyncio.sleep(HANDOVER_CHECK_INTERVAL)
+        # The previous relay hangs. It keeps its lock, on a file that no longer has a name.
+        self.close()
+        path.unlink()
+        self._lock = _create(path)
+        fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        raise TimeoutError("the previous relay still has them")
+
+    def _discard(self, error: OSError) -> None:
+        log.warning("filters will not outlast the relay: %s cannot be written: %s", self._path, error)
+        self._close_file()
+        with suppress(OSError):  # on a read-only file system, the next relay cannot create its lock
+            self._path.unlink()
+
+    def _close_file(self) -> None:
+        if self._file is not None:
+            with suppress(OSError):
+                self._file.close()
+            self._file = None
+
+
+def _boot() -> bytes:
+    return BOOT_ID.read_bytes().strip()
+
+
+def _create(path: Path) -> FileIO:
+    return FileIO(path, "w", opener=lambda name, flags: os.open(name, flags, 0o600))
+
+
+def _write(file: FileIO, data: bytes) -> None:
+    """Raises OSError."""
+    rest = memoryview(data)
+    while rest:
+        rest = rest[file.write(rest) :]
