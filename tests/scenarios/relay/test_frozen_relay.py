@@ -40,7 +40,7 @@ async def test_a_frozen_relay_is_replaced_and_alerted_and_its_requests_end() -> 
             frozen = (await until(relay.state))["pid"]
             assert not await is_alerted()
             freeze(frozen)
-            assert await asyncio.gather(status_of(NEW_FILTER), status_of(SPLIT_BATCH)) == [502, 502]
+            assert await asyncio.gather(status_of(NEW_FILTER), status_of(SPLIT_BATCH)) == [200, 502]
             await until(is_alerted, what="an alert fires")
             assert not is_running(frozen)
             assert await asyncio.gather(status_of(NEW_FILTER), status_of(SPLIT_BATCH)) == [200, 200]

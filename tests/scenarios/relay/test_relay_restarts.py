@@ -6,7 +6,7 @@ import asyncio
 import os
 import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import aiohttp
@@ -23,7 +23,7 @@ from support import freeze, until
 from support.clients.keys import add_key, calls_by_method
 from support.dataplane.dataplane_support import Node, Request, read_request
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, encoded, rpc, rpc_pool
-from support.gateway import Gateway
+from support.gateway import Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -94,6 +94,62 @@ async def test_reads_outlast_a_killed_relay_and_are_billed_once() -> None:
         await asyncio.sleep(0)  # their connections end
 
 
+@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
+async def test_filters_continue_in_the_next_relay_and_a_poll_in_flight_is_billed_once(
+    how: signal.Signals,
+) -> None:
+    async with quick_lab() as lab:
+        await lab.start(2, kind="evm")
+        async with Gateway(lab.nodes) as gateway, aiohttp.ClientSession() as session:
+            await gateway.until_serving(*(node.id for node in lab.nodes))
+            url = await add_key(gateway, "acme")
+            paths = Paths(directory=gateway.state / "haproxy")
+
+            async def ask(body: object) -> Any:
+                async with session.post(url, json=body) as response:
+                    return await response.json()
+
+            names = [(await ask(NEW_FILTER))["result"] for _ in range(3)]
+            alone, batched, on_socket = (rpc("eth_getFilterChanges", name, call_id=5) for name in names)
+            hashes: list[list[str]] = [[], [], []]
+            polls = 0
+
+            async def poll(*, uses_socket: bool = True) -> int:
+                """The fewest blocks that a filter has returned."""
+                nonlocal polls
+                single, (_, part) = await asyncio.gather(ask(alone), ask([rpc("eth_chainId"), batched]))
+                responses = [single, part]
+                if uses_socket:
+                    async with session.ws_connect(url) as socket:
+                        await socket.send_json(on_socket)
+                        responses.append(await socket.receive_json())
+                for received, response in zip(hashes, responses, strict=False):
+                    received.extend(response["result"])
+                polls += len(responses)
+                return min(map(len, hashes))
+
+            async def poll_until(blocks: int) -> None:
+                async def has_enough() -> bool:
+                    return await poll() >= blocks
+
+                await until(has_enough, every=0.2, what="the filters return blocks")
+
+            await poll_until(2)
+            (relay,) = find_processes(KNOWN_MODULES, paths.directory)
+            freeze(relay)
+            in_flight = asyncio.create_task(poll(uses_socket=False))
+            assert not (await asyncio.wait([in_flight], timeout=0.5))[0]
+            os.kill(relay, how)
+            with suppress(ProcessLookupError):
+                os.kill(relay, signal.SIGCONT)
+            await poll_until(await in_flight + 4)
+
+            assert (await calls_by_method(gateway))["eth_getFilterChanges"] == polls
+            for received in hashes:
+                blocks = [(await ask(rpc("eth_getBlockByHash", each, False)))["result"] for each in received]
+                assert [each["parentHash"] for each in blocks[1:]] == received[:-1]
+
+
 @asynccontextmanager
 async def dying_relay(paths: Paths) -> AsyncIterator[list[bytes]]:
     """Stands for relays that every call kills. Yields the bodies that they have got."""
@@ -123,7 +179,8 @@ async def test_only_reads_are_repeated_and_only_once() -> None:
             ([NONCE, WRITE, DENIED], 1),
             ([NONCE, {**WRITE, "params": []}], 1),  # most refusals may not apply to all clients
             ({key: value for key, value in WRITE.items() if key != "id"}, 1),
-            (rpc("eth_getFilterChanges", "0x1"), 1),
+            (rpc("eth_getFilterChanges", "0x1"), 2),
+            ([NONCE, rpc("eth_getFilterChanges", "0x1", call_id=4)], 2),
         ]
         async with dying_relay(pool.rig.driver.paths) as bodies:
             for body, attempts in cases:

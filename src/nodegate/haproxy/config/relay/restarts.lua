@@ -9,6 +9,7 @@ do
   local PATIENCE_MS = 2020 -- even a busy daemon listens in place of a dead relay within that time
   local START_TIMEOUT_MS = 10 * 1000 -- after that, the request itself waits in the socket's backlog
   local TIMED_OUT = 504
+  local FILTERS_LANE = "subscriptions" -- the next relay has the filters, and recognises a repeated poll
 
   -- Other refusals may not apply to the client, whom `guard.calls` does not know.
   local REFUSED_FOR_ALL = { ["method-denied"] = true, ["method-unknown"] = true }
@@ -26,7 +27,8 @@ do
     txn:set_var(Var.RESEND, body) -- an error needs the calls' ids, after the body has left
     local has_calls = false
     for _, _, decision in string.gmatch(guard.calls(txn:get_var(Var.POOL) or "", body) or "", CALL) do
-      if not (guard.cut(decision, "idempotent") or REFUSED_FOR_ALL[match(decision, "^no%d+|([^|]+)")]) then return 0 end
+      local is_repeatable = guard.cut(decision, "idempotent") or guard.cut(decision, "lane") == FILTERS_LANE
+      if not (is_repeatable or REFUSED_FOR_ALL[match(decision, "^no%d+|([^|]+)")]) then return 0 end
       has_calls = true
     end
     return has_calls and 1 or 0

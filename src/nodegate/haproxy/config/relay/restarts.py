@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard
+from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_lane
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.config.relay.handover import CALLS
 from nodegate.haproxy.contract.decision import BATCH_ID, Part
@@ -31,9 +32,9 @@ _FAILED = "relay-failed"
 """The rule of those responses. No client sees it."""
 
 
-def outlasting(gateway: GatewaySpec, relay: Backend, *, repeats_reads: bool) -> Backend:
-    """The `relay` backend, whose requests wait for a new relay if none listens. With `repeats_reads`, so does a read that
-    the relay has left without a response."""
+def outlasting(gateway: GatewaySpec, relay: Backend, repeat_lines: tuple[Words, ...]) -> Backend:
+    """The `relay` backend, whose requests wait for a new relay if none listens. The `repeat_lines` select those that
+    also do so if the relay has left them without a response."""
     has_failed = cond(f"res.hdr({RULE})", "-m", "str", _FAILED)
     is_upgrade = cond("req.hdr(upgrade)", "-m", "found")
     lines = (
@@ -42,7 +43,8 @@ def outlasting(gateway: GatewaySpec, relay: Backend, *, repeats_reads: bool) -> 
         # A WebSocket would keep the detour, and its second connection, for as long as it is open. So it waits here.
         words("force-persist", "if", *is_upgrade),
         (*_await_relay(gateway), "if", *is_upgrade),
-        *(_repeat_lines() if repeats_reads else ()),
+        words("retry-on", "conn-failure", "empty-response"),
+        *repeat_lines,
         # Only this backend knows the client's protocol.
         *(
             words("http-response", "deny", "deny_status", status, "if", *cond("status", status), *has_failed)
@@ -58,7 +60,13 @@ def _await_relay(gateway: GatewaySpec) -> Words:
     return words("http-request", "lua.nodegate_await_relay", gateway.paths.subscriptions_socket)
 
 
-def _repeat_lines() -> tuple[Words, ...]:
+def repeat_lines_for_filters() -> tuple[Words, ...]:
+    """The next relay has the filters, and recognises a repeated poll by its request's id. That includes a part of a batch,
+    because the worker with the batch may live on."""
+    return (words("http-request", "disable-l7-retry", "unless", *if_lane(SUBSCRIPTIONS_LANE)),)
+
+
+def repeat_lines_for_reads() -> tuple[Words, ...]:
     """A transaction is not repeated: the new relay would not know that "already known" stands for its hash."""
     # The decision on a batch that has to be split says nothing about its calls.
     is_batch = (
@@ -67,7 +75,6 @@ def _repeat_lines() -> tuple[Words, ...]:
     )
     is_read = (*if_guard(Part.IDEMPOTENT), "or", *is_batch, *cond("lua.nodegate_only_reads", "eq", 1))
     return (
-        words("retry-on", "conn-failure", "empty-response"),
         words("http-request", "disable-l7-retry", "unless", *is_read),
         # A part of a batch is repeated with that batch, and a WebSocket's call has lost its client.
         words("http-request", "disable-l7-retry", "if", *cond("fe_name", "-m", "str", CALLS)),

@@ -105,12 +105,11 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
     relay = relay_backend(BACKEND + policy.name, gateway, headers, *lines)
-    # A dead relay's filters are gone. If it lives, a repeated poll would silently skip the changes that the first one took.
-    return restarts.outlasting(gateway, relay, repeats_reads=False)
+    return restarts.outlasting(gateway, relay, restarts.repeat_lines_for_filters())
 
 
 def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
-    """The frontend through which the relay fetches blocks and logs. The client that it names determines the node.
+    """The frontend through which the relay fetches blocks and logs. It names the server, or else HAProxy chooses.
     For a referral, it also reads the record of the nodes here, and asks them for their heads."""
     if not gateway.policies:
         return
