@@ -48,9 +48,6 @@ TAKEOVER_SECONDS = 5.0
 
 MAX_NAMED_NODES = 5
 
-LOST_SESSION = "the WebSocket or the filter ended with the killed relay"
-"""The rule of those avoidable errors. They count like any other."""
-
 _OUTDATED = "result lacks what a seen block has"
 
 NO_TIME_LIMITS = Limits(max_age=math.inf, ejection=math.inf, stream_delay=math.inf, detection=math.inf)
@@ -308,8 +305,8 @@ def _check_error(operation: Operation, own: _Seen, truth: Truth) -> Iterator[Vio
     nodes -= _absent_nodes(operation, truth)
     if len(nodes) >= operation.needed_nodes:
         lines = (describe(operation, truth), f"{_names(sorted(nodes))} could have served it")
-        rule = LOST_SESSION if _has_lost_session(operation, truth) else operation.error
-        yield Violation(Harm.AVOIDABLE_ERROR, rule, lines)
+        harm = Harm.LOST_WITH_RELAY if _has_lost_session(operation, truth) else Harm.AVOIDABLE_ERROR
+        yield Violation(harm, operation.error, lines)
 
 
 def _has_lost_session(operation: Operation, truth: Truth) -> bool:

@@ -22,6 +22,7 @@ class Harm(StrEnum):
     WRONG_TO_OWN = "Wrong responses to the wrong node's own clients"
     WRONG_TO_OTHERS = "Wrong responses to other clients"
     AVOIDABLE_ERROR = "Avoidable errors"
+    LOST_WITH_RELAY = "Calls in flight on a WebSocket of a killed relay"
     LOST_WITH_GATEWAY = "Older results after the death of the client's home gateway"
 
 
@@ -93,7 +94,7 @@ class Operation:
     defect: Defect | None = None
     expiry: Expiry | None = None
     session_since: float | None = None
-    """When the WebSocket or the filter that the call uses was opened; None if it uses neither."""
+    """When the WebSocket that the call uses was opened; None if it uses none."""
 
 
 @dataclass(frozen=True, slots=True)

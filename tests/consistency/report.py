@@ -6,7 +6,6 @@ import textwrap
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
-from consistency.checks import LOST_SESSION
 from consistency.history import Guarantee, Harm, Violation
 from consistency.runner import Result
 
@@ -80,15 +79,12 @@ def _distinct(violations: Sequence[Violation]) -> list[Violation]:
 def _totals(results: Sequence[Result]) -> Iterator[str]:
     errors = sum((result.errors for result in results), Counter[str]())
     ejections = [ejection for result in results for ejection in result.ejections]
-    lost = sum(harm.rule == LOST_SESSION for result in results for harm in result.harms)
     yield ""
     yield f"{len(results):>11,}  seeds"
     yield f"{sum(result.has_too_many_errors for result in results):>11,}  seeds with too many errors"
     yield f"{len(ejections):>11,}  ejections, {sum(each.for_wrong_data for each in ejections)} for wrong data"
     for row, count in count_findings(results).items():
-        title = f"violations of {row}" if isinstance(row, Guarantee) else row.lower()
+        title = f"violations of {row}" if isinstance(row, Guarantee) else row[0].lower() + row[1:]
         yield f"{count:>11,}  {title}"
-        if row == Harm.AVOIDABLE_ERROR and lost:
-            yield f"{'':>13}{lost:,} x {LOST_SESSION}"
         if row == ERRORS:
             yield from (f"{'':>13}{times:,} x {error}" for error, times in errors.most_common(5))

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from consistency.checks import (
-    LOST_SESSION,
     Limits,
     check_ejections,
     check_reads,
@@ -96,12 +95,11 @@ def test_an_error_is_avoidable_if_a_node_in_service_has_the_data_and_the_clients
     assert broken(truth, seen, call(12, error="no node")) == [Harm.AVOIDABLE_ERROR]
 
 
-def test_an_error_on_a_session_that_the_killed_relay_held_is_named_but_still_counts(truth: Truth) -> None:
+def test_only_errors_on_a_websocket_that_the_killed_relay_held_are_counted_apart(truth: Truth) -> None:
     truth.relay_deaths.append(4)
     calls = [call(5, error="reset", session_since=since) for since in (3, 4.5, None)]
     found = list(check_reads(calls, truth, LIMITS))
-    assert guarantees(found) == [Harm.AVOIDABLE_ERROR] * 3
-    assert [each.rule for each in found] == [LOST_SESSION, "reset", "reset"]
+    assert guarantees(found) == [Harm.LOST_WITH_RELAY, Harm.AVOIDABLE_ERROR, Harm.AVOIDABLE_ERROR]
 
 
 def test_a_failed_quorum_read_is_avoidable_only_if_enough_nodes_could_have_voted(truth: Truth) -> None:

@@ -44,6 +44,7 @@ MAX_PER_10_000: dict[str, float | None] = {
     Harm.WRONG_TO_OWN: None,
     Harm.WRONG_TO_OTHERS: None,
     Harm.AVOIDABLE_ERROR: None,
+    Harm.LOST_WITH_RELAY: None,
     Harm.LOST_WITH_GATEWAY: 0,
     ERRORS: 400,
     EXEMPT: None,

@@ -65,7 +65,6 @@ class Transport:
         self._reader: asyncio.Task[None] | None = None
         self._waiting: dict[int, asyncio.Future[Any]] = {}
         self._connected_at = 0.0
-        self._filters_since: dict[str, float] = {}
 
     @property
     def is_connected(self) -> bool:
@@ -144,20 +143,13 @@ class Transport:
             exchange = Exchange(self._client, request["method"], request["params"], invoked, completed, via)
             if "result" in response:
                 exchange.result = response["result"]
-                if exchange.method in {"eth_newFilter", "eth_newBlockFilter"}:
-                    self._filters_since[exchange.result] = invoked
             else:
                 exchange.error = _error_text(response)
-                exchange.session_since = self._session_since(exchange)
+                exchange.session_since = self._connected_at if via.startswith("ws") else None
                 self._failed(exchange)
             exchanges.append(exchange)
         self.exchanges += exchanges
         return exchanges
-
-    def _session_since(self, exchange: Exchange) -> float | None:
-        if exchange.method == "eth_getFilterChanges":
-            return self._filters_since.get(exchange.params[0])
-        return self._connected_at if exchange.via.startswith("ws") else None
 
     async def _post(self, body: bytes) -> tuple[Any, str | None]:
         """The response, and its node and cache status as the gateway names them."""
