@@ -38,8 +38,10 @@ MAX_ROUNDS = 4
 RETRY_DELAY = 0.5
 """Seconds between attempts."""
 
-MAX_FAILURES = 16
-"""A filter is lost after this many attempts in which nodes responded, but none had a block or its logs."""
+BLOCK_PATIENCE = 4.0
+LOGS_PATIENCE = 30.0
+"""Seconds after its first failed attempt at which a filter is lost: if no node has a block or its removed logs, as after a rewind,
+and if none has the logs of a new block, which may be indexed late."""
 
 
 class Replay:
@@ -51,7 +53,7 @@ class Replay:
         self._waiting: dict[Filter, asyncio.Event] = {}
         self._queued: list[Filter] = []  # those of them that are in no round yet
         self._rounds = 0
-        self._failures: dict[Filter, int] = {}
+        self._failing_since: dict[Filter, float] = {}  # loop time
         self._blocks: dict[str, Block] = {}
         self._turn = 0  # of the node that returned a block last
         self._tasks = BackgroundTasks()
@@ -87,10 +89,9 @@ class Replay:
 
     def _finish(self, filter_: Filter) -> bool:
         """Wake its polls, unless it needs another attempt."""
-        filter_.lost |= self._failures.get(filter_, 0) >= MAX_FAILURES
         if filter_.is_behind and not filter_.lost:
             return False
-        self._failures.pop(filter_, None)
+        self._failing_since.pop(filter_, None)
         self._waiting.pop(filter_).set()
         return True
 
@@ -114,7 +115,7 @@ class Replay:
             try:
                 change = await self._change(start, head)
             except (Malformed, Unavailable):
-                await self._count_failure(group)
+                await self._fail(group, BLOCK_PATIENCE)
                 continue
             if change.has_gap:
                 for each in group:
@@ -155,14 +156,14 @@ class Replay:
             try:
                 await self._publish_removed(change.removed, [copies[each] for each in group])
             except Unavailable:
-                await self._count_failure(group)
+                await self._fail(group, BLOCK_PATIENCE)
             else:
                 joining[len(longest) - len(change.added)] += (copies[each] for each in group)
                 joined += group
         try:
             await self._publish_added(longest, joining)
         except Unavailable:
-            await self._count_failure(joined)
+            await self._fail(joined, LOGS_PATIENCE)
         else:
             for each in joined:
                 each.prepend(copies[each])
@@ -232,12 +233,16 @@ class Replay:
         self._blocks[block.hash] = block
         return block
 
-    async def _count_failure(self, filters: Collection[Filter]) -> None:
-        """It counts only if any node reports its head."""
-        with suppress(Malformed, Unavailable):
+    async def _fail(self, filters: Collection[Filter], patience: float) -> None:
+        """A failure counts only while any node reports its head."""
+        try:
             await self._fetch("eth_getBlockByNumber", "latest")
-            for each in filters:
-                self._failures[each] = self._failures.get(each, 0) + 1
+        except (Malformed, Unavailable):
+            self._failing_since.clear()
+            return
+        now = asyncio.get_running_loop().time()
+        for each in filters:
+            each.lost |= now - self._failing_since.setdefault(each, now) >= patience
 
 
 async def _publish(feed: Feed, logs: Sequence[Log]) -> None:

@@ -153,6 +153,7 @@ class Relay:
 async def relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Relay]:
     monkeypatch.setattr(filters, "REPLAY_WAIT", TEST_TIMEOUT)
     monkeypatch.setattr(replay, "RETRY_DELAY", 0.001)
+    monkeypatch.setattr(replay, "BLOCK_PATIENCE", 0.01)
     relay = Relay(tmp_path)
     await relay.start()
     yield relay
@@ -282,7 +283,7 @@ async def test_a_filter_waits_for_nodes_that_are_down_or_behind(
     monkeypatch.setattr(filters, "REPLAY_WAIT", 0.01)
     relay.nodes.is_down = True
     assert await relay.poll(name) == []
-    await until(lambda: relay.nodes.calls.total() > 3 * replay.MAX_FAILURES)
+    await until(lambda: relay.nodes.calls.total() > 100)
     relay.nodes.is_down = False
     relay.nodes.lag = 2
     await until(lambda: relay.follower.chain.head)
