@@ -163,7 +163,7 @@ class Case:
 
     @property
     def is_repeated_by_executor(self) -> bool:
-        """An executor repeats reads and single transactions. It cannot tell that a GraphQL query is a read."""
+        """An executor repeats reads and single transactions. It does not recognise a GraphQL query as a read."""
         if not self.referral.has_executor or (allowed := self.decision.allowed) is None:
             return False
         return allowed.idempotent or (bool(self.referral.transaction) and not self.decision.is_batch)

@@ -4,7 +4,7 @@ A request that is in the executor is repeated only there. Any other takes the ch
 own retry streams a response of any size, but stays in its lane and tier, and avoids the node that has just responded. An
 executor that is started for the referral reaches any node, but Lua can pass on only one buffer of its response.
 
-For example, node A fails a call, and `faults` chooses B. If the call came over a WebSocket, its executor is told to send it to
+For example, node A fails a call, and `faults` chooses B. If the call came over a WebSocket, its executor sends it to
 B. If it came as an ordinary HTTP request, HAProxy retries it at B. If B is a backup, which that retry cannot reach, the relay
 fetches B's response, and the lane returns that in place of A's."""
 

@@ -6,7 +6,7 @@
 --   lua.nodegate_only_reads          a sample: 1 if all calls of the request's batch may be repeated
 
 do
-  local PATIENCE_MS = 2020 -- even a busy daemon listens in place of a dead relay within that time
+  local MAX_WAIT_MS = 2020 -- even a busy daemon listens in place of a dead relay within that time
   local START_TIMEOUT_MS = 10 * 1000 -- after that, the request itself waits in the socket's backlog
   local TIMED_OUT = 504
   local FILTERS_LANE = "subscriptions" -- the next relay has the filters, and recognises a repeated poll
@@ -16,7 +16,7 @@ do
 
   -- A connection would prove nothing: a dying process keeps its listener a moment longer than its connections.
   core.register_action("nodegate_await_relay", { "http-req" }, function(_, socket)
-    for _ in referrals.relay_tries(PATIENCE_MS) do
+    for _ in referrals.relay_tries(MAX_WAIT_MS) do
       local response = core.httpclient():get({ url = "http://relay/alive", dst = "unix@" .. socket, timeout = START_TIMEOUT_MS })
       if response and (response.status == 200 or response.status == TIMED_OUT) then return end
     end

@@ -10,8 +10,8 @@ local referrals = { NOT_INDEXED = "the logs of the newest blocks are not availab
 
 do
   local RELAY_TIMEOUT_MS = 10 * 1000 -- the first referral may start the relay, which takes seconds on a busy machine
-  local RELAY_PATIENCE_MS = 120 -- the daemon listens in place of a dead relay within that time
-  local LOG_CHECK_PATIENCE_MS = 1020 -- without the relay, the call fails, so it outwaits a busy daemon
+  local RELAY_WAIT_MS = 120 -- the daemon listens in place of a dead relay within that time
+  local LOG_CHECK_WAIT_MS = 1020 -- without the relay, the call fails, so it outwaits a busy daemon
   local RELAY_DELAYS_MS = { 0, 20, 100, 300, 300, 300, 500, 500 } -- before each try to reach the relay
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
   local RECENT_BLOCKS = 128 -- as in relay/routing/logs.py
@@ -30,13 +30,13 @@ do
     return lane
   end
 
-  -- An iterator that sleeps before each try to reach the relay. It ends before it would have slept more than `patience_ms`.
-  function referrals.relay_tries(patience_ms)
+  -- An iterator that sleeps before each try to reach the relay. It ends before it would have slept more than `max_wait_ms`.
+  function referrals.relay_tries(max_wait_ms)
     local try, slept = 0, 0
     return function()
       try = try + 1
       local delay = RELAY_DELAYS_MS[try]
-      if not delay or slept + delay > patience_ms then return end
+      if not delay or slept + delay > max_wait_ms then return end
       slept = slept + delay
       if delay > 0 then core.msleep(delay) end
       return try
@@ -88,7 +88,7 @@ do
     describe_request(txn, lane, referral)
     local timeout = RELAY_TIMEOUT_MS + (referral.server and tonumber(guard.cut(referral.decision, "timeout")) or 0)
     local needs_members = referral.tried or (referral.server and referral.cause ~= "range")
-    for _ in referrals.relay_tries(referral.logs_method and LOG_CHECK_PATIENCE_MS or RELAY_PATIENCE_MS) do
+    for _ in referrals.relay_tries(referral.logs_method and LOG_CHECK_WAIT_MS or RELAY_WAIT_MS) do
       record.write(txn.f, referral, referral, needs_members)
       local started = now_ms()
       local status, body = post(lane.socket, record.encode(referral), timeout)
