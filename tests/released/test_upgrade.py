@@ -30,6 +30,8 @@ kind = "evm"
 trusted_proxies = ["127.0.0.0/8"]
 [methods.eth_sendRawTransaction]
 nodes = 2
+[methods.eth_getTransactionCount]
+quorum = 2
 """
 
 IDLE_SECONDS = 5.0
@@ -55,6 +57,7 @@ def workloads(final: int) -> dict[str, Bodies]:
         "split batch": lambda _: [balance(1, "latest"), get_logs(final, final, address=TOKEN) | {"id": 2}],
         "log range": lambda _: get_logs(max(1, final - 1500), final, address=TOKEN),
         "broadcast": lambda number: rpc("eth_sendRawTransaction", f"0x{number:0200x}"),
+        "quorum": lambda _: rpc("eth_getTransactionCount", TOKEN, hex(final)),
         "finality": lambda _: rpc("eth_getBlockByNumber", "finalized", False),
         "filter": lambda _: rpc("eth_uninstallFilter", "0x1"),
     }
