@@ -100,7 +100,7 @@ core.register_cli({ "nodegate", "heights" }, "nodegate heights POOL HEAD|OLD|FIR
   if not guard.set_heights(words[#words - 1], words[#words]) then applet:send("no such pool\n") end
 end)
 
--- The relay has found that these hashes are not final yet: see finalized.zig.
+-- The relay has found that these hashes are not final yet: see recent_hashes.zig.
 core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
   for hash, height in string.gmatch(txn.f:res_fhdr(Header.UNFINALIZED), "(%S+)=(%d+)") do
     guard.unfinalized(txn:get_var(Var.POOL), hash, tonumber(height))

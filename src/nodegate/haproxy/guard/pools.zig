@@ -5,9 +5,8 @@ const arguments = @import("validation/arguments.zig");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
 const decisions = @import("decision.zig");
-const finalized = @import("chain/finalized.zig");
 const guard = @import("guard.zig");
-const new_hashes = @import("chain/new_hashes.zig");
+const recent_hashes = @import("chain/recent_hashes.zig");
 const node_heights = @import("chain/node_heights.zig");
 const sessions = @import("keys/sessions.zig");
 const writes = @import("chain/writes.zig");
@@ -80,7 +79,7 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     const loaded = activePolicy(found) orelse return no_policy;
     var request = base;
     request.pool = pool;
-    request.is_new = new_hashes.contains;
+    request.find_recent = recent_hashes.find;
     request.on_write = addWriter;
     request.is_repeated = admission.isRepeated;
     request.admit_guess = address_limits.admitGuess;
@@ -266,7 +265,7 @@ fn luaCalls(lua: *Lua) callconv(.c) c_int {
     const request: validation.Request = .{
         .body = api.toString(lua, 2),
         .pool = api.toString(lua, 1),
-        .is_new = new_hashes.contains,
+        .find_recent = recent_hashes.find,
     };
     const result = guard.calls(loaded, found.readHeights(), request, buffer[0..max_calls_bytes]);
     return api.pushString(lua, result);
@@ -283,5 +282,5 @@ pub const functions = .{
     .{ "range_blocks", luaRangeBlocks },
     .{ "validate", luaValidate },
     .{ "calls", luaCalls },
-    .{ "unfinalized", finalized.luaUnfinalized },
+    .{ "unfinalized", recent_hashes.luaUnfinalized },
 };

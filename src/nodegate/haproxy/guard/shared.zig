@@ -10,7 +10,7 @@ const address_limits = @import("keys/address_limits.zig");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
 const floors = @import("chain/floors.zig");
-const new_hashes = @import("chain/new_hashes.zig");
+const recent_hashes = @import("chain/recent_hashes.zig");
 const node_heights = @import("chain/node_heights.zig");
 const node_table = @import("chain/node_table.zig");
 const sessions = @import("keys/sessions.zig");
@@ -31,7 +31,7 @@ pub const State = struct {
     clients: Table(floors.Client, 1 << 17),
     sightings: Table(sightings.Sighting, 1 << 16),
     writes: Table(writes.Write, 1 << 16),
-    new_hashes: Table(new_hashes.NewHash, 1 << 17),
+    recent_hashes: Table(recent_hashes.Entry, 1 << 17),
     address_usage: Table(address_limits.Usage, 1 << 16),
     key_users: Table(address_limits.Users, 1 << 12),
     key_addresses: Table(sessions.Addresses, 1 << 14),

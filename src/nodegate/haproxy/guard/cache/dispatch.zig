@@ -4,7 +4,7 @@ const std = @import("std");
 const storage = @import("store.zig");
 const cache = @import("lookup.zig");
 const guard = @import("../guard.zig");
-const new_hashes = @import("../chain/new_hashes.zig");
+const recent_hashes = @import("../chain/recent_hashes.zig");
 const policies = @import("../validation/policy.zig");
 const writes = @import("../chain/writes.zig");
 const parseFields = @import("miss.zig").parseFields;
@@ -65,7 +65,7 @@ pub const Operation = struct {
             .set_trust => |args| try store.setTrust(args.pool, args.chain, args.distrusted, self.now),
             .announce => |args| {
                 store.announce(args.pool, args.block, self.now);
-                new_hashes.add(args.pool, args.block.hashes, self.now);
+                recent_hashes.add(args.pool, args.block.hashes, self.now);
             },
             .purge => |args| try self.out.print("{d}", .{store.purge(args.method, args.text)}),
             .list => try writeEntries(store, self.out),

@@ -1,10 +1,9 @@
 //! Recognises calls about finalized blocks, which the relay serves from its persistent cache.
 //!
 //! A hash does not say whether its block is final. So the first call for one goes to the relay, which reports the
-//! hashes that are not. Further calls for those go straight to nodes, until finality has reached them.
+//! hashes that are not (`recent_hashes.zig`). Further calls for those go straight to nodes, until they are final.
 
 const std = @import("std");
-const api = @import("../lua.zig");
 const blocks = @import("../validation/blocks.zig");
 const compare = @import("../validation/compare.zig");
 const json = @import("../validation/json.zig");
@@ -13,9 +12,6 @@ const Method = @import("../validation/policy.zig").Method;
 const Validator = @import("../validation/validator.zig").Validator;
 const Value = json.Value;
 
-/// Direct-mapped: each slot has a hash's fingerprint and its block's height. A collision only costs a detour or a miss.
-var unfinalized: [32_768]std.atomic.Value(u64) = @splat(.init(0));
-const height_mask = (1 << 40) - 1;
 const min_hash_bytes = blocks.min_hash_bytes;
 const hex_hash_bytes = 66;
 
@@ -56,28 +52,12 @@ pub fn isPath(self: *const Validator, method: *const Method, verb: []const u8, t
 fn isBlock(self: *const Validator, text: []const u8) bool {
     if (text.len < min_hash_bytes) return (compare.decimal(text) orelse return false) <= self.heights.cacheable;
     if (text[0] == '0' and text.len != hex_hash_bytes) return false; // base58 has no zero
-    if (self.is_new) |isNew| {
-        if (text.len == hex_hash_bytes and isNew(self.pool, text)) return false;
-    }
     return mayBeFinal(self, text);
 }
 
-/// False if the relay has reported that this hash is in a block that is not cacheable yet.
+/// False if the hash is new, or if the relay has reported that it is in a block that is not cacheable yet.
 fn mayBeFinal(self: *const Validator, hash: []const u8) bool {
-    const slot, const fingerprint = locate(self.pool, hash);
-    const known = slot.load(.monotonic);
-    return known & ~@as(u64, height_mask) != fingerprint or known & height_mask <= self.heights.cacheable;
-}
-
-fn locate(pool: []const u8, hash: []const u8) struct { *std.atomic.Value(u64), u64 } {
-    const digest = std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, pool), hash);
-    return .{ &unfinalized[digest % unfinalized.len], digest & ~@as(u64, height_mask) };
-}
-
-/// unfinalized(POOL, HASH, HEIGHT): calls for this hash are not cacheable until the block at that height is.
-pub fn luaUnfinalized(lua: *api.Lua) callconv(.c) c_int {
-    const slot, const fingerprint = locate(api.toString(lua, 1), api.toString(lua, 2));
-    const height: u64 = @intCast(std.math.clamp(api.toInteger(lua, 3), 0, height_mask));
-    slot.store(fingerprint | height, .monotonic);
-    return 0;
+    const find = self.find_recent orelse return true;
+    const recent = find(self.pool, hash);
+    return !recent.is_new and (recent.height orelse 0) <= self.heights.cacheable;
 }

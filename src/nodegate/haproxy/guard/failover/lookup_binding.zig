@@ -14,7 +14,7 @@ const guard = @import("../guard.zig");
 const hash_digits = @import("../chain/block_history.zig").hash_digits;
 const haproxy = @import("../haproxy.zig");
 const lookups = @import("lookups.zig");
-const new_hashes = @import("../chain/new_hashes.zig");
+const recent_hashes = @import("../chain/recent_hashes.zig");
 const pools = @import("../pools.zig");
 const shared = @import("../shared.zig");
 const sightings = @import("sightings.zig");
@@ -135,7 +135,7 @@ fn markAsNew(pool: []const u8, response: []const u8) void {
     _, const result = std.mem.cut(u8, response, "\"result\"") orelse return;
     _, const hash = std.mem.cut(u8, result, "\"0x") orelse return;
     if (hash.len < hash_digits) return;
-    new_hashes.add(pool, hash[0..hash_digits], clock.monotonic());
+    recent_hashes.add(pool, hash[0..hash_digits], clock.monotonic());
 }
 
 fn isPaid(pool: []const u8) bool {

@@ -14,7 +14,7 @@ const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const history = @import("../chain/block_history.zig");
 const lines = @import("../cache/miss.zig");
-const new_hashes = @import("../chain/new_hashes.zig");
+const recent_hashes = @import("../chain/recent_hashes.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const policies = @import("../validation/policy.zig");
 const pools = @import("../pools.zig");
@@ -677,11 +677,11 @@ fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, respo
 fn markAsNew(pool: []const u8, body: []const u8, now: i64) void {
     const block_hash = shown_block.valueAt(classify.decompressed(body, .start), "hash") orelse return;
     const prefix = hashPrefix(block_hash) orelse return;
-    if (new_hashes.contains(pool, block_hash["\"".len..])) return;
-    new_hashes.add(pool, prefix, now);
+    if (recent_hashes.find(pool, block_hash["\"".len..]).is_new) return;
+    recent_hashes.add(pool, prefix, now);
     const list = shown_block.valueAt(classify.decompressed(body, .all), "transactions") orelse return;
     var items = std.mem.tokenizeAny(u8, std.mem.sliceTo(list, ']'), "[, \t\r\n");
-    while (items.next()) |item| new_hashes.add(pool, hashPrefix(item) orelse return, now);
+    while (items.next()) |item| recent_hashes.add(pool, hashPrefix(item) orelse return, now);
 }
 
 /// The first digits of the JSON string with which `value` starts, if that is a hash.

@@ -204,7 +204,7 @@ fn laneFromGenesis(self: *Validator, method: *const Method, start: ?*const Value
 
 /// True for the hash of a recent block or of one of its transactions, which all nodes have or soon will.
 fn isNew(self: *const Validator, hash: []const u8) bool {
-    return if (self.is_new) |callback| callback(self.pool, hash) else false;
+    return if (self.find_recent) |find| find(self.pool, hash).is_new else false;
 }
 
 fn newestOf(self: *const Validator, named: [3]?*const Value) i64 {

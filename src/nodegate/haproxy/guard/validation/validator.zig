@@ -11,6 +11,7 @@ const compare = @import("compare.zig");
 const contract = @import("../contract.zig");
 const credentials = @import("../keys/credentials.zig");
 const finalized = @import("../chain/finalized.zig");
+const Recent = @import("../chain/recent_hashes.zig").Recent;
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Client = @import("client.zig").Client;
@@ -57,8 +58,8 @@ pub const Request = struct {
     peer: ?Address = null,
     check_key: bool = false,
     pool: []const u8 = "",
-    /// Callback: has this pool just received the block or transaction with this hash?
-    is_new: ?*const fn ([]const u8, []const u8) bool = null,
+    /// Callback: what does this pool know about the block or transaction with this hash?
+    find_recent: ?*const fn ([]const u8, []const u8) Recent = null,
     /// Callback for write requests, with the pool and the client.
     on_write: ?*const fn ([]const u8, []const u8) void = null,
     /// Callback for state reads, with the method and its arguments: may the cache admit this call?
@@ -152,7 +153,7 @@ pub const Validator = struct {
     headers: Headers = .{},
     group: batches.Group = .{},
     pool: []const u8 = "",
-    is_new: ?*const fn ([]const u8, []const u8) bool = null,
+    find_recent: ?*const fn ([]const u8, []const u8) Recent = null,
     on_write: ?*const fn ([]const u8, []const u8) void = null,
     is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
 

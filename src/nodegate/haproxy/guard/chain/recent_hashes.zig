@@ -1,0 +1,67 @@
+//! The hashes of recent blocks and transactions. Times are in ms. Each function takes the lock of `shared.zig`.
+//!
+//! A hash is *new* for a while after its pool has received it. All nodes have it or soon will, so a lookup needs
+//! neither the lane for old data nor the persistent cache. Any hash is *unfinalized* if the relay has reported so.
+
+const std = @import("std");
+const api = @import("../lua.zig");
+const clock = @import("../clock.zig");
+const floors = @import("floors.zig");
+const hash_digits = @import("block_history.zig").hash_digits;
+const shared = @import("../shared.zig");
+
+const new_ms = 180_000;
+const height_mask: u64 = (1 << 40) - 1;
+
+/// `report` has a fingerprint of the whole hash above its block's height. The key covers only a prefix, with which a
+/// client could make up a hash that keeps a real one out of the cache.
+pub const Entry = struct { new_until: i64 = 0, report: u64 = 0 };
+
+/// What is known about a hash. `height` is that of its block, if the relay has reported it as not final yet.
+pub const Recent = struct { is_new: bool = false, height: ?u64 = null };
+
+/// Record new blocks and transactions. `prefixes` has the first `hash_digits` digits of each hash, in lower case.
+pub fn add(pool: []const u8, prefixes: []const u8, now: i64) void {
+    defer shared.unlock();
+    const state = shared.lock() orelse return;
+    var rest = prefixes;
+    while (rest.len >= hash_digits) : (rest = rest[hash_digits..]) {
+        state.recent_hashes.getOrAdd(floors.keyOf(pool, rest[0..hash_digits]), now).new_until = now + new_ms;
+    }
+}
+
+pub fn find(pool: []const u8, hash: []const u8) Recent {
+    const key = keyOf(pool, hash);
+    defer shared.unlock();
+    const state = shared.lock() orelse return .{};
+    const entry = state.recent_hashes.get(key) orelse return .{};
+    const is_reported = entry.report & ~height_mask == fingerprintOf(hash);
+    return .{
+        .is_new = clock.monotonic() < entry.new_until,
+        .height = if (is_reported) entry.report & height_mask else null,
+    };
+}
+
+/// unfinalized(POOL, HASH, HEIGHT): calls for this hash are not cacheable until the block at that height is.
+pub fn luaUnfinalized(lua: *api.Lua) callconv(.c) c_int {
+    const hash = api.toString(lua, 2);
+    const key = keyOf(api.toString(lua, 1), hash);
+    const height: u64 = @intCast(std.math.clamp(api.toInteger(lua, 3), 0, height_mask));
+    defer shared.unlock();
+    const table = &(shared.lock() orelse return 0).recent_hashes;
+    // Clients can have any number of hashes reported. Dated back, those displace each other before the new ones.
+    const entry = table.get(key) orelse table.getOrAdd(key, clock.monotonic() - new_ms);
+    entry.report = fingerprintOf(hash) | height;
+    return 0;
+}
+
+/// Announcements have only the first digits of `0x…`. Other hashes count whole: Bitcoin's all begin alike.
+fn keyOf(pool: []const u8, hash: []const u8) u64 {
+    if (hash.len < 2 + hash_digits or !std.ascii.startsWithIgnoreCase(hash, "0x")) return floors.keyOf(pool, hash);
+    var buffer: [hash_digits]u8 = undefined;
+    return floors.keyOf(pool, std.ascii.lowerString(&buffer, hash[2..][0..hash_digits]));
+}
+
+fn fingerprintOf(hash: []const u8) u64 {
+    return std.hash.Wyhash.hash(0, hash) & ~height_mask;
+}
