@@ -81,6 +81,9 @@ class RecordText(Struct, frozen=True, kw_only=True):
     """The height in `RecordQuery.text`."""
     listing: str | None = None
     """The servers for `RecordQuery.listing`, separated by spaces. Such a record has no other field."""
+    tagged_height: int = 0
+    tagged_digest: int = 0
+    """The latest block that the client has received for `RecordQuery.tagged`."""
 
 
 class Flag(StrEnum):
@@ -207,6 +210,11 @@ class RecordQuery(Struct, frozen=True, kw_only=True):
     """Asks only for the servers of the decision's lane, best first: `all`, or `balanced` for backups only if there is no other."""
     seed: int = 0
     """Orders the equal servers of a listing."""
+    tagged: str = ""
+    """`TAG CLIENT`, if the client is about to get `block` for that tag. The record then has nothing else, and keeps a
+    higher block unless `release` is set."""
+    digest: int = 0
+    """Stands for that block's hash."""
 
 
 class Instruction(Struct, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ const node_heights = @import("chain/node_heights.zig");
 const node_table = @import("chain/node_table.zig");
 const sessions = @import("keys/sessions.zig");
 const sightings = @import("failover/sightings.zig");
+const tagged_blocks = @import("chain/tagged_blocks.zig");
 const writes = @import("chain/writes.zig");
 const verify = @import("assertions.zig").verify;
 const Lua = api.Lua;
@@ -31,6 +32,7 @@ pub const State = struct {
     clients: Table(floors.Client, 1 << 17),
     sightings: Table(sightings.Sighting, 1 << 16),
     writes: Table(writes.Write, 1 << 16),
+    tagged_blocks: Table(tagged_blocks.Seen, 1 << 16),
     recent_hashes: Table(recent_hashes.Entry, 1 << 17),
     address_usage: Table(address_limits.Usage, 1 << 16),
     key_users: Table(address_limits.Users, 1 << 12),

@@ -68,7 +68,7 @@ class Dispatcher:
         self._validator = Validator(paths)
         self.guards = self._validator.guards
         ranges = BlockRanges()
-        finality = FinalityTags()
+        finality = self._finality = FinalityTags(paths.reads_socket)
         self._finalized = FinalizedRequests(paths, self._validator, ranges)
         self.confirm_backlog = self._finalized.confirm_backlog
         batches = Batches(gateway, self._validator, self._finalized, ranges, finality)
@@ -94,6 +94,7 @@ class Dispatcher:
         }
 
     async def close(self) -> None:
+        self._finality.close()
         for handler in (self._broadcasts, self._rest_broadcasts, self._finalized, self._validators):
             await handler.close()
         self._lanes.close()

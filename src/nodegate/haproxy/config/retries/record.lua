@@ -117,6 +117,9 @@ do
     local has_lane = query.listing or core.backends[query.backend] ~= nil -- a reload may have removed it
     if query.listing then
       out.listing = concat(servers.listing(query.pool, query.decision, tonumber(query.seed) or 0, query.listing == "balanced"), " ")
+    elseif query.tagged then
+      local height, digest = math.tointeger(tonumber(query.block or 0)), math.tointeger(tonumber(query.digest or 0))
+      out.tagged_height, out.tagged_digest = guard.see_tagged(query.pool, query.tagged, height, digest, query.release ~= nil)
     elseif has_lane then
       record.write(applet.f, query, out)
     end

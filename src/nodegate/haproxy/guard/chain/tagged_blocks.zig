@@ -1,0 +1,29 @@
+//! The latest block that each client has received for the tags `safe` and `finalized`. All relay processes share it:
+//! see `relay/requests/finality.py`.
+
+const api = @import("../lua.zig");
+const clock = @import("../clock.zig");
+const floors = @import("floors.zig");
+const shared = @import("../shared.zig");
+
+/// `digest` stands for the block's hash.
+pub const Seen = struct { height: i64 = 0, digest: i64 = 0 };
+
+/// see_tagged(POOL, SUBJECT, HEIGHT, DIGEST, REPLACES): record a block for a client and tag, unless a higher one is
+/// recorded and it does not replace that. Returns the height and the digest that are recorded then.
+fn luaSeeTagged(lua: *api.Lua) callconv(.c) c_int {
+    const key = floors.keyOf(api.toString(lua, 1), api.toString(lua, 2));
+    const block: Seen = .{ .height = api.toInteger(lua, 3), .digest = api.toInteger(lua, 4) };
+    const seen = see(key, block, api.toBoolean(lua, 5));
+    return api.pushInteger(lua, seen.height) + api.pushInteger(lua, seen.digest);
+}
+
+fn see(key: u64, block: Seen, replaces: bool) Seen {
+    defer shared.unlock();
+    const state = shared.lock() orelse return block;
+    const seen = state.tagged_blocks.getOrAdd(key, clock.monotonic());
+    if (replaces or block.height >= seen.height) seen.* = block;
+    return seen.*;
+}
+
+pub const functions = .{.{ "see_tagged", luaSeeTagged }};
