@@ -100,6 +100,7 @@ class Var(StrEnum):
     IN_DOUBT = (
         "txn.in_doubt"  # the server of a response that HAProxy has not inspected, or `=` if a referral is due
     )
+    ENDED = "txn.ended"  # a Lua action has ended the request, so no further rule may call Lua
     STEERED_TO = "txn.steered_to"  # the server that the relay has chosen for this attempt
     ADVICE = "txn.advice"  # for the executor's next attempt (`contract.attempts`)
     RESENT_TO = "txn.resent_to"  # the id of the node whose response has replaced the first one

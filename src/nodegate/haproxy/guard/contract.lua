@@ -104,6 +104,7 @@ local Var = {
   WAITED = "txn.waited",
   REFERRED = "txn.referred",
   IN_DOUBT = "txn.in_doubt",
+  ENDED = "txn.ended",
   STEERED_TO = "txn.steered_to",
   ADVICE = "txn.advice",
   RESENT_TO = "txn.resent_to",

@@ -58,12 +58,14 @@ local function unhex(text)
   return (string.gsub(text, "%x%x", function(pair) return string.char(tonumber(pair, 16)) end))
 end
 
-core.register_fetches("nodegate_error_body", function(txn, problem)
+local function error_body(txn, problem)
   local calls, is_batch = calls_of(txn, txn:get_var(Var.POOL) or "")
   if not is_batch then return errors_for(calls, unhex(problem))[1] or "" end
   if #calls > MAX_RESPONSES then return error_response({ id = "null" }, unhex(problem)) end
   return "[" .. concat(errors_for(calls, unhex(problem)), ",") .. "]"
-end)
+end
+
+core.register_fetches("nodegate_error_body", error_body)
 
 core.register_service("nodegate_errors", "http", function(applet)
   local calls = calls_in(applet:get_var(Var.POOL), applet:receive())

@@ -105,7 +105,10 @@ do
   core.register_action("nodegate_no_response", { "tcp-res" }, function(txn)
     local current, status = txn.f:srv_name(), txn.f:status()
     local is_unavailable = status == 502 or status == 503
-    if not is_unavailable and txn.res:may_recv() then return end
+    if not is_unavailable and txn.res:may_recv() then -- the main lane's inspection has ended
+      if status then txn:set_var(Var.IN_DOUBT, "=") end -- so the rest is awaited and checked afterwards
+      return
+    end
     if not txn:get_var(Var.ARRIVAL) then -- the gateway's own call, whose response may become a client's
       if status and not is_unavailable then txn.http:res_set_status(failover.RETRIED_STATUS) end
       return

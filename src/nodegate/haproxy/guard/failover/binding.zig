@@ -231,6 +231,14 @@ fn count(parts: [4][]const u8) void {
     counters.put(allocator, owned, 1) catch allocator.free(owned);
 }
 
+/// Count a request of a client that `server` has left unanswered. Every server of a pool is in its main backend.
+pub fn countTimeout(pool: []const u8, server: []const u8, decision: []const u8) void {
+    const method = methodOf(decision, 0);
+    if (method.len == 0) return;
+    var buffer: [256]u8 = undefined;
+    count(.{ std.fmt.bufPrint(&buffer, "pool_{s}", .{pool}) catch return, server, "timeout", method });
+}
+
 // ---- The native converter
 
 /// HAProxy's SMP_F_MAY_CHANGE. A condition on a missing sample with this flag is evaluated again when more data

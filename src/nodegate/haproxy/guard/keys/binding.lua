@@ -31,6 +31,7 @@ local function end_with(txn, reply)
     end
     txn:unset_var(Var.CHARGED)
   end
+  txn:set_var(Var.ENDED, 1)
   txn:done(reply)
 end
 
