@@ -51,6 +51,13 @@ class CutOff(bytes):
     """The beginning of a response, after which the node closes the connection."""
 
 
+class Trickle(bytes):
+    """The beginning of a response, after which the node sends a space every `TRICKLE_INTERVAL`."""
+
+
+TRICKLE_INTERVAL = 0.2
+
+
 @dataclass
 class Node:
     """A node on the loopback. `answer` gives the response's bytes, None closes the connection instead. If the node
@@ -98,6 +105,10 @@ class Node:
                 await writer.drain()
                 if isinstance(answer, CutOff):
                     return
+                while isinstance(answer, Trickle) and not reader.at_eof():
+                    await asyncio.sleep(TRICKLE_INTERVAL)
+                    writer.write(b" ")
+                    await writer.drain()
         except (ConnectionError, asyncio.IncompleteReadError, ssl.SSLError):
             pass
         finally:

@@ -14,13 +14,16 @@ class CallOutcome(StrEnum):
     """What a node's response says about the node. The guard classifies it (`failover/classify.zig`)."""
 
     OK = "ok"
-    CLIENT = "client"  # an error that any node would return, or that must not be repeated, such as a timeout
+    CLIENT = (
+        "client"  # an error that any node would return, or that must not be repeated, such as its own timeout
+    )
     UNSUPPORTED = "unsupported"  # the node does not offer the method
     PRUNED = "pruned"  # the node says that it does not keep the data
     MISSING = "missing"  # the node lacks state, a block or receipts
     INTERNAL = "internal"  # an internal error
     REFUSED = "refused"  # a provider refuses the key, or its plan is exhausted
     INVALID = "invalid"  # a third party's response is none of its API's (`config/backend/screening.py`)
+    TIMEOUT = "timeout"  # no complete response came in time (`config/backend/timeouts.py`)
 
     @property
     def is_fault(self) -> bool:
@@ -30,7 +33,7 @@ class CallOutcome(StrEnum):
     @property
     def is_defect(self) -> bool:
         """True for a fault that the node's configuration does not explain. Only these can get it ejected."""
-        return self in {CallOutcome.MISSING, CallOutcome.INTERNAL, CallOutcome.REFUSED, CallOutcome.INVALID}
+        return self.is_fault and self not in {CallOutcome.UNSUPPORTED, CallOutcome.PRUNED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

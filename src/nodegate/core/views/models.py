@@ -212,7 +212,7 @@ class MethodErrors(View):
     calls: int
     errors: int
     causes: Mapping[str, int] = Field(
-        description="the errors by outcome: client, unsupported, pruned, missing, internal or refused"
+        description="the errors by outcome: client, unsupported, pruned, missing, internal, refused, invalid or timeout"
     )
     faults: int = Field(description="errors after which another node succeeded with the same request")
     error_rate: float = Field(description="share of errors in its last minute or so of requests, 0 to 1")

@@ -50,6 +50,7 @@ STAGE: Mapping[str, str] = {
 COMBINED: Mapping[str, str] = {
     "--": "ended normally",
     "LR": "the gateway responded without contacting a node",
+    "LH": "the gateway responded in place of the node",
     "PR": "the gateway refused it",
     "cR": "the client took too long to send its request",
     "CR": "the client disconnected before it had sent its request",

@@ -25,6 +25,7 @@ from nodegate.haproxy.config.backend.affinity import (
 )
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
+from nodegate.haproxy.config.backend.timeouts import deadline_line
 from nodegate.haproxy.config.backend.unvalidated import trace_line
 from nodegate.haproxy.config.backend.writers import writer_lines
 from nodegate.haproxy.config.caching.cache import cache_store_lines
@@ -152,14 +153,19 @@ class _LaneRules:
         )
         has_delay = any(line[:2] == ("tcp-response", "inspect-delay") for line in checks)
         yield from screening.inspection_lines(self.gateway, self.name, self.lane, has_delay=has_delay)
+        is_hurried = bool(self.hedging.check)
+        holds_back = self.refers and not self.streams and not self.traffic.grpc
+        if holds_back and not is_hurried:
+            yield deadline_line(self.gateway, self.name, is_hurried=False)
         yield from checks
         yield from screening.response_lines(self.gateway, self.name)
         yield from self.hedging.latency
         if self.is_monotonic and self.streams and not self.traffic.grpc:
             yield from monotonic.stream_lines()
+        if holds_back and is_hurried:
+            yield deadline_line(self.gateway, self.name, is_hurried=True)
         if self.refers:
-            is_hurried = bool(self.hedging.check)
-            yield from failover.finishing_lines(self.referrals, is_hurried=is_hurried, streams=self.streams)
+            yield failover.finishing_line(self.referrals)
         if self.is_monotonic and self.traffic.grpc:
             yield monotonic.grpc_line()
         yield from cache_store_lines(self.gateway, self.name, self.lane, sticky=self.sticky)

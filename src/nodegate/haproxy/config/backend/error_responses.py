@@ -55,7 +55,7 @@ def default_errors(traffic: Iterable[Traffic] = ()) -> tuple[Words, ...]:
     """One directive for each status that HAProxy can return itself. The pool may still be unknown, so the errors use the
     beacon API's format if any of the gateway's `traffic` needs it."""
     style = Style.BEACON if any(each.beacon_errors for each in traffic) else Style.PLAIN
-    return tuple(_http_error(style, status, text) for status, text in MESSAGES.items())
+    return tuple(_http_error(style, status) for status in MESSAGES)
 
 
 def http_errors(style: Style, pool: str = "", *, policy: str = "") -> tuple[Words, ...]:
@@ -65,13 +65,16 @@ def http_errors(style: Style, pool: str = "", *, policy: str = "") -> tuple[Word
     call of a JSON-RPC request.
     """
     statuses = _NODE_STATUSES if style is Style.PLAIN else _BACKEND_STATUSES
-    return tuple(_http_error(style, status, MESSAGES[status], pool, policy) for status in statuses)
+    return tuple(_http_error(style, status, pool, policy) for status in statuses)
 
 
-def _http_error(style: Style, status: int, text: str, pool: str = "", policy: str = "") -> Words:
+def node_error_text(status: int, pool: str) -> str:
+    return f"pool {pool}: {MESSAGES[status]}"
+
+
+def _http_error(style: Style, status: int, pool: str = "", policy: str = "") -> Words:
     from_node = status in _NODE_STATUSES
-    if pool and from_node:
-        text = f"pool {pool}: {text}"
+    text = node_error_text(status, pool) if pool and from_node else MESSAGES[status]
     content = _content(style, status, text, of_pool=bool(pool), by_call=bool(policy) and from_node)
     headers = ["hdr", "Cache-Control", "no-store"]
     if status == 503:

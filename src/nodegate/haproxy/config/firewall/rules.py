@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.common.redaction import COOKIE_PREFIX
+from nodegate.haproxy.config.backend.timeouts import counting_condition
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.firewall import api_keys, bans, tokens, trailers
 from nodegate.haproxy.config.firewall.counters import (
@@ -286,7 +287,7 @@ def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
     yield words("http-request", "set-timeout", "server", from_guard("timeout"))
     # The response names the rule (`error_responses`). Unlike a node's, HAProxy's own responses skip `http-response` rules.
     named = words("http-after-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)")
-    yield (*named, "if", *unless_found(Var.VERDICT))
+    yield (*named, "unless", *if_found(Var.VERDICT), "or", *counting_condition())
 
 
 def retry_conditions(lane: str) -> tuple[Words, ...]:

@@ -10,7 +10,7 @@ See docs/decisions/failover.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.cluster import tips
@@ -108,12 +108,9 @@ def _no_response_rule(statuses: Sequence[int]) -> Words:
     )
 
 
-def finishing_lines(referrals: Referrals, *, is_hurried: bool, streams: bool) -> Iterator[Words]:
-    """Must precede the rules that cache responses. In a lane that `is_hurried`, a slow response has not been inspected."""
-    in_doubt = if_found(Var.IN_DOUBT)
-    if is_hurried and not streams:
-        yield words("http-response", "wait-for-body", "time", INSPECT_DELAY, "if", *in_doubt)
-    yield referrals.action("http-response", "finish", *if_found(Var.TRIED), "or", *in_doubt)
+def finishing_line(referrals: Referrals) -> Words:
+    """Must precede the rules that cache responses."""
+    return referrals.action("http-response", "finish", *if_found(Var.TRIED), "or", *if_found(Var.IN_DOUBT))
 
 
 def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str, referrals: Referrals) -> tuple[Words, ...]:

@@ -9,7 +9,8 @@
 --   nodegate disconnect FD PORT      another one: see failover/disconnect.zig
 
 if not native then
-  for _, name in ipairs({ "sampled", "record_latency", "has_timers", "hedge_delay", "start_hedge", "record_write", "last_write" }) do
+  local names = { "sampled", "record_latency", "has_timers", "hedge_delay", "start_hedge", "record_write", "last_write", "is_late", "count_timeout" }
+  for _, name in ipairs(names) do
     core.register_converters("nodegate_" .. name, guard[name])
   end
 end

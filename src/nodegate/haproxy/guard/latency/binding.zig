@@ -1,5 +1,5 @@
-//! The latency tracker's HAProxy binding: converters for the rules of `config/retries/hedging.py`. `binding.lua`
-//! registers the same functions if native converters are not possible.
+//! The latency tracker's HAProxy binding: converters for the rules of `config/retries/hedging.py` and
+//! `config/backend/timeouts.py`. `binding.lua` registers the same functions if native converters are not possible.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -9,6 +9,7 @@ const decisions = @import("../decision.zig");
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const node_heights = @import("../chain/node_heights.zig");
+const outcomes = @import("../failover/binding.zig");
 const pools = @import("../pools.zig");
 const sessions = @import("../keys/sessions.zig");
 const writes = @import("../chain/writes.zig");
@@ -24,6 +25,9 @@ const sample_burst_ms = 1000;
 /// A timer for one request needs Lua, which costs a third of the request. So timers are set only while nodes stall:
 /// each stall allows this many.
 const timers_per_stall = 2000;
+
+/// A request of this age is late, so it may be given a deadline, and counts as a timeout if it gets no response.
+const late_ms = 900;
 
 /// Guarded by the cache's lock, since hedging also depends on the cache's state.
 var tracker: Tracker = .{ .allocator = std.heap.c_allocator };
@@ -152,7 +156,22 @@ fn lastWrite(input: []const u8) []const u8 {
     return std.fmt.bufPrint(&digits, "{d}", .{server}) catch "";
 }
 
+/// The input is a request's arrival. There is a sample if the request is late.
+fn isLate(input: []const u8) []const u8 {
+    const arrival = std.fmt.parseInt(i64, input, 10) catch return "";
+    return if (clock.sinceEpoch() -| arrival >= late_ms) "1" else "";
+}
+
+/// For a `Request` that has ended without a response. A client that leaves at once says nothing about its node.
+fn countTimeout(input: []const u8) []const u8 {
+    const request = Request.parse(input) orelse return "";
+    if (request.elapsed >= late_ms) outcomes.countTimeout(request.kind.pool, request.node, request.decision);
+    return "";
+}
+
 const converters = .{
+    .{ "is_late", isLate },
+    .{ "count_timeout", countTimeout },
     .{ "record_write", recordWrite },
     .{ "last_write", lastWrite },
     .{ "sampled", isSampled },
