@@ -77,6 +77,9 @@ class Native:
         """As that of the reference."""
         return line_of(self._guard.validate(method, target, headers, body, heights=heights))
 
+    def decision(self, method: str, target: bytes, headers: Headers, body: bytes) -> Decision:
+        return self._guard.validate(method, target, headers, body)
+
 
 def as_in_haproxy(line: str, body: bytes) -> str:
     """What HAProxy says where the reference, which has the whole body, says `line`: longer ones are read elsewhere."""

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Any
 
 import aiohttp
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 
 from support import until
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
-from support.gateway import ROUND_ROBIN, TRUSTING, Gateway, calm_lab, ids
+from support.gateway import ROUND_ROBIN, TRUSTING, Declared, Gateway, calm_lab, ids
 from support.nodes.geth import Geth, needs_geth
 
 pytestmark = pytest.mark.scenario
+
+TIP = "eth_maxPriorityFeePerGas"
 
 
 async def post(session: aiohttp.ClientSession, url: str, call: object) -> Any:
@@ -65,6 +72,87 @@ async def test_a_broken_node_fails_no_call_is_ejected_with_its_error_and_returns
             await gateway.until_serving(broken)
             servers = (await gateway.api("GET", f"/api/v1/nodes/{broken}"))["servers"]
             assert max(server["weight"] for server in servers) < 100
+
+
+@dataclass
+class StuckProxy:
+    """Stands for a node that never responds to requests with the `word`, and passes the others on."""
+
+    id: str
+    kind: str
+    url: str = ""
+    word: str = ""
+
+
+@asynccontextmanager
+async def stuck_proxy(node: Declared, session: aiohttp.ClientSession) -> AsyncIterator[StuckProxy]:
+    proxy = StuckProxy(node.id, node.kind)
+
+    async def handle(request: web.Request) -> web.Response:
+        body = await request.read()
+        if proxy.word and proxy.word in request.path + body.decode():
+            await asyncio.Event().wait()
+        headers = {name: value for name, value in request.headers.items() if name.lower() != "host"}
+        url = node.url.rstrip("/") + request.path_qs
+        async with session.request(request.method, url, data=body or None, headers=headers) as response:
+            return web.Response(
+                status=response.status, body=await response.read(), content_type=response.content_type
+            )
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", handle)
+    async with TestServer(app) as server:
+        proxy.url = f"http://127.0.0.1:{server.port}"
+        yield proxy
+
+
+@pytest.mark.parametrize(
+    ("kind", "method", "word", "path", "call"),
+    [
+        ("evm", TIP, TIP, "/", [NONCE, rpc(TIP, call_id=2)]),
+        ("rebased", "iotax_getAllBalances", "iotax_getAllBalances", "/", rpc("iotax_getAllBalances", "0x1")),
+        ("beacon", "block_parts", "/head/root", "/eth/v1/beacon/blocks/head/root", None),
+        ("hornet", "outputs", "/outputs/", "/api/core/v2/outputs/0x" + "12" * 34, None),
+        ("iri", "getBalances", "getBalances", "/", {"command": "getBalances", "addresses": ["A" * 81]}),
+        ("bitcoin", "getrawtransaction", "getrawtransaction", "/", rpc("getrawtransaction", "12" * 32)),
+        ("cometbft", "block_results", "block_results", "/", {**rpc("block_results"), "params": {}}),
+    ],
+)
+async def test_a_node_that_passes_probes_but_hangs_on_one_read_is_out_until_it_recovers(
+    kind: str, method: str, word: str, path: str, call: object
+) -> None:
+    methods = [method, NONCE["method"]] if kind == "evm" else [method]
+    policy = TRUSTING.format(kind=kind) + "".join(f"[methods.{name}]\ntimeout = 2\n" for name in methods)
+    async with calm_lab() as lab, aiohttp.ClientSession(headers={"X-IOTA-API-Version": "1"}) as session:
+        *others, last = await lab.start(3, kind)
+        async with (
+            stuck_proxy(last, session) as stuck,
+            Gateway([*others, stuck], toml=ROUND_ROBIN, policy=policy) as gateway,
+        ):
+
+            async def status() -> int:
+                async with session.request(
+                    "POST" if call else "GET", gateway.url + path, json=call
+                ) as response:
+                    return response.status
+
+            async def is_ejected() -> bool:
+                await asyncio.gather(*(status() for _ in range(15)))
+                return bool((await gateway.nodes())[stuck.id]["status"] == "down")
+
+            await gateway.until_serving(*ids(others), stuck.id)
+            stuck.word = word
+            await until(is_ejected, within=60)
+            reason = f"timeouts: {method} gets no response within 2 s"
+            await gateway.until_out(stuck.id, reason)
+            assert 504 not in await asyncio.gather(*(status() for _ in range(15)))
+
+            async def is_reported() -> bool:
+                return reason in str(await gateway.api("GET", "/api/v1/events"))
+
+            await until(is_reported)
+            stuck.word = ""
+            await gateway.until_serving(stuck.id)
 
 
 async def test_a_providers_exhausted_plan_fails_over_and_quorum_failures_are_events() -> None:

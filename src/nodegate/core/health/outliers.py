@@ -1,4 +1,4 @@
-"""Outlier ejection: the error rates of clients' calls make a node a suspect, and an `Ejection` takes it out for a while.
+"""Outlier ejection: errors and timeouts of clients' calls make a node a suspect, and an `Ejection` takes it out for a while.
 
 Clients choose their calls, and could choose ones that only some nodes fail. So a suspect is ejected only if it also fails
 the daemon's own calls (`nodegate.gateway.daemon.outliers`). An ejected node is down, so the planner's safety checks apply.
@@ -73,6 +73,19 @@ def suspects(stats: CallStats, counts: Iterable[CallCount]) -> dict[str, set[str
         if each.outcome.is_defect and method.recent_defects >= limit:
             found.setdefault(each.node_id, set()).add(each.method)
     return found
+
+
+def symptoms(stats: Mapping[str, MethodStats], methods: Iterable[str]) -> tuple[set[str], set[str]]:
+    """Those of a suspect's `methods` that have returned errors, and those that have timed out."""
+    failing = set()
+    hanging = set()
+    for method in methods:
+        for outcome in stats[method].outcomes if method in stats else ():
+            if outcome is CallOutcome.TIMEOUT:
+                hanging.add(method)
+            elif outcome.is_defect:
+                failing.add(method)
+    return failing, hanging
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,10 +11,13 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
+from typing import NamedTuple
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import (
     Answer,
+    Failure,
+    FailureKind,
     Instant,
     Intent,
     Node,
@@ -31,13 +34,15 @@ from nodegate.common.pace import Sleep
 from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import Settings
-from nodegate.core.health.outliers import Ejection, after_test, suspects, with_counts
+from nodegate.core.health.outliers import Ejection, after_test, suspects, symptoms, with_counts
+from nodegate.core.policy.values import Policy
 from nodegate.haproxy.guard.library import Guard, classify_status
 from nodegate.haproxy.runtime.outcomes import Collected
 from nodegate.monitoring.telemetry.events import Event, Kind, event
 from nodegate.nodes.kinds import adapter_of
-from nodegate.nodes.kinds.canaries import canaries
-from nodegate.nodes.probe.exchange import Deadline, Exchanger
+from nodegate.nodes.kinds.canaries import Canary, canary, methods_to_test
+from nodegate.nodes.kinds.fields import quote
+from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import subject_of, upstreams_of
 
 POLL_INTERVAL = 1.0
@@ -47,8 +52,14 @@ ATTEMPTS = 5
 MIN_FAILURES = 2
 """A node fails a test if a canary call fails this often, so that one that fails only half of its calls is caught too."""
 
+SLOW_CALL = Seconds(1.0)
+"""A canary call that takes longer is sent again with its full timeout."""
+
 WITNESSES = 2
 """Other nodes to try until one succeeds with the call that the suspect has failed."""
+
+WITNESS_TIME_SHARE = 0.25
+"""A timeout counts only if a witness responds in this part of the time, or the call is just slow everywhere."""
 
 TEST_INTERVAL = Seconds(5.0)
 PROVIDER_TEST_INTERVAL = Seconds(60.0)
@@ -60,8 +71,6 @@ EVENT_INTERVAL = Seconds(60.0)
 MAX_EVENTS = 20
 """Equal disagreements make one event in this time, and all together this many."""
 
-MAX_MESSAGE_CHARS = 120
-
 _CAUSES = {
     CallOutcome.MISSING: "missing data",
     CallOutcome.INTERNAL: "internal errors",
@@ -70,15 +79,28 @@ _CAUSES = {
 }
 _MESSAGE = re.compile(r'"message"\s*:\s*("(?:[^"\\]|\\.){0,1000}+)')
 
-Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
-"""Sends a request to a node at an address; None if there is no response. Raises Unavailable on a local failure."""
+Send = Callable[[Node, str | None, Question, Seconds], Awaitable[ExchangeResult]]
+"""Sends a request to a node at an address, with a timeout. Raises Unavailable on a local failure."""
+
+
+class _Result(NamedTuple):
+    """One attempt at a canary call. Without an `outcome`, it says nothing about the node."""
+
+    outcome: CallOutcome | None
+    response: Answer | None = None
+    is_late: bool = False
+
+    def fails(self, call: Canary) -> bool:
+        if self.outcome is CallOutcome.TIMEOUT:
+            return True
+        return call.must_succeed and self.outcome is not None and self.outcome.is_defect
 
 
 @dataclass(eq=False, kw_only=True)
 class Outliers:
     """`stats`, `rescues` and `ejections` (by node id) are for the reconciler, which `wake` triggers. `take` collects HAProxy's
     counts, and `spent` is called with a node's id for each call that it gets from here. `guard_of` returns
-    the guard with a pool's error table."""
+    the guard with a pool's error table, and `policy_of` its policy."""
 
     clock: Clock
     snapshot: Callable[[], Snapshot]
@@ -88,6 +110,7 @@ class Outliers:
     wake: Callable[[], None]
     spent: Callable[[str], None]
     guard_of: Callable[[str], Guard | None]
+    policy_of: Callable[[str], Policy | None]
     stats: CallStats = field(default_factory=dict)
     rescues: Rescues = field(default_factory=Rescues)
     ejections: dict[str, Ejection] = field(default_factory=dict)
@@ -165,49 +188,63 @@ class Outliers:
             self.wake()
 
     async def _failure(self, node: Node, methods: Collection[str]) -> str:
-        """How the node fails a canary call with which another node succeeds; empty if it does not."""
+        """How the node fails a canary call that another node serves; empty if it does not."""
         view = self.snapshot().health.pools.get(node.pool) or PoolView(pool=node.pool)
         witnesses = self._witnesses(node, view.trust)
-        if not witnesses:
+        policy = self.policy_of(node.pool)
+        if not witnesses or policy is None:
             return ""
-        attempts = ATTEMPTS if node.paid_plan is None else MIN_FAILURES
-        for method, request in canaries(node.kind, methods, *self._heads(node)).items():
-            failures = 0
-            for _ in range(attempts):
-                outcome, response = await self._call(node, method, request)
-                failures += outcome is not None and outcome.is_defect
-                if failures == MIN_FAILURES or response is None:
-                    break
-            if failures < MIN_FAILURES or outcome is None or response is None:
+        failing, hanging = symptoms(self.stats.get(node.id, {}), methods)
+        for method in methods_to_test(node, policy, failing=failing, hanging=hanging):
+            call = canary(node, policy, method, *self._heads(node))
+            failures = await self._failures(node, policy, call)
+            if len(failures) < MIN_FAILURES:
                 continue
-            succeeded = []
+            failure = failures[-1]
+            is_timeout = failure.outcome is CallOutcome.TIMEOUT
+            within = Seconds(call.timeout * WITNESS_TIME_SHARE) if is_timeout else call.timeout
+            accepted = {CallOutcome.OK} if call.must_succeed else {CallOutcome.OK, CallOutcome.CLIENT}
+            served = []
             for witness in witnesses:
-                if (await self._call(witness, method, request))[0] is CallOutcome.OK:
-                    succeeded.append(witness.id)
-                if view.trust.confirms(succeeded):
-                    detail = describe(response, node.secret.value)
-                    if outcome is CallOutcome.INVALID:
-                        detail = (
-                            f"status {response.status} and type {response.content_type[:MAX_MESSAGE_CHARS]!a}"
-                        )
-                    return f"{_CAUSES[outcome]}: {method} fails with {detail}, but succeeds on {witness.id}"
+                if (await self._call(witness, policy, call, within)).outcome in accepted:
+                    served.append(witness.id)
+                if view.trust.confirms(served):
+                    return _reason(node, call, failure, witness)
         return ""
 
-    async def _call(
-        self, node: Node, method: str, request: Question
-    ) -> tuple[CallOutcome | None, Answer | None]:
+    async def _failures(self, node: Node, policy: Policy, call: Canary) -> list[_Result]:
+        """The failed attempts at a canary call. After a slow one they are made at once, so that a hang takes one timeout."""
+        attempts = ATTEMPTS if node.paid_plan is None else MIN_FAILURES
+        failures: list[_Result] = []
+        for _ in range(attempts if call.must_succeed else 1):
+            result = await self._call(node, policy, call, SLOW_CALL)
+            if result.is_late:
+                calls = (self._call(node, policy, call, call.timeout) for _ in range(attempts))
+                return failures + [each for each in await asyncio.gather(*calls) if each.fails(call)]
+            if result.fails(call):
+                failures.append(result)
+            if len(failures) == MIN_FAILURES or result.response is None:
+                break
+        return failures
+
+    async def _call(self, node: Node, policy: Policy, call: Canary, within: Seconds) -> _Result:
         health = self.snapshot().health.nodes.get(node.id)
         self.spent(node.id)
-        response = await self.send(node, health.address if health else None, request)
-        if response is None:
-            return None, None
+        result = await self.send(node, health.address if health else None, call.request, within)
+        response = result.outcome
+        if isinstance(response, Failure):
+            is_late = response.kind is FailureKind.TIMEOUT
+            # A node that cannot be reached is left to the probes.
+            return _Result(CallOutcome.TIMEOUT if is_late and result.connected else None, is_late=is_late)
+        if response.status == HTTPStatus.GATEWAY_TIMEOUT:  # from the node's own proxy
+            return _Result(CallOutcome.TIMEOUT, response)
         if _is_invalid(node, response):
-            return CallOutcome.INVALID, response
-        if request.method == "GET":
-            return classify_status(response.status), response
+            return _Result(CallOutcome.INVALID, response)
+        if policy.form != "jsonrpc":
+            return _Result(classify_status(response.status), response)
         if (guard := self.guard_of(node.pool)) is None:
-            return None, response
-        return guard.classify(response.status, response.body, method).outcome, response
+            return _Result(None, response)
+        return _Result(guard.classify(response.status, response.body, call.method).outcome, response)
 
     def _heads(self, node: Node) -> tuple[int, int]:
         """The node's head and the network's, according to the node's last probe; 0 if they are unknown."""
@@ -274,6 +311,18 @@ def _is_invalid(node: Node, response: Answer) -> bool:
     return responses is not None and not responses.has_success(response.status, response.content_type)
 
 
+def _reason(node: Node, call: Canary, failure: _Result, witness: Node) -> str:
+    response = failure.response
+    if response is None or failure.outcome is CallOutcome.TIMEOUT:
+        symptom = "status 504" if response else f"no response within {call.timeout:g} s"
+        return f"timeouts: {call.method} gets {symptom}, but {witness.id} responds"
+    assert failure.outcome is not None
+    detail = describe(response, node.secret.value)
+    if failure.outcome is CallOutcome.INVALID:
+        detail = f"status {response.status} and type {quote(response.content_type)}"
+    return f"{_CAUSES[failure.outcome]}: {call.method} fails with {detail}, but succeeds on {witness.id}"
+
+
 def describe(response: Answer, key: str | None) -> str:
     """A failed call's response in a few words, without the node's `key`, which a provider may echo."""
     text = response.body.decode(errors="replace")
@@ -283,28 +332,27 @@ def describe(response: Answer, key: str | None) -> str:
             message = json.loads(match[1] + '"')
     if key:
         message = message.replace(key, "{key}")
-    message = without_secrets(message)[:MAX_MESSAGE_CHARS]
+    message = without_secrets(message)
     parts = []
     if response.status != 200:
         parts.append(f"status {response.status}")
     if message:
-        parts.append(json.dumps(message))
+        parts.append(quote(message))
     return " ".join(parts) or "null"
 
 
-def canary_sender(settings: Settings) -> Send:
-    """Sends canary calls directly, like probes, so that they reach nodes that are out of service."""
+def direct_sender(settings: Settings) -> Send:
+    """Sends requests directly, like probes, so that they reach nodes that are out of service."""
     upstreams = upstreams_of(settings)
 
-    async def send(node: Node, address: str | None, request: Question) -> Answer | None:
+    async def send(node: Node, address: str | None, request: Question, within: Seconds) -> ExchangeResult:
         subject = subject_of(node, upstreams)
         if subject.fault:
-            return None
+            return ExchangeResult(
+                outcome=Failure(kind=FailureKind.MALFORMED, text=subject.fault), address=None
+            )
         target = replace(subject.target, pinned=node.address or address)
         async with Exchanger(max_bytes=settings.probe.max_bytes) as exchanger:
-            result = await exchanger.send(target, request, Deadline.within(settings.probe.timeout))
-        if not isinstance(result.outcome, Answer):
-            return None
-        return result.outcome
+            return await exchanger.send(target, request, Deadline.within(within))
 
     return send

@@ -84,6 +84,10 @@ class Policies(active.Policies):
         self._active = {**self._active, **previous._active}
         self._faults = previous._faults
 
+    def of_pool(self, pool: str) -> Policy | None:
+        found = self._active.get(self._names.get(pool, ""))
+        return found.loaded.policy if found else None
+
     def in_use(self) -> tuple[ActivePolicy, ...]:
         """Each policy with its pools, sorted by kind, the kind's default first."""
         pools: dict[str, list[str]] = {}

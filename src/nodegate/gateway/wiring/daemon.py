@@ -11,7 +11,7 @@ from functools import partial
 
 from nodegate import __version__
 from nodegate.common.errors import NodegateError, Unavailable
-from nodegate.common.model import Intent, Inventory, Node, Snapshot, Status
+from nodegate.common.model import Answer, Intent, Inventory, Node, Question, Seconds, Snapshot, Status
 from nodegate.common.ports import clock_error
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import TokenFile
@@ -29,7 +29,7 @@ from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
-from nodegate.gateway.daemon.outliers import Outliers, canary_sender
+from nodegate.gateway.daemon.outliers import Outliers, direct_sender
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.policy_history import VersionedPolicies
 from nodegate.gateway.daemon.pools import pools_of
@@ -111,9 +111,8 @@ class Daemon:
         self.cache = CacheService(settings.cache, directory.path, self.policies.in_use, self.alerting.emit)
         self.context = self._make_context()
         self._validator_store = RegistrationStore(directory.path)
-        self.replay = Replay(
-            self._validator_store, self.clock.system, self.context.snapshot, canary_sender(settings)
-        )
+        self._send = direct_sender(settings)
+        self.replay = Replay(self._validator_store, self.clock.system, self.context.snapshot, self._ask)
         self.reconciler = self._make_reconciler()
         self.publisher: Publisher | None = None
         if isinstance(self.inner, ConsulRegistry):
@@ -202,11 +201,12 @@ class Daemon:
             clock=self.clock,
             snapshot=self.context.snapshot,
             take=self.driver.outcomes.take,
-            send=canary_sender(self.settings),
+            send=self._send,
             emit=self.alerting.emit,
             wake=self.context.wake,
             spent=self.quotas.count_call,
             guard_of=Guards(self.driver.paths.map_file(GUARD)).for_pool,
+            policy_of=self.policies.of_pool,
         )
         return Reconciler(
             ejections=lambda: self.outliers.ejections,
@@ -312,6 +312,10 @@ class Daemon:
 
     def _role_of(self, token: str) -> Role | None:
         return role_of(token, {role: file.token for role, file in self._tokens.items()})
+
+    async def _ask(self, node: Node, address: str | None, request: Question) -> Answer | None:
+        result = await self._send(node, address, request, Seconds(self.settings.probe.timeout))
+        return result.outcome if isinstance(result.outcome, Answer) else None
 
     def _storage_faults(self) -> tuple[str, ...]:
         faults = [*self.driver.storage_faults(), *self.quotas.faults, *self.api_keys.faults]

@@ -1,85 +1,138 @@
-"""Canary calls: cheap calls that every working node of a kind can serve, however much it has pruned."""
+"""Canary calls: cheap calls with which the daemon tests a node. Their arguments are fixed, so no client can influence them.
+
+`data/canaries.toml` lists some. For any other cheap read, also of a kind file, the policy describes the simplest call."""
 
 from __future__ import annotations
 
+import base64
 import json
+import re
 from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from functools import cache
+from importlib import resources
+from typing import Any
 
-from nodegate.common.model import Question
-from nodegate.nodes.kinds.beacon import FINALITY, SLOTS_PER_EPOCH
+import msgspec
+
+from nodegate.common.model import Node, Question, Seconds
+from nodegate.core.policy.simplest import is_cheap_read, simplest_params, simplest_path
+from nodegate.core.policy.values import Policy
+from nodegate.nodes.kinds import adapter_of, iri, rebased_grpc
+from nodegate.nodes.kinds.beacon import SLOTS_PER_EPOCH
 from nodegate.nodes.kinds.jsonrpc import HEADERS
 
-_ACCOUNT = "0x" + "00" * 20
-_HASH = "0x" + "00" * 32
-_SYSTEM_STATE = "0x5"
+BATCH = "batch"
+"""The method under which batches are counted."""
 
-_INDEXED = "{indexed}"
 INDEXED_DEPTH = 32
 """Logs and receipts are requested this many blocks below the node's head: healthy nodes index new blocks late."""
-
-_RPC_CANARIES: Mapping[str, Mapping[str, list[object]]] = {
-    "evm": {
-        "eth_call": [{"to": _ACCOUNT}, "latest"],
-        "eth_getLogs": [{"address": _ACCOUNT, "fromBlock": _INDEXED, "toBlock": _INDEXED}],
-        "eth_getTransactionReceipt": [_HASH],
-        "eth_getBalance": [_ACCOUNT, "latest"],
-        "eth_getBlockByNumber": ["latest", False],
-        "eth_getBlockReceipts": [_INDEXED],
-        "eth_getTransactionByHash": [_HASH],
-        "eth_getTransactionCount": [_ACCOUNT, "latest"],
-        "eth_getCode": [_ACCOUNT, "latest"],
-        "eth_getStorageAt": [_ACCOUNT, "0x0", "latest"],
-        "eth_estimateGas": [{"to": _ACCOUNT}],
-        "eth_feeHistory": ["0x1", "latest", []],
-        "eth_gasPrice": [],
-    },
-    "rebased": {"iota_getObject": [_SYSTEM_STATE], "iotax_getReferenceGasPrice": []},
-}
-"""Parameters by kind and method, the most general first."""
-
-_NO_SIGNATURE = "0xc0" + "00" * 95
-
-_REST_CANARIES: Mapping[str, Mapping[str, str]] = {
-    "beacon": {
-        "validator_reads": "/eth/v1/validator/attestation_data?slot={slot}&committee_index=0",
-        "duties": "/eth/v1/validator/duties/proposer/{epoch}",
-        "blocks": "/eth/v2/beacon/blocks/head",
-        "state": FINALITY,
-        "headers": "/eth/v1/beacon/headers/head",
-        "validator": "/eth/v1/beacon/states/head/validators/0",
-        # Not for the next slot: fetching its payload would stop the execution client from improving it for the proposer.
-        "new_block": "/eth/v3/validator/blocks/{later_slot}?skip_randao_verification&randao_reveal="
-        + _NO_SIGNATURE,
-    },
-    "hornet": {"tips": "/api/core/v2/tips", "milestones": "/api/core/v2/milestones/by-index/{height}"},
-}
-"""The same with paths. `slot` is the network's head, and `height` the node's own."""
 
 GENERAL_CANARIES = 4
 """How many stand in for a batch, or for a method that has no canary."""
 
+MAX_TIMEOUT = Seconds(10.0)
+"""No canary call takes a working node this long, whatever its method permits."""
 
-def canaries(kind: str, methods: Collection[str], height: int, tip: int) -> dict[str, Question]:
-    """The calls that show whether a node really fails `methods`, by their method; none for other kinds of node. `height` is
-    the node's head, so that lag fails no call. `tip` is the network's head, which on a beacon chain is the current slot."""
-    known = {}
-    for method, params in _RPC_CANARIES.get(kind, {}).items():
-        known[method] = _rpc_request(method, params, height)
-    for method, path in _REST_CANARIES.get(kind, {}).items():
-        known[method] = _rest_request(path, height, tip)
-    wanted = set(methods)
-    if not wanted <= known.keys():
-        wanted.update(list(known)[:GENERAL_CANARIES])
-    return {method: request for method, request in known.items() if method in wanted}
+_PLACEHOLDER = re.compile(r"\{([a-z0-9_]+)\}")
+_CONSTANTS = {
+    "address": "0x" + "00" * 20,
+    "hash": "0x" + "00" * 32,
+    "digits": "00" * 32,
+    "base64": base64.b64encode(bytes(32)).decode(),
+    "no_signature": "0xc0" + "00" * 95,
+}
+
+Call = str | list[Any] | dict[str, Any]
+"""A path, or parameters."""
 
 
-def _rpc_request(method: str, params: list[object], height: int) -> Question:
-    body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
-    block = hex(max(0, height - INDEXED_DEPTH)) if height else "latest"
-    body = body.replace(_INDEXED, block)
+class _Listed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    succeeding: dict[str, Call] = {}
+    answered: dict[str, Call] = {}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Canary:
+    """A working node responds to `request` within `timeout`. Unless it `must_succeed`, an error is a response too."""
+
+    method: str
+    request: Question
+    timeout: Seconds
+    must_succeed: bool
+
+
+def methods_to_test(
+    node: Node, policy: Policy, *, failing: Collection[str], hanging: Collection[str]
+) -> list[str]:
+    """The methods whose canaries show whether a node really returns errors for `failing`, or nothing for `hanging`."""
+    succeeding = list(_listed(node.kind).succeeding)
+    cheap = [name for name, method in policy.methods.items() if is_cheap_read(method)]
+    testable = list(dict.fromkeys((*succeeding, *cheap)))
+    wanted = {*hanging, *(name for name in failing if name in succeeding)}
+    if BATCH in hanging or not set(failing) <= set(succeeding):
+        wanted.update(succeeding[:GENERAL_CANARIES])
+    # Any call of a batch may have hung. But a provider charges for each test.
+    if BATCH in hanging and node.paid_plan is None:
+        wanted.update(cheap)
+    return [name for name in testable if name in wanted]
+
+
+def canary(node: Node, policy: Policy, method: str, height: int, tip: int) -> Canary:
+    """`height` is the node's head, so that lag fails no call. `tip` is the network's head, which on a beacon chain is the
+    current slot."""
+    listed = _listed(node.kind)
+    rules = policy.methods.get(method, policy.unlisted)
+    call = listed.succeeding.get(method, listed.answered.get(method))
+    if call is not None:
+        call = _filled(call, height, tip)
+    elif policy.form == "rest":
+        call = simplest_path(rules)
+    else:
+        call = simplest_params(rules)
+    if isinstance(call, str):
+        request = _rest_request(node, call, is_post="get" not in map(str.lower, rules.http))
+    elif policy.form == "command":
+        request = iri.command(node, method, call if isinstance(call, dict) else {})
+    else:
+        request = _rpc_request(policy, method, call)
+    timeout = Seconds(min(rules.timeout, MAX_TIMEOUT))
+    return Canary(method=method, request=request, timeout=timeout, must_succeed=method in listed.succeeding)
+
+
+def _listed(kind: str) -> _Listed:
+    return _by_kind().get(kind, _Listed())
+
+
+@cache
+def _by_kind() -> Mapping[str, _Listed]:
+    content = (resources.files(__package__) / "data/canaries.toml").read_bytes()
+    return msgspec.toml.decode(content, type=dict[str, _Listed])
+
+
+def _filled(call: Call, height: int, tip: int) -> Call:
+    values = {
+        **_CONSTANTS,
+        "height": height,
+        "indexed": hex(max(0, height - INDEXED_DEPTH)) if height else "latest",
+        "slot": tip,
+        "later_slot": tip + 2,
+        "epoch": tip // SLOTS_PER_EPOCH,
+    }
+    filled: Call = json.loads(_PLACEHOLDER.sub(lambda found: str(values[found[1]]), json.dumps(call)))
+    return filled
+
+
+def _rpc_request(policy: Policy, method: str, params: Call) -> Question:
+    # A variant has a name only in the policy.
+    name = next((name for name, rules in policy.methods.items() if rules.variant == method), method)
+    body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": name, "params": params})
     return Question(headers=HEADERS, body=body.encode(), partial=True)
 
 
-def _rest_request(template: str, height: int, tip: int) -> Question:
-    path = template.format(height=height, slot=tip, later_slot=tip + 2, epoch=tip // SLOTS_PER_EPOCH)
+def _rest_request(node: Node, path: str, *, is_post: bool) -> Question:
+    if adapter_of(node.kind).traffic.grpc:
+        return rebased_grpc.request(path, b"")
+    if is_post:
+        return Question(path=path, headers=HEADERS, body=b"[]", partial=True)
     return Question(method="GET", path=path, headers={"Accept": "application/json"}, partial=True)

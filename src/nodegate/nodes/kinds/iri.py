@@ -91,14 +91,14 @@ class Iri(KindAdapter):
 
     def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
         """IRI names only its latest solid milestone, so nodes are compared while they are level."""
-        (response,) = yield (_command(node, "getNodeInfo"),)
+        (response,) = yield (command(node, "getNodeInfo"),)
         info = document_of(response)
         latest = dig(info, "latestSolidSubtangleMilestoneIndex"), dig(info, "latestSolidSubtangleMilestone")
         return final_blocks([latest])
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Send getNodeInfo, then the commands that may be blocked. Those are optional, and some take seconds."""
-        (response,) = yield (_command(node, "getNodeInfo"),)
+        (response,) = yield (command(node, "getNodeInfo"),)
         info = _info(response)
         height = fields.integer(info, "latestSolidSubtangleMilestoneIndex")
         tip = fields.integer(info, "latestMilestoneIndex")
@@ -112,11 +112,11 @@ class Iri(KindAdapter):
             names = RESTRICTED_COMMANDS
         elif offers_pow and info.get("features") is None:
             names = (ATTACH,)  # before 1.5.6 there is no feature list, so try the command
-        responses = yield tuple(replace(_command(node, name), optional=True) for name in names)
+        responses = yield tuple(replace(command(node, name), optional=True) for name in names)
         limits = {name: _is_open(response) for name, response in zip(names, responses, strict=True)}
         if names == RESTRICTED_COMMANDS and limits[ATTACH] is False:
             # This cancels running proof of work, so it is sent only where clients cannot attach.
-            (response,) = yield (replace(_command(node, INTERRUPT), optional=True),)
+            (response,) = yield (replace(command(node, INTERRUPT), optional=True),)
             limits[INTERRUPT] = _is_open(response)
         intended = {ATTACH} if offers_pow else set()
         is_at_snapshot = height == _snapshot(info)
@@ -135,12 +135,12 @@ class Iri(KindAdapter):
         return ProbeResult(reading)
 
 
-def _command(node: Node, name: str) -> Question:
+def command(node: Node, name: str, arguments: Mapping[str, Any] | None = None) -> Question:
     headers = {
         "Content-Type": "application/json",
         "X-IOTA-API-Version": str(node.options.get("api_version", "1")),
     }
-    return Question(headers=headers, body=json.dumps({"command": name}).encode())
+    return Question(headers=headers, body=json.dumps({"command": name, **(arguments or {})}).encode())
 
 
 def _info(response: Answer) -> Mapping[str, Any]:

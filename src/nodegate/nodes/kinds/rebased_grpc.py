@@ -69,9 +69,7 @@ class RebasedGrpc(KindAdapter):
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         mask = b"".join(protobuf.field(1, name.encode()) for name in _MASK)
-        message = protobuf.field(1, mask)
-        body = b"\0" + len(message).to_bytes(GRPC_PREFIX_BYTES - 1) + message
-        (response,) = yield (Question(path=_SERVICE_INFO, headers=_HEADERS, body=body, http2=True),)
+        (response,) = yield (request(_SERVICE_INFO, protobuf.field(1, mask)),)
         info = protobuf.fields(_message(response))
         epoch = info.get(_EPOCH)
         lowest = info.get(_LOWEST)
@@ -89,6 +87,11 @@ class RebasedGrpc(KindAdapter):
             version=version.partition("-")[0] or None,
         )
         return ProbeResult(reading)
+
+
+def request(path: str, message: bytes) -> Question:
+    body = b"\0" + len(message).to_bytes(GRPC_PREFIX_BYTES - 1) + message
+    return Question(path=path, headers=_HEADERS, body=body, http2=True)
 
 
 def _message(response: Answer) -> bytes:

@@ -6,12 +6,15 @@ import json
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
+from functools import cache
 from itertools import cycle, pairwise
 
 import pytest
 
 from nodegate.common.model import (
     Answer,
+    Failure,
+    FailureKind,
     FleetHealth,
     Instant,
     Node,
@@ -28,9 +31,12 @@ from nodegate.common.model.call_stats import CallCount, CallOutcome, RescueCount
 from nodegate.core.health.outliers import MAX_EJECTION, with_ejections
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.steps import plan_changes
+from nodegate.core.policy.values import Policy
 from nodegate.gateway.daemon.outliers import MAX_EVENTS, Outliers, describe
 from nodegate.haproxy.runtime.outcomes import Collected
 from nodegate.monitoring.telemetry.events import Event
+from nodegate.nodes.kinds.policies import load_policy
+from nodegate.nodes.probe.exchange import ExchangeResult
 from support.daemon.planning import NOW, a_shape, facts_of
 from support.dataplane.error_tables import evm_guard
 from support.dataplane.rpc_nodes import MISSING
@@ -40,14 +46,21 @@ def response(fields: object, status: int = 200) -> Answer:
     return Answer(status=status, body=json.dumps(fields).encode(), duration=Seconds(0.0))
 
 
+@cache
+def shipped_policy(kind: str) -> Policy:
+    return load_policy(kind).policy
+
+
 class Pool:
     """Nodes `n0`, `n1`, …, of which those in `broken` fail canary calls whenever their function says so."""
 
-    def __init__(self, size: int = 3) -> None:
+    def __init__(self, size: int = 3, kind: str = "evm") -> None:
         self.time = NOW
-        self.nodes = [Node(id=f"n{n}", url=f"http://192.0.2.{n + 1}:8545", kind="evm") for n in range(size)]
+        self.nodes = [Node(id=f"n{n}", url=f"http://192.0.2.{n + 1}:8545", kind=kind) for n in range(size)]
         self.broken: dict[str, Callable[[], bool]] = {}
         self.returned: dict[str, Answer] = {}
+        self.takes: Callable[[str, Question], float] = lambda node, request: 0.0
+        self.connects = True
         self.rescued: tuple[RescueCount, ...] = ()
         self.spent = Counter[str]()
         self.events: list[Event] = []
@@ -62,6 +75,7 @@ class Pool:
             wake=lambda: None,
             spent=lambda node: self.spent.update([node]),
             guard_of=lambda _: evm_guard(),
+            policy_of=lambda _: shipped_policy(kind),
         )
         self._reconcile()
 
@@ -103,7 +117,15 @@ class Pool:
     async def _take(self, _: Routing) -> Collected:
         return self._collected
 
-    async def _send(self, node: Node, address: str | None, request: Question) -> Answer:
+    async def _send(
+        self, node: Node, address: str | None, request: Question, within: Seconds
+    ) -> ExchangeResult:
+        if self.takes(node.id, request) > within:
+            silence = Failure(kind=FailureKind.TIMEOUT, text="no response")
+            return ExchangeResult(outcome=silence, address=None, connected=self.connects)
+        return ExchangeResult(outcome=self._response_of(node), address=None, connected=True)
+
+    def _response_of(self, node: Node) -> Answer:
         if node.id in self.returned:
             return self.returned[node.id]
         return response(MISSING if self.broken.get(node.id, bool)() else {"result": "0x0"})
@@ -144,6 +166,84 @@ async def test_clients_that_provoke_errors_for_half_an_hour_get_no_node_ejected(
         await pool.run(1, calls, replace(calls, confirmed=True))
         assert not pool.down
     assert pool.spent.total() <= 1800 * outcome.is_defect
+
+
+def hanging(node_id: str, word: str, seconds: float = 3600) -> Callable[[str, Question], float]:
+    """The node takes this long for the calls that have the word."""
+    return lambda node, request: seconds * (node == node_id and word in request.path + request.body.decode())
+
+
+@pytest.mark.parametrize(
+    ("kind", "counted_as", "word"),
+    [
+        ("evm", "eth_call", "eth_call"),
+        ("evm", "eth_getBlockByHash", "eth_getBlockByHash"),
+        ("evm", "batch", "eth_maxPriorityFeePerGas"),
+        ("beacon", "block_parts", "/root"),
+        ("rebased", "iotax_getBalance", "iotax_getBalance"),
+        ("rebased-grpc", "ledger", "GetEpoch"),
+        ("hornet", "outputs", "/outputs/"),
+        ("iri", "getBalances", "getBalances"),
+        ("bitcoin", "gettxout", "gettxout"),
+        ("cometbft", "tx_search_by_hash", '"tx_search"'),
+    ],
+)
+async def test_a_node_that_hangs_on_one_read_stays_out_until_it_responds(
+    kind: str, counted_as: str, word: str
+) -> None:
+    pool = Pool(kind=kind)
+    pool.takes = hanging("n2", word)
+    await pool.run(1, failing("n2", CallOutcome.TIMEOUT, counted_as))
+    assert pool.health.nodes["n2"].reasons[0].startswith("timeouts: ")
+    for _ in range(30):
+        await pool.run(1)
+        assert pool.down == {"n2"}
+    pool.takes = lambda node, request: 0.0
+    await pool.run(45)
+    assert pool.weights["n2"] == 100
+
+
+@pytest.mark.parametrize(
+    "takes",
+    [
+        pytest.param(hanging("n0", "0xdead"), id="only the clients' arguments are slow"),
+        pytest.param(hanging("n0", "", 9), id="the node is slow, but in time"),
+        pytest.param(lambda node, request: 3600, id="all nodes hang"),
+        pytest.param(lambda node, request: 11 if node == "n0" else 4, id="the call is slow everywhere"),
+    ],
+)
+async def test_timeouts_eject_no_node_unless_it_alone_hangs_on_the_gateways_own_call(
+    takes: Callable[[str, Question], float],
+) -> None:
+    pool = Pool()
+    pool.takes = takes
+    for _ in range(30):
+        await pool.run(1, failing("n0", CallOutcome.TIMEOUT, "eth_getBalance"))
+        assert not pool.down
+    assert pool.spent["n0"]
+
+
+async def test_a_witness_that_lacks_the_method_proves_no_hang() -> None:
+    pool = Pool()
+    pool.takes = hanging("n0", "txpool_status")
+    unknown = response({"error": {"code": -32601, "message": "the method txpool_status does not exist"}})
+    pool.returned = {"n1": unknown, "n2": unknown}
+    await pool.run(10, failing("n0", CallOutcome.TIMEOUT, "txpool_status"))
+    assert not pool.down
+
+
+async def test_a_node_that_cannot_be_reached_is_left_to_the_probes() -> None:
+    pool = Pool()
+    pool.takes = hanging("n0", "")
+    pool.connects = False
+    await pool.run(10, failing("n0", CallOutcome.TIMEOUT))
+    assert not pool.down
+
+
+async def test_timeouts_of_a_heavy_method_cost_no_test_call() -> None:
+    pool = Pool()
+    await pool.run(10, failing("n0", CallOutcome.TIMEOUT, "debug_traceCall"))
+    assert not pool.spent
 
 
 async def test_a_node_that_fails_every_other_call_is_ejected() -> None:
@@ -199,8 +299,13 @@ async def test_disagreements_make_a_bounded_number_of_events() -> None:
 
 def test_a_reason_has_no_key_no_control_character_and_no_megabyte() -> None:
     text = describe(response({"error": {"message": "key abc123 is \x1b[0m" + "x" * 2**20}}, 403), "abc123")
-    assert text.startswith('status 403 "key {key} is \\u001b')
+    assert text.startswith('status 403 "key {key} is ?[')
     assert len(text) < 150
+
+
+def test_a_reason_shows_a_message_without_escapes() -> None:
+    message = f'missing trie node {"a1" * 32} in "état"'
+    assert describe(response({"error": {"message": message}}), None) == '"missing trie node … in "état""'
 
 
 async def test_a_pools_rescues_outlast_their_node_and_a_reload() -> None:

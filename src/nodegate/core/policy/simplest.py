@@ -1,0 +1,74 @@
+"""The simplest call of a method that its rules describe: only the required arguments, each with the least value. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from nodegate.core.policy.patterns import Atom, parse_path, parse_pattern
+from nodegate.core.policy.values import ArgRule, ItemRule, Method
+
+_PLAIN_VALUES: Mapping[str, object] = {"boolean": False, "block": "latest", "duration": "1s"}
+
+_ZERO = ord("0")
+
+
+def is_cheap_read(method: Method) -> bool:
+    """True if a node can get any number of such calls without harm, and responds to each with one document."""
+    is_open_ended = method.subscription or method.websocket
+    return method.class_ == "read" and method.idempotent and not method.deny and not is_open_ended
+
+
+def simplest_path(method: Method) -> str:
+    """For REST."""
+    segments = parse_path(method.path or "/").segments
+    parts = (each.literal if each.literal is not None else _shortest(each.atoms or ()) for each in segments)
+    return "/" + "/".join(parts)
+
+
+def simplest_params(method: Method) -> list[Any] | dict[str, Any]:
+    """For JSON-RPC and commands: a list if the arguments have positions, otherwise an object."""
+    values = _fields(method.args, "")
+    if not all(name.partition(".")[0].isdecimal() for name in method.args):
+        return values
+    count = max(map(int, values), default=-1) + 1
+    return [values.get(str(position)) for position in range(count)]
+
+
+def _fields(args: Mapping[str, ArgRule], prefix: str) -> dict[str, Any]:
+    """The required arguments whose names begin with `prefix`, and have no further part."""
+    return {
+        name.removeprefix(prefix): _fields(args, f"{name}.") if rule.type == "object" else _argument(rule)
+        for name, rule in args.items()
+        if rule.required and name.startswith(prefix) and "." not in name.removeprefix(prefix)
+    }
+
+
+def _argument(rule: ArgRule) -> object:
+    if rule.one_of:
+        return rule.one_of[0].replace("*", "")
+    if rule.type == "array":
+        return [_item(rule.items or ItemRule(), 1)] * (rule.min_items or 1)
+    number = 1 if rule.min is None else rule.min
+    return _item(rule, number if rule.max is None else min(number, rule.max))
+
+
+def _item(rule: ItemRule, number: int) -> object:
+    if rule.pattern is not None:
+        return _shortest(parse_pattern(rule.pattern))
+    match rule.type:
+        case "string" | "text":
+            return "0" * (rule.min_length or min(2, rule.max_length or 2))  # one byte, if it is hex
+        case "quantity":
+            return hex(number)
+        case "decimal":
+            return str(number)
+        case "object":
+            return {}
+    return _PLAIN_VALUES.get(rule.type, number)
+
+
+def _shortest(atoms: Iterable[Atom]) -> str:
+    return (
+        "".join(chr(_ZERO if _ZERO in atom.chars else min(atom.chars)) * atom.least for atom in atoms) or "0"
+    )
