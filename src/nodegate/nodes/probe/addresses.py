@@ -1,4 +1,4 @@
-"""DNS resolution for probes: names are resolved regularly, but the chosen address is sticky.
+"""DNS resolution for probes: names are resolved regularly and after a failure, but the chosen address is sticky.
 
 An address that has responded is kept while its name resolves to it, so that probes, health state and HAProxy's server
 refer to the same machine. A failed lookup keeps the last known addresses: a broken name server must not empty the pool."""
@@ -15,6 +15,10 @@ from nodegate.common.model import Failure, FailureKind
 
 # Seconds for which a lookup is cached: records that are meant to change usually have a TTL of 30 to 60.
 LOOKUP_TTL = 30.0
+# The same after a failure, which may mean that the node has moved.
+RETRY_TTL = 1.0
+# Seconds for which a probe waits for that lookup. A slow name server must leave it time for the known address.
+RETRY_WAIT = 0.25
 # Consecutive failures before another address of the name is tried. By then the node is down (after three by
 # default), so the switch takes nothing out of service.
 MAX_FAILURES = 5
@@ -25,10 +29,11 @@ _NO_SUCH_NAME = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", -5)}
 
 @dataclass(slots=True)
 class _Name:
-    """The resolver state of one host name; `looked_up` is loop time."""
+    """The resolver state of one host name; `looked_up` is loop time. `has_failed`: an address has, since then."""
 
     addresses: tuple[str, ...] = ()
     looked_up: float = float("-inf")
+    has_failed: bool = False
     failure: str | None = None
     lookup: asyncio.Task[None] | None = None
 
@@ -52,7 +57,8 @@ class Addresses:
     async def candidates(self, host: str, port: int) -> tuple[str, ...] | Failure:
         """The addresses of the name `host` to try, in order: only the one in use if there is one, else all."""
         name = self._names.setdefault(host, _Name())
-        if asyncio.get_running_loop().time() - name.looked_up > LOOKUP_TTL:
+        ttl = RETRY_TTL if name.has_failed or not name.addresses else LOOKUP_TTL
+        if asyncio.get_running_loop().time() - name.looked_up > min(ttl, LOOKUP_TTL):
             await self._refresh(host, name)
         if not name.addresses:
             return Failure(kind=FailureKind.NAME, text=name.failure or f"the name {host} has no address")
@@ -71,6 +77,8 @@ class Addresses:
 
     def record_failure(self, host: str, port: int, address: str) -> None:
         """Record that the address was unreachable or did not respond."""
+        if (name := self._names.get(host)) is not None:
+            name.has_failed = True
         choice = self._choices.get((host, port))
         if choice is not None and choice.failures < MAX_FAILURES:
             choice.failures += choice.address == address
@@ -93,6 +101,8 @@ class Addresses:
             name.lookup = asyncio.create_task(self._look_up(host, name))
         if not name.addresses:
             await asyncio.shield(name.lookup)
+        elif name.has_failed:
+            await asyncio.wait([name.lookup], timeout=RETRY_WAIT)
 
     async def _look_up(self, host: str, name: _Name) -> None:
         try:
@@ -108,6 +118,7 @@ class Addresses:
             name.failure = f"the name {host} does not resolve: {error}"
         finally:
             name.looked_up = asyncio.get_running_loop().time()
+            name.has_failed = False
             name.lookup = None
 
 

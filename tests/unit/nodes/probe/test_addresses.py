@@ -74,6 +74,34 @@ async def test_an_address_that_worked_stays_while_the_name_has_it(names: Names, 
     assert await settled(addresses) == ("192.0.2.3",)
 
 
+@pytest.mark.parametrize("before", [["192.0.2.1"], socket.gaierror(socket.EAI_NONAME, "unknown")])
+async def test_after_a_failure_the_next_probe_has_the_names_new_address(
+    names: Names, monkeypatch: pytest.MonkeyPatch, before: list[str] | Exception
+) -> None:
+    monkeypatch.setattr(module, "RETRY_TTL", -1.0)
+    monkeypatch.setattr(module, "RETRY_WAIT", 10.0)
+    addresses = Addresses()
+    names.answer = before
+    if not isinstance(await addresses.candidates(HOST, 80), Failure):
+        addresses.record_failure(HOST, 80, "192.0.2.1")
+    names.answer = ["192.0.2.2"]
+    for _ in range(3):
+        assert await addresses.candidates(HOST, 80) == ("192.0.2.2",)
+    assert names.lookups == 2
+
+
+async def test_failures_cause_lookups_only_at_a_bounded_rate(
+    names: Names, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "RETRY_TTL", module.LOOKUP_TTL)
+    addresses = Addresses()
+    names.answer = ["192.0.2.1"]
+    for _ in range(100):
+        await addresses.candidates(HOST, 80)
+        addresses.record_failure(HOST, 80, "192.0.2.1")
+    assert names.lookups == 1
+
+
 async def test_a_name_server_that_fails_for_now_changes_nothing(names: Names, addresses: Addresses) -> None:
     names.answer = ["192.0.2.1"]
     await addresses.candidates(HOST, 80)
