@@ -11,9 +11,10 @@ import os
 import ssl
 import tempfile
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -148,6 +149,8 @@ REQUEST_TIMEOUT = 5.0
 """Seconds to connect, and to wait for the next byte of a response."""
 RETRY_DELAYS = (0.5,) * 10
 """Minimum pauses before the retries of a request that got status 429, in seconds. `Retry-After` extends them."""
+RENEWAL_INTERVAL = 1.0
+"""Minimum seconds between two reads of the credentials."""
 SERIAL_PERIOD = 120.0
 """Seconds after a status 429 during which one request is sent at a time. The API server limits concurrency, and raises
 `Retry-After` with the number of rejections, so a client's parallel requests would only delay each other."""
@@ -156,16 +159,28 @@ SERIAL_PERIOD = 120.0
 class Api:
     """The API of the cluster that `connect` found, at the URL `server`. `timeout` replaces REQUEST_TIMEOUT.
 
-    A request that gets status 429 is retried after `Retry-After`, and raises Throttled if that takes too long."""
+    A request that gets status 429 is retried after `Retry-After`, and raises Throttled if that takes too long. After status
+    401 or a failed connection, `renew` reads the access again, because tokens, certificates and addresses are replaced."""
 
-    def __init__(self, client: aiohttp.ClientSession, access: Access, timeout: float | None = None) -> None:
+    def __init__(
+        self,
+        client: aiohttp.ClientSession,
+        access: Access,
+        timeout: float | None = None,
+        renew: Callable[[], Access] | None = None,
+    ) -> None:
+        self._renew = renew
+        self._next_renewal = 0.0
         self._client = client
         self._timeout = timeout or REQUEST_TIMEOUT
         self._access = access
-        self.server = access.server
         self._backoff = Backoff(RETRY_DELAYS)
         self._serial = asyncio.Lock()
         self._serial_until = 0.0
+
+    @property
+    def server(self) -> str:
+        return self._access.server
 
     async def request(
         self,
@@ -257,6 +272,7 @@ class Api:
                         params=params,
                         headers={"Content-Type": "application/json", **access.headers(), **(headers or {})},
                         timeout=timeout,
+                        ssl=access.tls,
                         server_hostname=access.tls_name,
                         allow_redirects=False,
                     )
@@ -265,6 +281,8 @@ class Api:
             if response.status == 429:
                 self._serial_until = now() + SERIAL_PERIOD
             async with response:
+                if response.status == 401:
+                    await self._renew_access()
                 raise _error(response, await _json(response))
 
         resource = path, (params or {}).get("fieldSelector")
@@ -272,7 +290,16 @@ class Api:
             async with await self._backoff.run(resource, send) as response:
                 yield response
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Unavailable(f"{self.server}: {describe_error(error)}") from error
+            await self._renew_access()
+            raise Unavailable(f"{access.server}: {describe_error(error)}") from error
+
+    async def _renew_access(self) -> None:
+        now = asyncio.get_running_loop().time()
+        if self._renew is None or now < self._next_renewal:
+            return
+        self._next_renewal = now + RENEWAL_INTERVAL
+        with suppress(Unavailable):  # the file may be half written
+            self._access = await asyncio.to_thread(self._renew)
 
 
 async def _json(response: aiohttp.ClientResponse) -> Any:
@@ -304,7 +331,7 @@ async def connect(
     kubeconfig: str = "", context: str = "", *, request_timeout: float | None = None
 ) -> AsyncIterator[Api]:
     """Connect to the API that `find_access` finds. Raises Unavailable."""
-    access = await asyncio.to_thread(find_access, kubeconfig, context, os.environ)
-    connector = aiohttp.TCPConnector(ssl=access.tls)
-    async with aiohttp.ClientSession(connector=connector, trust_env=False) as client:
-        yield Api(client, access, request_timeout)
+    find = partial(find_access, kubeconfig, context, os.environ)
+    access = await asyncio.to_thread(find)
+    async with aiohttp.ClientSession(trust_env=False) as client:
+        yield Api(client, access, request_timeout, find)

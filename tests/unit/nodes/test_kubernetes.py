@@ -16,8 +16,9 @@ from aiohttp.test_utils import TestServer
 from aiohttp.typedefs import Handler
 
 from nodegate.common.backoff import Throttled
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import Refused, Unavailable
 from nodegate.nodes import kubernetes as api
+from support import free_port
 from support.certificates import Authority
 
 
@@ -104,6 +105,24 @@ async def served_by(handler: Handler) -> AsyncIterator[api.Api]:
     app.router.add_route("*", "/{path:.*}", handler)
     async with TestServer(app) as server, ClientSession() as client:
         yield api.Api(client, api.Access(f"http://127.0.0.1:{server.port}", False))
+
+
+@pytest.mark.parametrize("changed", ["token", "server"])
+async def test_a_failure_has_the_kubeconfig_read_again(tmp_path: Path, changed: str) -> None:
+    async def handler(request: web.Request) -> web.Response:
+        return web.json_response({}, status=200 if request.headers["Authorization"] == "Bearer new" else 401)
+
+    app = web.Application()
+    app.router.add_get("/", handler)
+    async with TestServer(app) as server:
+        url = f"http://127.0.0.1:{server.port}"
+        old_url = f"http://127.0.0.1:{free_port()}" if changed == "server" else url
+        file = kubeconfig(tmp_path, {"token": "old"}, server=old_url)
+        async with api.connect(file, "second") as connection:
+            kubeconfig(tmp_path, {"token": "new"}, server=url)
+            with pytest.raises((Refused, Unavailable)):
+                await connection.request("GET", "/")
+            assert await connection.request("GET", "/") == {}
 
 
 def too_many_requests(retry_after: str) -> web.Response:
