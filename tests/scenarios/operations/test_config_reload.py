@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import socket
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -11,6 +12,7 @@ import pytest
 
 from support import free_port, until
 from support.certificates import Authority
+from support.dataplane.dataplane_support import Node
 from support.gateway import QUICK, Gateway, declared, flowing, ids, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
@@ -132,6 +134,36 @@ async def test_sighup_reloads_and_names_what_needs_a_restart() -> None:
 
             await gateway.restart()
             assert (await gateway.status())["notes"] == []
+
+
+@pytest.mark.parametrize("bundle", ["tls_ca", "system"])
+async def test_after_a_reload_probes_and_calls_trust_a_changed_ca_bundle(
+    bundle: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority = Authority()
+    file = tmp_path / "ca.pem"
+    file.write_text(Authority().pem)
+    node = await Node("secure", tls=authority.context(tmp_path, "localhost")).start()
+    toml = QUICK
+    if bundle == "system":
+        monkeypatch.setenv("SSL_CERT_FILE", str(file))
+    else:
+        toml += f'tls_ca = "{file}"\n'
+    toml += f'[[nodes]]\nid = "secure"\nkind = "http"\nurl = "https://localhost:{node.port}"\n'
+    try:
+        async with Gateway(toml=toml) as gateway, aiohttp.ClientSession() as session:
+            await gateway.until_node("secure", lambda row: "not trusted" in str(row["reasons"]), "is refused")
+            file.write_text(authority.pem)
+            await gateway.api("POST", "/api/v1/reload")
+            await gateway.until_serving("secure")
+
+            async def is_served() -> bool:
+                async with session.get(f"{gateway.url}/health") as response:
+                    return response.status == 200
+
+            await until(is_served)
+    finally:
+        await node.stop()
 
 
 async def test_subscriptions_dashboard_sessions_and_cluster_state_survive_a_reload() -> None:

@@ -90,6 +90,7 @@ def client_context(ca_file: Path | None, certificate: Path | None = None) -> ssl
 
 @cache
 def system_context() -> ssl.SSLContext:
+    """The context with the system's CAs. A reload clears the cache."""
     return client_context(None)
 
 

@@ -12,6 +12,7 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.kind_files import KindFiles, active_kind_files, kind_files_on_trial, kind_paths
 from nodegate.common.settings import Settings
 from nodegate.core.policy.check import require_valid
+from nodegate.haproxy.runtime.certificate import system_ca_bundle
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 
@@ -66,7 +67,9 @@ class ConfigSource:
 
     def changed(self, loaded: LoadedConfig) -> list[Path]:
         """The files whose content differs from what was `loaded`. Only those with a new timestamp are read."""
-        paths = [*loaded.digests, *kind_paths(loaded.kind_files.folder).values()]
+        system = system_ca_bundle()  # a package update changes it, and seldom for the CA of a node
+        paths = [path for path in loaded.digests if path != system]
+        paths += kind_paths(loaded.kind_files.folder).values()
         return [path for path, digest in self._digests(paths).items() if digest != loaded.digests.get(path)]
 
     def _digests(self, paths: Iterable[Path]) -> Digests:
@@ -87,7 +90,8 @@ def haproxy_files(settings: Settings) -> list[Path]:
     """The files that HAProxy reads itself, and only when it starts or reloads."""
     pools = settings.pools.values()
     cluster = settings.cluster
-    return list(filter(None, (*(pool.tls_ca for pool in pools), cluster.peers_certificate, cluster.peers_ca)))
+    bundles = (system_ca_bundle(), *(pool.tls_ca for pool in pools))
+    return list(filter(None, (*bundles, cluster.peers_certificate, cluster.peers_ca)))
 
 
 def _policy_files(settings: Settings) -> dict[str, Path]:

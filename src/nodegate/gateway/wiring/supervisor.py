@@ -22,6 +22,7 @@ from nodegate.common.kind_files import use_kind_files
 from nodegate.common.model.actor import AUTOMATIC, Actor, ActorType
 from nodegate.common.settings import Settings
 from nodegate.common.settings.changes import reloadable, setting_changes
+from nodegate.common.systemfile.pem import system_context
 from nodegate.context import Reloader
 from nodegate.core.views.reload import ReloadDocument
 from nodegate.gateway.daemon.config_source import ConfigSource, LoadedConfig, haproxy_files
@@ -282,6 +283,7 @@ class Supervisor(Reloader):
         await old.alerting.end()
         await self._resources.aclose()
         use_kind_files(loaded.kind_files)
+        system_context.cache_clear()
         try:
             await self._succeed(old, settings, force_reload=bool({*files} & {*haproxy_files(settings)}))
         except Exception as error:

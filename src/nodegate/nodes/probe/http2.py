@@ -16,7 +16,7 @@ import h2.exceptions
 from nodegate import __version__
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Question
-from nodegate.common.systemfile.pem import client_context
+from nodegate.common.systemfile.pem import client_context, system_context
 from nodegate.nodes.probe.target import Target
 
 _CHUNK_BYTES = 65_536
@@ -31,9 +31,14 @@ class Response:
     complete: bool = False
 
 
-@lru_cache(maxsize=8)
 def tls_context(verified: ssl.SSLContext | bool) -> ssl.SSLContext:
     """A context that offers HTTP/2. A pool's own context is modified in place: all its nodes are of this kind."""
+    return _tls_context(verified, system_context() if verified is True else None)
+
+
+@lru_cache(maxsize=8)
+def _tls_context(verified: ssl.SSLContext | bool, _system: ssl.SSLContext | None) -> ssl.SSLContext:
+    """`_system` is only part of the cache key: a reload reads the system's CAs again."""
     context = verified if isinstance(verified, ssl.SSLContext) else client_context(None)
     if verified is False:
         context.check_hostname = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from functools import cache
+from functools import lru_cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -32,17 +32,33 @@ class Upstream:
     host: str | None = None
 
 
-def upstreams_of(settings: Settings) -> dict[str, Upstream]:
-    """How the nodes of each declared pool are reached. Raises Unavailable, naming the file, for `tls_ca`."""
+@dataclass(frozen=True, slots=True)
+class _Loaded:
+    """Settings that are equal only to themselves: a reload reads their files again, even if no value has changed."""
+
+    identity: int
+    settings: Settings = field(compare=False)
+
+
+def upstreams_of(settings: Settings) -> Mapping[str, Upstream]:
+    """How the nodes of each declared pool are reached. Each `tls_ca` is read once for these settings, as HAProxy does.
+    Raises Unavailable, naming the file."""
+    return _upstreams(_Loaded(id(settings), settings))
+
+
+@lru_cache(maxsize=2)  # the active settings, and those that a reload tries
+def _upstreams(loaded: _Loaded) -> Mapping[str, Upstream]:
+    pools = loaded.settings.pools
+    files = {pool.tls_ca for pool in pools.values()}
+    contexts = {file: tls_context(file) for file in files if file is not None}
     return {
-        name: Upstream(tls=tls_context(pool.tls_ca) if pool.tls_ca else None, host=pool.upstream_host)
-        for name, pool in settings.pools.items()
+        name: Upstream(tls=contexts[pool.tls_ca] if pool.tls_ca else None, host=pool.upstream_host)
+        for name, pool in pools.items()
     }
 
 
-@cache
 def tls_context(ca_file: Path | None) -> ssl.SSLContext:
-    """A context that verifies against the PEM file, None: the system's. It is read once. Raises Unavailable, naming the file."""
+    """A context that verifies against the PEM file, None: the system's. Raises Unavailable, naming the file."""
     try:
         return client_context(ca_file)
     except UnusableFile as error:
