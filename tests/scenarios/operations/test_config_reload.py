@@ -140,10 +140,10 @@ async def test_sighup_reloads_and_names_what_needs_a_restart() -> None:
 async def test_after_a_reload_probes_and_calls_trust_a_changed_ca_bundle(
     bundle: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    authority = Authority()
+    ca = Authority()
     file = tmp_path / "ca.pem"
     file.write_text(Authority().pem)
-    node = await Node("secure", tls=authority.context(tmp_path, "localhost")).start()
+    node = await Node("secure", tls=ca.context(tmp_path, "localhost")).start()
     toml = QUICK
     if bundle == "system":
         monkeypatch.setenv("SSL_CERT_FILE", str(file))
@@ -153,7 +153,7 @@ async def test_after_a_reload_probes_and_calls_trust_a_changed_ca_bundle(
     try:
         async with Gateway(toml=toml) as gateway, aiohttp.ClientSession() as session:
             await gateway.until_node("secure", lambda row: "not trusted" in str(row["reasons"]), "is refused")
-            file.write_text(authority.pem)
+            file.write_text(ca.pem)
             await gateway.api("POST", "/api/v1/reload")
             await gateway.until_serving("secure")
 

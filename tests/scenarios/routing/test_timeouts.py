@@ -77,9 +77,9 @@ async def test_a_response_that_trickles_or_stalls_ends_like_one_that_never_begin
 async def test_a_client_that_gives_up_before_the_timeout_counts_as_one(binding: str) -> None:
     async with rpc_pool(size=1, guard_binding=binding) as pool:
         pool.nodes[0].gate.clear()
-        for patience, call in ((0.2, BATCH), (1.5, NONCE), (1.5, CALL)):
+        for timeout, call in ((0.2, BATCH), (1.5, NONCE), (1.5, CALL)):
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(pool.call(call), patience)
+                await asyncio.wait_for(pool.call(call), timeout)
         await until_counted(pool, NONCE["method"], CALL["method"])
         pool.nodes[0].gate.set()
 
