@@ -6,7 +6,7 @@ import hashlib
 from base64 import b64encode
 from typing import Any
 
-from nodegate.core.policy.patterns import UNBOUNDED, Atom, parse_path, parse_pattern
+from nodegate.core.policy.patterns import UNBOUNDED, Atom, parse_pattern
 from nodegate.core.policy.values import ArgRule, ItemRule, Method, Policy
 
 _MIN_LENGTH = 8
@@ -48,13 +48,6 @@ def arguments(policy: Policy, method: Method, *, block: int, seed: int) -> dict[
 def positional(method: Method, found: dict[str, Any]) -> list[Any]:
     by_position = {int(method.by_position(name)): value for name, value in found.items()}
     return [by_position.get(index) for index in range(max(by_position, default=-1) + 1)]
-
-
-def path_of(method: Method) -> str:
-    assert method.path is not None
-    segments = parse_path(method.path).segments
-    texts = (each.literal or (_matching(each.atoms, 0) if each.atoms else "1") for each in segments)
-    return "/" + "/".join(texts) + ("/1" if method.path.endswith("**") else "")
 
 
 def _value(rule: ItemRule, seed: int) -> Any:

@@ -24,13 +24,14 @@ from eth_utils import keccak
 from guard.policies import shipped
 from nodegate.common.model import Heights, Instant, PoolView
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
+from nodegate.core.policy.simplest import simplest_path
 from nodegate.core.policy.values import Method, Policy
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from support.dataplane.dataplane_support import Node, Request, http, server
 from support.dataplane.policy_rig import BEHIND, VERSION, PolicyRig
 from support.dataplane.rpc_nodes import encoded, gzipped
-from support.policy_calls import arguments, open_methods, path_of, positional
+from support.policy_calls import arguments, open_methods, positional
 
 pytestmark = pytest.mark.scenario
 
@@ -336,7 +337,7 @@ async def test_every_repeated_method_of_a_kind_with_one_form_outlives_its_node(k
                 )
             else:
                 verb = method.http[0].upper()
-                request = verb, path_of(method), b'{"nonce":"1"}' if verb == "POST" else b""
+                request = verb, simplest_path(method), b'{"nonce":"1"}' if verb == "POST" else b""
             async with rig.client() as client:
                 response = await client.send(*request, headers)
             assert (response.status, response.json) == (200, {"served": True}), name

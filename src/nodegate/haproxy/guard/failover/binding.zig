@@ -52,7 +52,8 @@ const Response = struct {
         if (self.reading.outcome == .ok and self.isPrunedResult()) {
             self.reading = .{ .outcome = .pruned, .class = .pruned };
         }
-        if (self.reading.outcome.isFault() or !json.eql(decisions.extract(self.decision, .id), contract.batch_id)) return;
+        const is_batch = json.eql(decisions.extract(self.decision, .id), contract.batch_id);
+        if (!is_batch or self.reading.outcome.isFault()) return;
         self.has_batched_null = classify.hasNullResult(classify.decompressed(self.body.?, .all));
     }
 

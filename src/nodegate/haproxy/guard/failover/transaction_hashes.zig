@@ -130,7 +130,10 @@ const BitcoinFields = struct {
         if (first < first_long_count) return first;
         const length = @as(usize, 2) << @intCast(first - first_long_count);
         var number: u64 = 0;
-        for (0..length) |index| number = number << 8 | (byteAt(self.hex, self.at + length - 1 - index) orelse return null);
+        for (0..length) |index| {
+            const byte = byteAt(self.hex, self.at + index) orelse return null;
+            number |= @as(u64, byte) << @intCast(8 * index);
+        }
         self.at += length;
         return if (number <= self.hex.len) @intCast(number) else null;
     }
