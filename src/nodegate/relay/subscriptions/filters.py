@@ -28,8 +28,9 @@ FILTER_TTL = 300.0
 MAINTENANCE_INTERVAL = 30.0
 """Seconds."""
 
-REPLAY_WAIT = 2.0
-"""Seconds for which a poll waits for what its filter has missed. After that it returns nothing, and a later one gets it."""
+REPLAY_WAIT = 5.0
+"""Seconds for which a poll waits for what its filter has missed. After that it returns nothing, and a later one gets it.
+With the restart itself, it has to stay below the 10 seconds after which viem abandons a request."""
 
 NOT_FOUND = error_object(SERVER_ERROR, "filter not found")
 """As in geth. It is the only code after which viem installs a new filter."""

@@ -38,7 +38,7 @@ MAX_ROUNDS = 4
 RETRY_DELAY = 0.5
 """Seconds between attempts."""
 
-BLOCK_PATIENCE = 4.0
+BLOCK_PATIENCE = 2.0
 LOGS_PATIENCE = 30.0
 """Seconds after its first failed attempt at which a filter is lost: if no node has a block or its removed logs, as after a rewind,
 and if none has the logs of a new block, which may be indexed late."""
