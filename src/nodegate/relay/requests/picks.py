@@ -48,18 +48,23 @@ class Lanes:
         with suppress(OSError):
             servers = (await read_record(self._reads, query)).listing
         if servers is None:
-            servers = await _listing_of_old_worker(sender, decision, seed, backups=backups)
+            return await _picks_of_old_worker(sender, decision, seed, backups=backups)
         return [named_pick(server) for server in servers.split()]
 
 
-async def _listing_of_old_worker(sender: Sender, decision: Decision, seed: int, *, backups: bool) -> str:
-    """An HAProxy of 0.6.0 lists a lane only when it refuses a call for a position beyond its end."""
-    beyond = f"{seed} 1000000" if backups else f"{seed} 1000000 primary"
+async def _picks_of_old_worker(sender: Sender, decision: Decision, seed: int, *, backups: bool) -> list[str]:
+    """During an upgrade. An HAProxy of 0.6.0 lists a lane only when it refuses a call for a position beyond its end. One of
+    0.5.0 only counts its nodes, and takes their positions."""
+
+    def by_position(position: int) -> str:
+        return f"{seed} {position}" if backups else f"{seed} {position} primary"
+
     try:
-        response = await sender.fetch(b"", decision.without_cost(), {PICK: beyond})
+        response = await sender.fetch(b"", decision.without_cost(), {PICK: by_position(1_000_000)})
     except OSError:
-        return ""
-    return response.headers.get(PICK, "").partition(" ")[2]
+        return []
+    count, *servers = response.headers.get(PICK, "0").split(" ")
+    return [*map(named_pick, servers)] or [*map(by_position, range(int(count)))]
 
 
 class OneCharge:
