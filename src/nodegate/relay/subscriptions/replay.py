@@ -38,8 +38,8 @@ MAX_ROUNDS = 4
 RETRY_DELAY = 0.5
 """Seconds between attempts."""
 
-BLOCK_PATIENCE = 2.0
-LOGS_PATIENCE = 30.0
+BLOCK_TIMEOUT = 2.0
+LOGS_TIMEOUT = 30.0
 """Seconds after its first failed attempt at which a filter is lost: if no node has a block or its removed logs, as after a rewind,
 and if none has the logs of a new block, which may be indexed late."""
 
@@ -115,7 +115,7 @@ class Replay:
             try:
                 change = await self._change(start, head)
             except (Malformed, Unavailable):
-                await self._fail(group, BLOCK_PATIENCE)
+                await self._fail(group, BLOCK_TIMEOUT)
                 continue
             if change.has_gap:
                 for each in group:
@@ -156,14 +156,14 @@ class Replay:
             try:
                 await self._publish_removed(change.removed, [copies[each] for each in group])
             except Unavailable:
-                await self._fail(group, BLOCK_PATIENCE)
+                await self._fail(group, BLOCK_TIMEOUT)
             else:
                 joining[len(longest) - len(change.added)] += (copies[each] for each in group)
                 joined += group
         try:
             await self._publish_added(longest, joining)
         except Unavailable:
-            await self._fail(joined, LOGS_PATIENCE)
+            await self._fail(joined, LOGS_TIMEOUT)
         else:
             for each in joined:
                 each.prepend(copies[each])
@@ -233,7 +233,7 @@ class Replay:
         self._blocks[block.hash] = block
         return block
 
-    async def _fail(self, filters: Collection[Filter], patience: float) -> None:
+    async def _fail(self, filters: Collection[Filter], timeout: float) -> None:
         """A failure counts only while any node reports its head."""
         try:
             await self._fetch("eth_getBlockByNumber", "latest")
@@ -242,7 +242,7 @@ class Replay:
             return
         now = asyncio.get_running_loop().time()
         for each in filters:
-            each.lost |= now - self._failing_since.setdefault(each, now) >= patience
+            each.lost |= now - self._failing_since.setdefault(each, now) >= timeout
 
 
 async def _publish(feed: Feed, logs: Sequence[Log]) -> None:

@@ -153,7 +153,7 @@ class Relay:
 async def relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Relay]:
     monkeypatch.setattr(filters, "REPLAY_WAIT", TEST_TIMEOUT)
     monkeypatch.setattr(replay, "RETRY_DELAY", 0.001)
-    monkeypatch.setattr(replay, "BLOCK_PATIENCE", 0.01)
+    monkeypatch.setattr(replay, "BLOCK_TIMEOUT", 0.01)
     relay = Relay(tmp_path)
     await relay.start()
     yield relay
