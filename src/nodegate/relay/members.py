@@ -10,17 +10,21 @@ import msgspec
 from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.trust import Trust
 
+MAX_INDEXING_BLOCKS = 128
+
 
 class Members(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. `servers` has HAProxy's name for each node in service, by id, and `backups` are those of them on standby.
     The default has no third parties. `spares_calls`: only providers serve it, so each call has a price.
-    `holdings` are by HAProxy's name, and empty while all nodes have the same."""
+    `holdings` are by HAProxy's name, and empty while all nodes have the same. `indexing_blocks` are the newest blocks
+    whose logs a node may not have indexed yet, even if they are final."""
 
     trust: Trust = msgspec.field(default_factory=Trust)
     servers: dict[str, str] = {}
     backups: frozenset[str] = frozenset()
     spares_calls: bool = False
     holdings: dict[str, Holdings] = {}
+    indexing_blocks: int = MAX_INDEXING_BLOCKS
 
     def first_tier(self, nodes: Collection[str]) -> list[str]:
         """Those of the `nodes` that are in service, sorted. Nodes on standby count only if there are no others."""

@@ -15,19 +15,35 @@ from nodegate.common.systemfile.private import write_private
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.holdings import holdings_of_pools
 from nodegate.haproxy.config.backend.server_names import server_name
-from nodegate.relay.members import Members
+from nodegate.relay.members import MAX_INDEXING_BLOCKS, Members
+
+INDEXING_SECONDS = 15.0
+"""How long a working node may take to index a block's logs."""
+
+MIN_INDEXING_BLOCKS = 16
 
 
 def members_of(facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> dict[str, Members]:
     pools = {
         pool: _members(pool, nodes, facts, routing) for pool, nodes in by_pool(facts.inventory.nodes).items()
     }
+    for pool, view in facts.health.pools.items():
+        if pool in pools and view.step:
+            pools[pool] = msgspec.structs.replace(pools[pool], indexing_blocks=indexing_blocks(view.step))
     for pool, holdings in holdings_of_pools(facts, lanes, routing).items():
         by_server = {
             server_name(routing.servers[backend_name(pool), node]): own for node, own in holdings.items()
         }
         pools[pool] = msgspec.structs.replace(pools.get(pool, Members()), holdings=by_server)
     return pools
+
+
+def indexing_blocks(block_time: float) -> int:
+    """It grows in powers of two, so that the file does not change with every new estimate of the block time."""
+    blocks = MIN_INDEXING_BLOCKS
+    while blocks * block_time < INDEXING_SECONDS and blocks < MAX_INDEXING_BLOCKS:
+        blocks *= 2
+    return blocks
 
 
 def _members(pool: str, nodes: Collection[Node], facts: ReconcileFacts, routing: Routing) -> Members:

@@ -27,8 +27,8 @@ from nodegate.relay.subscriptions.log_index import NodeIndex
 
 NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon"
 
-RECENT_BLOCKS, RECENT_FINAL_BLOCKS = 128, 16
-"""Older blocks count as indexed."""
+RECENT_BLOCKS = 128
+"""Older blocks count as indexed. So do final ones that are older than `Members.indexing_blocks`."""
 
 MAX_NODES = 16
 
@@ -96,9 +96,8 @@ def _last_block(case: Case) -> tuple[str, str] | None:
         return LATEST, _block_hash(case) or NEW
     heights = parse_heights(case.referral.heights)
     is_final = heights.final is not None and height <= heights.final
-    if heights.head is not None and height <= heights.head - (
-        RECENT_FINAL_BLOCKS if is_final else RECENT_BLOCKS
-    ):
+    recent = case.gateway.members(case.referral.pool).indexing_blocks if is_final else RECENT_BLOCKS
+    if heights.head is not None and height <= heights.head - recent:
         return None
     return hex(height), FIXED if is_final else _block_hash(case) or REORG
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from nodegate.common.model import Node, Routing, ServerState
-from nodegate.gateway.relay.members import members_of
+from nodegate.gateway.relay.members import indexing_blocks, members_of
 from nodegate.relay.members import Members
 from support.daemon.daemon_double import a_server
 from support.daemon.planning import facts_of
@@ -25,3 +27,10 @@ def test_a_pool_without_third_parties_lists_the_servers_that_get_requests() -> N
             servers={"named": "node.example", "standby": "standby"}, backups=frozenset({"standby"})
         )
     }
+
+
+@pytest.mark.parametrize(("block_time", "blocks"), [(12, 16), (1, 16), (0.5, 32), (0.25, 64), (0.01, 128)])
+def test_the_blocks_of_a_fast_chain_are_checked_for_as_long_as_indexing_may_take(
+    block_time: float, blocks: int
+) -> None:
+    assert indexing_blocks(block_time) == blocks

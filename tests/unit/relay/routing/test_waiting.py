@@ -237,3 +237,10 @@ async def test_a_missing_block_that_no_other_node_has_is_left_to_the_check_for_o
     lane = LaneDouble([SimulatedNode("n0", 0, known=HEAD + 1), SimulatedNode("n1")], required=HEAD + 1)
     instruction = await lane.refer(Cause.FAULT, server="n0", fault="missing", has_executor=True, **LOGS)
     assert instruction.action is Action.PROCEED
+
+
+async def test_the_logs_of_a_final_block_are_awaited_while_a_node_may_be_indexing_it() -> None:
+    """On a chain with four blocks a second, this block is seven seconds old."""
+    lane = LaneDouble([SimulatedNode("n0", indexes_at=NEVER)], required=HEAD - 28)
+    heights = f"{HEAD}|0|0|0|0|0|0|{HEAD - 16}|-1|0"
+    assert (await lane.refer(Cause.UNDECIDED, heights=heights, **LOGS)).refusal == NOT_INDEXED
