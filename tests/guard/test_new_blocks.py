@@ -70,7 +70,7 @@ def test_the_calls_of_a_batch_need_what_the_newest_one_needs(guard: Guard) -> No
 
 def test_a_range_in_a_batch_stays_required_beside_hashes_and_pending_state(guard: Guard) -> None:
     logs = ("eth_getLogs", {"fromBlock": hex(999), "toBlock": hex(1000)})
-    others = [("eth_getTransactionReceipt", HASH), ("eth_getTransactionCount", SENDER, "pending")]
+    others = [("eth_getTransactionReceipt", HASH), ("eth_getBalance", SENDER, "pending")]
     assert newest(guard, *others) == PENDING_BLOCK
     assert newest(guard, logs, *others) == REQUIRED_BLOCK + 1000
 

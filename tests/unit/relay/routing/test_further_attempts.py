@@ -158,11 +158,12 @@ async def test_a_lookup_goes_to_the_best_node_that_is_ahead_and_alive(dead: str,
 
 
 @pytest.mark.parametrize(
-    ("grades", "is_replaced"), [("33", True), ("13", False), ("30", False), ("03", False)]
+    ("grades", "is_replaced"), [("33", True), ("13", False), ("30", True), ("03", False)]
 )
-async def test_a_usable_response_is_replaced_only_by_one_that_has_more_and_lacks_nothing(
+async def test_a_usable_response_is_replaced_only_by_one_that_has_more(
     grades: str, is_replaced: bool
 ) -> None:
+    """The executor has repeated the calls that the other node lacks."""
     lane = lane_of(2)
     lane.node("n1").grades = grades
     instruction = await lane.refer(Cause.LOOKUP, server="n0", alternatives="2", grades="13", is_usable=True)
