@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 
 from nodegate.common.model import Heights
-from nodegate.relay.requests.bodies import MAX_HELD_BYTES
+from nodegate.relay.requests.bodies import FREELY_INFLATED_BYTES, MAX_HELD_BYTES
 from support.dataplane.dataplane_support import CutOff, Request, http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, gzipped, responding, rpc, rpc_pool
 
@@ -107,3 +107,19 @@ async def test_the_repeats_cost_the_client_nothing() -> None:
         costs = [line["cost"] for line in pool.rig.lines() if line["method"] == "eth_getBlockReceipts"]
         assert len(costs) > 1
         assert sum(costs) == max(costs) > 0
+
+
+async def test_a_node_causes_no_more_repeats_than_the_batch_has_calls() -> None:
+    responses = [{"id": 0, "result": "1" * 20_000}, *[{"id": 1, **MISSING}] * 500]
+    async with rpc_pool() as pool:
+        pool.reset(lambda _: http(encoded(responses)))
+        assert (await streamed(pool, blocks(2)))[1]["result"] == "0x1"
+        assert sum(pool.reached) == 2
+
+
+async def test_a_body_that_inflates_beyond_any_nodes_is_not_searched() -> None:
+    body = encoded([{"id": 0, "result": "1" * 4 * FREELY_INFLATED_BYTES}, {"id": 1, **MISSING}])
+    async with rpc_pool() as pool:
+        pool.reset(lambda _: gzipped(body))
+        response = await pool.rig.ask(encoded(blocks(2)), Accept_Encoding="gzip")
+        assert (response.headers["content-encoding"], sum(pool.reached)) == ("gzip", 1)

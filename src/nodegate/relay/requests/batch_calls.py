@@ -36,7 +36,7 @@ from nodegate.relay.requests.bodies import (
     without_framing,
 )
 from nodegate.relay.requests.responses import Responses
-from nodegate.relay.requests.scanner import Scanner, is_array
+from nodegate.relay.requests.scanner import is_array, response_spans
 
 MAX_LACKING_BYTES = 16_384
 """A longer response to a call is passed on unread. Errors and misses are short."""
@@ -51,7 +51,7 @@ MAX_CONCURRENT = 8
 """Repeats of one batch."""
 
 _MARGIN_BYTES = 1024
-"""Covers an error or a phrase that begins in one chunk and ends in the next."""
+"""The lane needs a whole error to classify it."""
 
 _ABOUT_NO_CALL = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID, RetryReason.OLDER})
 
@@ -144,60 +144,49 @@ class BatchCalls:
 
     async def _needs_repeats(self, response: HttpResponse) -> bool:
         """Also true for a response that is still arriving, since its rest is unknown."""
+        is_plain = response.rest is None and "content-encoding" not in response.headers
+        if is_plain and len(response.body) <= self._checked_bytes:  # as for most batches
+            return False
         start = HttpResponse(status=response.status, headers=response.headers, body=response.body)
         if response.status != HTTPStatus.OK or not is_array(await _first(plain_chunks(start))):
             return False
         if response.rest is not None:
             return True
-        if not await self._may_lack(response):
-            return False
         async for parts in self._parts(response):
             if any(isinstance(each, _Lacking) for each in parts):
                 return True
         return False
 
-    async def _may_lack(self, response: HttpResponse) -> bool:
-        """Much quicker than looking at each call."""
-        offset = 0
-        previous = b""
-        async for chunk in plain_chunks(response):
-            offset += len(chunk)
-            if offset > self._checked_bytes and self._guard.may_lack(previous + chunk):
-                return True
-            previous = chunk[-_MARGIN_BYTES:]
-        return False
-
     async def _parts(self, response: HttpResponse) -> AsyncIterator[list[bytes | _Lacking]]:
-        """The text of the array, chunk by chunk. Raises OSError."""
-        scanner = Scanner()
-        offset = 0
-        held: bytearray | None = bytearray()  # the present object, while it is short
-        separator = b"["
+        """The whole text, chunk by chunk. Raises OSError."""
+        text = b""
+        offset = 0  # of `text` in the response
+        repeated: set[str] = set()  # a node must not cause more repeats by responding twice
         async for chunk in plain_chunks(response, with_end=True):
+            text += chunk
             parts: list[bytes | _Lacking] = []
-            for piece in scanner.feed(chunk):
-                offset += len(piece.data)
-                if held is None:
-                    parts.append(piece.data)
-                else:
-                    held += piece.data
-                    if piece.is_last or len(held) > MAX_LACKING_BYTES:
-                        may_lack = len(held) <= MAX_LACKING_BYTES and offset > self._checked_bytes
-                        text = bytes(held)
-                        parts += [separator, (may_lack and self._as_lacking(piece.id, text)) or text]
-                        separator = b","
-                        held = None
-                if piece.is_last:
-                    held = bytearray()
-            yield parts
-        if not scanner.is_between_objects:
-            raise ConnectionResetError("the response is cut off")
-        yield [b"]" if separator == b"," else b"[]"]
+            done = 0
+            for start, end in response_spans(text, is_last=not chunk) if self._guard.may_lack(text) else ():
+                is_unchecked = offset + end > self._checked_bytes and end - start <= MAX_LACKING_BYTES
+                lacking = self._as_lacking(text[start:end]) if is_unchecked else None
+                if lacking is not None and lacking.id not in repeated:
+                    repeated.add(lacking.id)
+                    parts += [text[done:start], lacking]
+                    done = end
+            # A short response may go on in the next chunk.
+            passed = max(done, len(text) - MAX_LACKING_BYTES) if chunk else len(text)
+            yield [*parts, text[done:passed]]
+            offset += passed
+            text = text[passed:]
 
-    def _as_lacking(self, call_id: str | None, text: bytes) -> _Lacking | None:
-        if call_id is None or not self._guard.may_lack(text):
-            return None
-        if len(self._calls) < 2 or (found := self._calls.get(id_key(call_id))) is None:
+    def _as_lacking(self, text: bytes) -> _Lacking | None:
+        ids = batch_ids(b"[%b]" % text) if self._guard.may_lack(text) else None
+        if (
+            not ids
+            or len(ids) > 1
+            or len(self._calls) < 2
+            or (found := self._calls.get(id_key(str(ids[0], "utf-8")))) is None
+        ):
             return None
         own_id, call = found
         method = str(json_field(call, "method"))

@@ -36,6 +36,10 @@ MAX_HELD_BYTES = 4 * 2**20
 
 GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 
+MAX_INFLATION = 100
+FREELY_INFLATED_BYTES = 16 * 2**20
+"""Beyond this size, a body may be only that many times as long as it has arrived. A node's JSON reaches about a tenth of that."""
+
 _FRAMING = frozenset({"content-encoding", "content-length"})
 
 _STREAM_TYPES = ("application/grpc", "text/event-stream")
@@ -169,13 +173,17 @@ async def chunks_of(text: Buffer) -> AsyncIterator[bytes]:
 async def plain_chunks(response: HttpResponse, *, with_end: bool = False) -> AsyncIterator[bytes]:
     """The whole body without its compression, and an empty chunk `with_end`. Raises OSError."""
     inflater = zlib.decompressobj(GZIP_OR_ZLIB) if "content-encoding" in response.headers else None
+    allowance = FREELY_INFLATED_BYTES
     async for received in _received_chunks(response):
         if inflater is None:
             yield received
             continue
         unread = received
+        allowance += MAX_INFLATION * len(received)
         try:
             while chunk := inflater.decompress(unread, CHUNK_BYTES):
+                if (allowance := allowance - len(chunk)) < 0:
+                    raise ConnectionAbortedError("the compressed body is too large")
                 yield chunk
                 unread = inflater.unconsumed_tail
                 if unread:

@@ -4,6 +4,7 @@ JSON libraries cannot do that without parsing the contents. Pure."""
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import NamedTuple
 
 MAX_ID_BYTES = 8192
@@ -21,6 +22,8 @@ _TO_BRACE = re.compile(rb'(?:[^"{}]++|%b|%b)*' % (_STRING, _FLAT_OBJECT), re.DOT
 _TO_BRACE_OR_ID = re.compile(rb'(?:[^"{}]++|(?!"id")%b|%b)*' % (_STRING, _FLAT_OBJECT), re.DOTALL)
 
 _ID = re.compile(rb'"id"\s*:\s*(%b|-?\d[\d.eE+-]*+|null)(?=\s*[,}])' % _STRING, re.DOTALL)
+
+_RESPONSE_START = re.compile(rb'[\[,]\s*(?=\{\s*"(?:jsonrpc|id|result|error)")')
 
 
 class Piece(NamedTuple):
@@ -94,6 +97,18 @@ def _end_of(pattern: re.Pattern[bytes], text: bytes | bytearray, start: int) -> 
     skipped = pattern.match(text, start)
     assert skipped is not None
     return skipped.end()
+
+
+def response_spans(text: bytes, *, is_last: bool) -> Iterator[tuple[int, int]]:
+    """The start and end of what may be whole responses in any part of a batch's response. It needs no scan of what
+    precedes them, but the caller has to parse each: an array within a result may look alike."""
+    start = None
+    for match in _RESPONSE_START.finditer(text):
+        if start is not None:
+            yield start, match.start()
+        start = match.end()
+    if start is not None and is_last:
+        yield start, text.rfind(b"]")
 
 
 def is_array(text: bytes | bytearray) -> bool:
