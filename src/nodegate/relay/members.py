@@ -10,7 +10,8 @@ import msgspec
 from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.trust import Trust
 
-MAX_INDEXING_BLOCKS = 128
+MIN_INDEXING_BLOCKS = 16
+"""Also while the block time is unknown, as on a chain that has made no block yet."""
 
 
 class Members(msgspec.Struct, frozen=True, kw_only=True):
@@ -24,7 +25,7 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
     backups: frozenset[str] = frozenset()
     spares_calls: bool = False
     holdings: dict[str, Holdings] = {}
-    indexing_blocks: int = MAX_INDEXING_BLOCKS
+    indexing_blocks: int = MIN_INDEXING_BLOCKS
 
     def first_tier(self, nodes: Collection[str]) -> list[str]:
         """Those of the `nodes` that are in service, sorted. Nodes on standby count only if there are no others."""

@@ -1288,3 +1288,14 @@ async def test_a_pending_nonce_counts_the_clients_block_and_its_own_transactions
             others = [rpc(*CALL, call_id=2)] if form == "batch" else []
             response = (await pool.rig.ask(encoded([call, *others]))).json[0]
         assert response["result"] == expected
+
+
+async def test_without_the_relay_a_pending_nonce_is_refused_instead_of_taken_from_another_node() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await pool.read("eth_sendRawTransaction", "0x02f8")
+        pool.other.height = 7
+        await pool.probe()
+        await pool.read("eth_getBlockByNumber", "0x7", False)
+        await pool.rig.stop_relay()
+        assert rule(await pool.send("eth_getTransactionCount", ADDRESS, "pending")) == "block-unavailable"

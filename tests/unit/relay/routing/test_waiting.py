@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.haproxy.contract.referrals import Action, Cause
+from nodegate.relay.members import Members
 from nodegate.relay.routing.case import LOOK_DELAYS, MAX_WAIT, PROBE_TIMEOUT, SHORT_WAIT
 from nodegate.relay.routing.logs import NOT_INDEXED
 from support.dataplane.lane_double import HEAD, HOLD_SECONDS, NEVER, LaneDouble, SimulatedNode
@@ -239,8 +240,12 @@ async def test_a_missing_block_that_no_other_node_has_is_left_to_the_check_for_o
     assert instruction.action is Action.PROCEED
 
 
-async def test_the_logs_of_a_final_block_are_awaited_while_a_node_may_be_indexing_it() -> None:
+async def test_the_logs_of_a_final_block_are_awaited_while_a_node_may_be_indexing_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """On a chain with four blocks a second, this block is seven seconds old."""
     lane = LaneDouble([SimulatedNode("n0", indexes_at=NEVER)], required=HEAD - 28)
     heights = f"{HEAD}|0|0|0|0|0|0|{HEAD - 16}|-1|0"
+    assert not (await lane.refer(Cause.UNDECIDED, heights=heights, **LOGS)).refusal
+    monkeypatch.setattr(lane, "members", lambda _: Members(indexing_blocks=64))
     assert (await lane.refer(Cause.UNDECIDED, heights=heights, **LOGS)).refusal == NOT_INDEXED

@@ -90,7 +90,7 @@ do
     return txn:get_var(Var.LOOKUPS) and read_lookups(txn) or {}
   end
 
-  local function reads_pending(txn) return tonumber(guard.cut(txn:get_var(Var.DECISION), "newest")) == PENDING_BLOCK end
+  local function reads_pending(txn) return tonumber(guard.cut(txn:get_var(Var.DECISION), "newest") or 0) == PENDING_BLOCK end
 
   -- A plain retry can replace most responses. Without one, those that may be wrong are refused.
   local function review_without_relay(txn, referral)
