@@ -92,6 +92,7 @@ async def test_a_gateway_without_its_agent_is_nobodys_home_until_it_returns() ->
         await until_excluded(b, "a")
         assert "result" in await call(a, "192.0.2.2", poll_of_b)
         await b.intend("n1", "drain")
+        await b.until_node("n1", lambda row: not row["serving"], "the drain is applied")
         assert "error" in await call(b, "192.0.2.1", NONCE)
         assert "result" in await call(a, "192.0.2.3", NONCE)  # it has missed the drain
 
