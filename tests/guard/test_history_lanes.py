@@ -1,4 +1,4 @@
-"""The lanes of calls that some nodes would respond to wrongly, without an error."""
+"""The lanes of calls that only some nodes can serve."""
 
 from __future__ import annotations
 
@@ -7,18 +7,26 @@ import json
 import pytest
 
 from guard.policies import shipped
+from nodegate.common.documents import parse
 from nodegate.common.model import ALL_BLOCKS, Heights, Retention
+from nodegate.core.policy.values import Policy
 from nodegate.enforcement.program import guard_entries
+from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.guard.library import Guard
+from nodegate.nodes.kinds.policies import load_policy
 
 ACCOUNT = "0x" + "1" * 40
 
 
-@pytest.fixture(scope="module")
-def guard() -> Guard:
-    entries = guard_entries(shipped("evm"), "evm")
+def guard_of(policy: Policy) -> Guard:
+    entries = guard_entries(policy, "evm")
     version, count = entries["evm"].split()
     return Guard("evm", [entries[f"evm/{version}/{number}"] for number in range(int(count))])
+
+
+@pytest.fixture(scope="module")
+def guard() -> Guard:
+    return guard_of(shipped("evm"))
 
 
 def lane(guard: Guard, heights: Heights, method: str, *params: object) -> str | None:
@@ -47,3 +55,57 @@ def test_a_log_range_from_genesis_avoids_nodes_without_old_logs_or_is_refused(
     assert lane(guard, some, "eth_getLogs", query) == lane(guard, some, "eth_getLogs", old)
     assert lane(guard, some, "eth_getLogs", query) != lane(guard, Heights(head=1000), "eth_getLogs", query)
     assert lane(guard, Heights(head=1000, receipts=Retention(300, 300)), "eth_getLogs", query) is None
+
+
+UNEQUAL = Heights(head=1000, state=Retention(900), blocks=Retention(500), receipts=Retention(500))
+CALLS = {
+    "latest": ("eth_getBalance", [ACCOUNT, "latest"]),
+    "head": ("eth_blockNumber", []),
+    "old-state": ("eth_getBalance", [ACCOUNT, hex(600)]),
+    "old-block": ("eth_getBlockByNumber", [hex(100), False]),
+    "old-receipts": ("eth_getBlockReceipts", [hex(100)]),
+    "send": ("eth_sendRawTransaction", ["0x" + "ab" * 100]),
+}
+
+
+def batch(*names: str) -> bytes:
+    calls = (
+        {"jsonrpc": "2.0", "id": number, "method": CALLS[name][0], "params": CALLS[name][1]}
+        for number, name in enumerate(names)
+    )
+    return json.dumps(list(calls)).encode()
+
+
+@pytest.mark.parametrize(
+    ("names", "groups"),
+    [
+        ("latest old-state", [1, 2]),
+        ("old-block old-state", [1, 2]),
+        ("latest old-state old-block old-receipts head old-state old-block", [1, 2, 3, 4, 1, 2, 3]),
+        ("latest old-state send latest old-state", [1, 2, 3, 4, 5]),
+    ],
+)
+def test_calls_that_need_different_nodes_are_not_sent_together(
+    guard: Guard, names: str, groups: list[int]
+) -> None:
+    body = batch(*names.split())
+    assert guard.validate_body(body, heights=UNEQUAL).outcome is Outcome.SPLIT
+    assert [call.group for call in guard.validate_calls([], body, heights=UNEQUAL)] == groups
+
+
+@pytest.mark.parametrize(
+    ("names", "heights", "expected"),
+    [("old-state old-state", UNEQUAL, "archive"), ("latest old-state", Heights(head=1000), "read")],
+)
+def test_calls_that_need_the_same_nodes_stay_together(
+    guard: Guard, names: str, heights: Heights, expected: str
+) -> None:
+    assert guard.validate_body(batch(*names.split()), heights=heights).call.lane == expected
+
+
+def test_a_call_that_needs_a_feature_is_not_sent_together_with_one_that_does_not() -> None:
+    text = 'kind = "evm"\n[methods.eth_getBalance]\nfeature = "debug"\n'
+    guard = guard_of(load_policy("evm", parse(text, file="evm.toml")).policy)
+    body = batch("head", "latest", "head")
+    assert guard.validate_body(body).outcome is Outcome.SPLIT
+    assert [call.group for call in guard.validate_calls([], body)] == [1, 2, 1]

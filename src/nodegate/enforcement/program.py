@@ -225,6 +225,7 @@ _COPIED_FIELDS = {
     "deny",
     "restricted",
     "part_of",
+    "feature",
     "epoch_length",
     "final",
     "stale",

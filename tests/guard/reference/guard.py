@@ -15,7 +15,6 @@ from guard.reference.rpc import Call, Calls, batch_of, call_of, find_method, rea
 from guard.reference.strictjson import Value
 from nodegate.common.model import Heights
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
-from nodegate.common.model.lanes import HISTORY_FEATURES
 from nodegate.core.policy.reasons import RULES, refusal_message, status_of
 from nodegate.core.policy.values import CLASS_ORDER, Policy
 from nodegate.enforcement import dry_run as product
@@ -147,12 +146,10 @@ def facts_of(policy: Policy, calls: Sequence[Call]) -> Facts:
     lead = max(calls, key=lambda call: (CLASS_ORDER.index(call.method.class_), call.cost))
     name = lead.name
     method = lead.method
-    past = next((lane for lane in HISTORY_FEATURES if any(call.lane == lane for call in calls)), None)
-    past = past or next((call.lane for call in reversed(calls) if call.lane), None)
     return Facts(
         method=name,
         class_=method.class_,
-        lane=past or policy.lane(name, method),
+        lane=lead.lane or policy.lane(name, method),
         cost=total,
         idempotent=all(call.method.idempotent for call in calls),
         timeout=max(call.method.timeout for call in calls),

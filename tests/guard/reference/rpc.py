@@ -151,7 +151,9 @@ def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
         return Calls((call,), together=most != 1 and call.stays)
     validated = tuple(_validate_call(policy, item, heights) for item in items)
     # What is refused, or counted or limited by itself, goes alone.
-    stay = all(isinstance(call, Call) and call.stays for call in validated)
+    staying = [call for call in validated if isinstance(call, Call) and call.stays]
+    needed_nodes = {call.lane or call.method.feature for call in staying}
+    stay = len(staying) == len(validated) and len(needed_nodes) == 1
     return Calls(validated, together=stay and len(items) <= (most or MAX_WHOLE_CALLS))
 
 

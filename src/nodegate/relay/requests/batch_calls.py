@@ -201,7 +201,7 @@ class BatchCalls:
 
     @cached_property
     def _calls(self) -> dict[object, tuple[str, bytes]]:
-        """The id and the text of each call whose response can be told from the others."""
+        """The id and the text of each call whose response can be distinguished from the others."""
         ids = [str(each, "utf-8") for each in batch_ids(self._body) or ()]
         counts = Counter(map(id_key, ids))
         calls = zip(ids, call_texts(self._body), strict=False)

@@ -11,6 +11,7 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import PENDING_BLOCK
 from nodegate.haproxy.contract.referrals import Instruction
+from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.jsonrpc import json_field
 from nodegate.relay.routing import floors, steps
 from nodegate.relay.routing.case import Case
@@ -36,8 +37,4 @@ async def take_greater(case: Case, server: str) -> Instruction:
 
 
 def _nonce_in(response: bytes) -> int | None:
-    result = json_field(response, "result")
-    try:
-        return int(result, 16) if isinstance(result, str) else None
-    except ValueError:
-        return None
+    return optional_quantity(json_field(response, "result"))

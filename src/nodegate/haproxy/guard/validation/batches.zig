@@ -14,30 +14,55 @@ const Error = json.Error;
 
 const group_width = 5;
 const max_part_calls = contract.max_part_calls;
+/// A batch seldom needs more sets of nodes than all of them, and those with old state, old blocks and old receipts.
+const max_open_groups = 4;
 
-/// Consecutive calls of a batch that are sent to a node together.
-pub const Group = struct {
-    number: i64 = 0,
-    calls: i64 = 0,
-    cost: i64 = 0,
-    is_open: bool = false,
+/// Calls of a batch that are sent to a node together. They all need the same `nodes`; see `Call.nodes`.
+const Group = struct { number: i64, nodes: []const u8, calls: i64 = 0, cost: i64 = 0 };
 
-    /// Add the next call, starting a new group if it cannot join the current one.
-    fn add(self: *Group, validator: *const Validator, call: Call) void {
+/// Numbers the groups of a batch's calls. No group reaches across a call that goes alone.
+pub const Groups = struct {
+    last_number: i64 = 0,
+    open: [max_open_groups]Group = undefined,
+    open_count: usize = 0,
+
+    /// The number of the next call's group.
+    fn add(self: *Groups, validator: *const Validator, call: Call) i64 {
+        if (!call.isBatchable() or validator.client.hasMethodAllowlist()) return self.addAlone();
         const policy = validator.policy;
-        const batchable = call.isBatchable() and !validator.client.hasMethodAllowlist();
-        const is_at_split = policy.split > 0 and self.calls >= policy.split;
-        const is_full = self.calls >= max_part_calls or is_at_split or self.cost + call.cost > validator.maxCost();
-        if (!self.is_open or !batchable or is_full) self.end();
-        self.calls += 1;
-        self.cost += call.cost;
-        self.is_open = batchable;
-        verify(self.calls <= max_part_calls);
-        verify(self.calls == 1 or (batchable and self.cost <= policy.cost)); // a group is a valid batch
+        const group = self.groupFor(call.nodes());
+        const is_at_split = policy.split > 0 and group.calls >= policy.split;
+        const is_too_dear = group.calls > 0 and group.cost + call.cost > validator.maxCost();
+        if (group.calls >= max_part_calls or is_at_split or is_too_dear) group.* = self.begin(group.nodes);
+        group.calls += 1;
+        group.cost += call.cost;
+        verify(group.calls == 1 or group.cost <= policy.cost); // a group is a valid batch
+        if (call.method.idem) return group.number;
+        // A later read must not join a group that runs before this write.
+        self.open[0] = group.*;
+        self.open_count = 1;
+        return self.open[0].number;
     }
 
-    fn end(self: *Group) void {
-        self.* = .{ .number = self.number + 1 };
+    fn addAlone(self: *Groups) i64 {
+        self.open_count = 0;
+        self.last_number += 1;
+        return self.last_number;
+    }
+
+    fn groupFor(self: *Groups, nodes: []const u8) *Group {
+        for (self.open[0..self.open_count]) |*group| {
+            if (json.eql(group.nodes, nodes)) return group;
+        }
+        if (self.open_count == max_open_groups) self.open_count = 0;
+        self.open[self.open_count] = self.begin(nodes);
+        self.open_count += 1;
+        return &self.open[self.open_count - 1];
+    }
+
+    fn begin(self: *Groups, nodes: []const u8) Group {
+        self.last_number += 1;
+        return .{ .number = self.last_number, .nodes = nodes };
     }
 };
 
@@ -60,7 +85,7 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
             split = true;
             continue;
         };
-        if (call.isBatchable()) {
+        if (call.isBatchable() and json.eql(call.nodes(), (totals.lead orelse call).nodes())) {
             self.add(&totals, call);
         } else {
             split = true;
@@ -104,20 +129,15 @@ fn writeCall(self: *Validator, text: []const u8, source: []const u8, value: ?*co
     out.number(@intCast(source.len));
     out.put("\n");
     self.start = out.used;
+    var allowed: ?Call = null;
     if (value) |found| {
         self.id = self.idOf(found);
-        if (validateCall(self, found)) |call| {
-            self.group.add(self, call);
-        } else |_| {
-            self.writeRefusal();
-            self.group.end();
-        }
-    } else {
-        self.writeRefusal();
+        allowed = validateCall(self, found) catch null;
     }
+    if (allowed == null) self.writeRefusal();
     out.put("\n");
     var number: Output = .{ .buffer = out.buffer[mark..] };
-    number.fixed(group_width, self.group.number);
+    number.fixed(group_width, if (allowed) |call| self.groups.add(self, call) else self.groups.addAlone());
 }
 
 fn validateCall(self: *Validator, value: *const Value) Error!Call {

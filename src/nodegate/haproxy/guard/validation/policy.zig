@@ -75,6 +75,8 @@ pub const Method = struct {
     encoded_slash: bool,
     /// REST: the factor from the number in the segment `blocks` to a block.
     epoch_length: i64,
+    /// Only the nodes that report this serve it, if there are any.
+    feature: ?[]const u8,
     /// The lane for old blocks, if the method needs a feature and so cannot use the pool's.
     old_lane: ?[]const u8,
     persist: ?Path,
@@ -313,7 +315,6 @@ const Reader = struct {
         return (@intFromPtr(value) - @intFromPtr(self.values.ptr)) / @sizeOf(Value);
     }
 
-    /// Read a field as type `T`. JSON `null` is valid only for optional types.
     /// Values for the fields that earlier releases did not write. During an upgrade, the new relay reads their policies
     /// first.
     const defaults = .{
@@ -340,6 +341,7 @@ const Reader = struct {
         .lookup = false,
         .lookup_ids = &[0]Path{},
         .monotonic = null,
+        .feature = null,
         .old_lane = null,
         .fields = null,
         .restricted = false,
@@ -366,6 +368,7 @@ const Reader = struct {
         .encoded_slashes = false,
     };
 
+    /// Read a field as type `T`. JSON `null` is valid only for optional types.
     fn field(self: Reader, comptime T: type, object: *const Value, comptime name: []const u8) Error!T {
         if (@hasField(@TypeOf(defaults), name)) _ = self.require(object, name) catch return @field(defaults, name);
         return self.as(T, try self.require(object, name));

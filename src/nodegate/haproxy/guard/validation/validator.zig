@@ -87,6 +87,12 @@ pub const Call = struct {
         const needs_own_checks = self.blocks.may_be_missing or self.may_have_gaps or is_pending_nonce;
         return self.method.batch and self.route == .node and !needs_own_checks;
     }
+
+    /// A name for the nodes that can serve it; empty if all can. Calls that differ in this are not sent together: a
+    /// node may serve only one of them, and one must not fail because the other's nodes are down.
+    pub fn nodes(self: Call) []const u8 {
+        return self.blocks.lane orelse self.method.feature orelse "";
+    }
 };
 
 /// The combined requirements of a request's calls.
@@ -151,7 +157,7 @@ pub const Validator = struct {
     may_have_trailers: bool = false,
     is_in_haproxy: bool = false,
     headers: Headers = .{},
-    group: batches.Group = .{},
+    groups: batches.Groups = .{},
     pool: []const u8 = "",
     find_recent: ?*const fn ([]const u8, []const u8) Recent = null,
     on_write: ?*const fn ([]const u8, []const u8) void = null,
@@ -406,10 +412,7 @@ pub const Validator = struct {
         totals.finalized = totals.finalized or call.finalized;
         totals.may_be_large = totals.may_be_large or !method.small;
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
-        if (call.blocks.lane) |lane| {
-            const needs_archive = totals.blocks.lane != null and eql(totals.blocks.lane.?, self.policy.archive_lane);
-            if (!needs_archive) totals.blocks.lane = lane;
-        }
+        totals.blocks.lane = totals.blocks.lane orelse call.blocks.lane;
         const lead = totals.lead orelse call;
         const outranks = method.rank > lead.method.rank or (method.rank == lead.method.rank and call.cost > lead.cost);
         totals.lead = if (outranks) call else lead;
