@@ -42,6 +42,7 @@ def zig() -> str:
         f"pub const required_block = {decision.REQUIRED_BLOCK:_};",
         f"pub const max_part_calls = {limits.MAX_PART_CALLS};",
         f"pub const max_whole_calls = {limits.MAX_WHOLE_CALLS};",
+        f"pub const inspected_bytes = {limits.INSPECTED_BYTES};",
         f"pub const hits_per_unit = {limits.HITS_PER_UNIT};",
         f"pub const refused_units = {REFUSED_UNITS};",
         f'pub const over_limit_rule = "{limits.OVER_LIMIT_RULE}";',

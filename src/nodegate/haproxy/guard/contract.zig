@@ -7,6 +7,7 @@ pub const pending_block = 999_999_999_999_999;
 pub const required_block = 1_000_000_000_000_000;
 pub const max_part_calls = 100;
 pub const max_whole_calls = 1000;
+pub const inspected_bytes = 12288;
 pub const hits_per_unit = 10;
 pub const refused_units = 20;
 pub const over_limit_rule = "cost-over-limit";

@@ -3,6 +3,7 @@
 const std = @import("std");
 const arguments = @import("validation/arguments.zig");
 const api = @import("lua.zig");
+const batch_sizes = @import("failover/batch_sizes.zig");
 const clock = @import("clock.zig");
 const decisions = @import("decision.zig");
 const guard = @import("guard.zig");
@@ -82,6 +83,7 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     request.find_recent = recent_hashes.find;
     request.on_write = addWriter;
     request.is_repeated = admission.isRepeated;
+    request.are_small = batch_sizes.areSmall;
     request.admit_guess = address_limits.admitGuess;
     var heights = found.readHeights();
     if (isBatch(request.body)) heights.is_contested = isContested(pool);

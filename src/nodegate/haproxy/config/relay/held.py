@@ -1,5 +1,5 @@
-"""Gives the relay's executor the reads whose responses HAProxy could not replace or inspect: log ranges, batches with
-large results, and results that may have gaps.
+"""Gives the relay's executor the reads whose responses HAProxy could not replace or inspect: log ranges, batches that are not
+known to be small, and results that may have gaps.
 
 The guard marks them with `Route.HELD`. They are complete without the relay, so they go straight to a lane while it is busy,
 and take the fallback of `finalized` while it is down. See docs/decisions/failover.md.

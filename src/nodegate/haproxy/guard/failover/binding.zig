@@ -4,6 +4,7 @@
 const std = @import("std");
 const api = @import("../lua.zig");
 const batch_calls = @import("batch_calls.zig");
+const batch_sizes = @import("batch_sizes.zig");
 const classify = @import("classify.zig");
 const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
@@ -54,7 +55,25 @@ const Response = struct {
         }
         const is_batch = json.eql(decisions.extract(self.decision, .id), contract.batch_id);
         if (!is_batch or self.reading.outcome.isFault()) return;
-        self.has_batched_null = classify.hasNullResult(classify.decompressed(self.body.?, .all));
+        const text = classify.decompressed(self.body.?, .all);
+        self.has_batched_null = classify.hasNullResult(text);
+        self.recordSize(text);
+    }
+
+    /// `text` is what has arrived of the response to a batch.
+    fn recordSize(self: *const Response, text: []const u8) void {
+        const policy = self.policy orelse return;
+        const name = leadMethodOf(self.decision);
+        if (!(policy.by_name.get(name) orelse return).isHeldBySize()) return;
+        const is_complete = std.mem.endsWith(u8, std.mem.trimEnd(u8, text, " \t\r\n"), "]");
+        batch_sizes.record(
+            .{ .pool = poolOf(self.backend), .client = decisions.extract(self.decision, .client), .method = name },
+            .{
+                .calls = std.math.lossyCast(u64, decisions.numberPart(self.decision, .batch_size) orelse 0),
+                .bytes = @max(text.len, self.body.?.len),
+                .has_results = is_complete and self.reading.outcome == .ok and !self.has_batched_null,
+            },
+        );
     }
 
     /// The reading once the `request` is known. It does not need the decision.
@@ -112,11 +131,16 @@ const held_back = 425;
 
 /// The name under which a request is counted; empty for the gateway's own calls and responses, which are not inspected.
 fn methodOf(decision: []const u8, status: i64) []const u8 {
-    if (status == held_back) return "";
+    const lead = leadMethodOf(decision);
+    if (status == held_back or lead.len == 0) return "";
+    return if (decisions.numberPart(decision, .batch_size) == 1) lead else "batch";
+}
+
+/// The method of a request's dearest call; empty for the gateway's own calls.
+fn leadMethodOf(decision: []const u8) []const u8 {
     const policy_and_method = decisions.extract(decision, .key);
     const slash = find(policy_and_method, 0, '/') orelse return "";
-    if (slash == 0) return "";
-    return if (decisions.numberPart(decision, .batch_size) == 1) policy_and_method[slash + 1 ..] else "batch";
+    return if (slash == 0) "" else policy_and_method[slash + 1 ..];
 }
 
 /// `nodegate.common.model.node_errors.Classification`. Absent numbers are -1.
@@ -246,7 +270,7 @@ pub fn countTimeout(pool: []const u8, server: []const u8, decision: []const u8) 
 /// arrives.
 pub const may_change = 1 << 1;
 /// More than this is not awaited: the buffer may be full before HAProxy says so.
-pub const enough_bytes = 12_288;
+pub const enough_bytes = contract.inspected_bytes;
 
 threadlocal var method_buffer: [128]u8 = undefined;
 

@@ -136,6 +136,13 @@ pub const Method = struct {
         return self.persist != null and self.height != null;
     }
 
+    /// True if a batch of its calls stays in a lane once the client's results are known to be small. The sizes of
+    /// blocks, logs and transactions depend on the chain, so that earlier results say nothing about the next.
+    pub fn isHeldBySize(self: *const Method) bool {
+        const reads_chain = self.lookup or self.range != null or self.blockArgument() != null;
+        return !self.small and (self.state != null or !reads_chain);
+    }
+
     /// The argument that names the block or transaction which it reads.
     pub fn blockArgument(self: *const Method) ?Path {
         return self.state orelse self.blocks orelse self.receipts;

@@ -5,6 +5,7 @@ const std = @import("std");
 const access = @import("access.zig");
 const accounts = @import("../accounts.zig");
 const arguments = @import("arguments.zig");
+const Batches = @import("../failover/batch_sizes.zig").Batches;
 const batches = @import("batches.zig");
 const blocks = @import("blocks.zig");
 const compare = @import("compare.zig");
@@ -64,6 +65,8 @@ pub const Request = struct {
     on_write: ?*const fn ([]const u8, []const u8) void = null,
     /// Callback for state reads, with the method and its arguments: may the cache admit this call?
     is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
+    /// Callback for batches, with their number of calls: is the response expected to fit into HAProxy's buffer?
+    are_small: ?*const fn (Batches, u64) bool = null,
     admit_guess: ?AdmitGuess = null,
 };
 
@@ -105,14 +108,15 @@ pub const Totals = struct {
     any_cached: bool = false,
     blocks: blocks.Blocks = .{},
     finalized: bool = false,
-    /// Some call is not `Method.small`.
-    may_be_large: bool = false,
+    /// The first method that is not `small`, and whether there are others.
+    large: ?*const Method = null,
+    has_other_large: bool = false,
     count: i64 = 0,
 
     /// True if the relay is to see the whole response: it may have gaps, or often exceeds HAProxy's buffer.
     fn isHeld(self: *const Totals) bool {
         if (self.count == 1 and self.lead.?.may_have_gaps) return true;
-        if (!self.may_be_large or !self.idempotent) return false;
+        if (self.large == null or !self.idempotent) return false;
         if (self.all_cached) return self.count > max_polling_calls;
         const method = self.lead.?.method;
         if (self.count > 1 or method.range != null) return true;
@@ -162,6 +166,7 @@ pub const Validator = struct {
     find_recent: ?*const fn ([]const u8, []const u8) Recent = null,
     on_write: ?*const fn ([]const u8, []const u8) void = null,
     is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
+    are_small: ?*const fn (Batches, u64) bool = null,
 
     pub fn refuse(self: *Validator, rule: []const u8, detail: []const u8) Error {
         return self.reason.refuse(rule, if (detail.len == 0) .none else .{ .text = detail });
@@ -410,7 +415,10 @@ pub const Validator = struct {
         totals.any_cached = totals.any_cached or cached;
         totals.ms = @max(totals.ms, method.ms);
         totals.finalized = totals.finalized or call.finalized;
-        totals.may_be_large = totals.may_be_large or !method.small;
+        if (!method.small) {
+            totals.large = totals.large orelse method;
+            totals.has_other_large = totals.has_other_large or totals.large != method;
+        }
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
         totals.blocks.lane = totals.blocks.lane orelse call.blocks.lane;
         const lead = totals.lead orelse call;
@@ -439,7 +447,7 @@ pub const Validator = struct {
         } else false;
         const needs_rules = rated or special or self.headers.needs_stripping or self.may_have_trailers;
         var route = totals.route();
-        if (route == .node and self.is_in_haproxy and totals.isHeld()) route = .held;
+        if (route == .node and self.is_in_haproxy and totals.isHeld() and !self.isKnownSmall(totals)) route = .held;
         self.writePrefix(self.outcomeOf(route, needs_rules, other_lane));
         out.put(&[_]u8{
             @backingInt(Flag.of(totals.idempotent)),
@@ -461,6 +469,15 @@ pub const Validator = struct {
         self.writeTail(method.name, method.class, lane, totals.cost, route);
         const notify = self.on_write orelse return;
         if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
+    }
+
+    /// Sizes are known by a batch's dearest method, so only that one may have results that are not `small`.
+    noinline fn isKnownSmall(self: *const Validator, totals: *const Totals) bool {
+        const are_small = self.are_small orelse return false;
+        const method = totals.lead.?.method;
+        if (totals.count == 1 or totals.large != method or totals.has_other_large) return false;
+        const own: Batches = .{ .pool = self.pool, .client = self.client.address.slice(), .method = method.name };
+        return method.isHeldBySize() and are_small(own, @intCast(totals.count));
     }
 
     /// The most that the calls of one request to a node may cost together.
