@@ -92,3 +92,31 @@ async def test_old_state_comes_from_nodes_that_have_it_and_is_refused_clearly_wh
             for library, (old, new, *_) in output.items():
                 assert "no node here has the state of blocks before 101" in old, library
                 assert new == NEW, library
+
+
+async def test_a_batchs_calls_for_the_latest_state_succeed_while_the_archive_node_is_down() -> None:
+    batch = [
+        {"jsonrpc": "2.0", "id": number, "method": "eth_getBalance", "params": [HOLDER, block]}
+        for number, block in enumerate(["latest", "0x64", "latest"])
+    ]
+    async with Peer("archive") as archive, Pruned("pruned") as pruned:
+        for node in (archive, pruned):
+            await grow(node)
+        async with Gateway([archive, pruned]) as gateway, aiohttp.ClientSession() as session:
+
+            async def has_results(*expected: int | None) -> bool:
+                headers = {"Cache-Control": "no-cache"}
+                async with session.post(gateway.url, json=batch, headers=headers) as response:
+                    results = [each.get("result") for each in await response.json()]
+                return results == [value and hex(value) for value in expected]
+
+            async def knows_history() -> bool:
+                return (await gateway.nodes())[pruned.id]["pruned"] == 100
+
+            await gateway.until_serving(archive.id, pruned.id)
+            await until(knows_history, what="the pruned node is known as such")
+            await until(lambda: has_results(NEW, OLD, NEW), what="each call has its result")
+            await archive.kill()
+            await gateway.until_out(archive.id)
+            # The two anvils' blocks have different hashes, so the client's floor must expire first.
+            await until(lambda: has_results(NEW, None, NEW), what="only the call for old state fails")
