@@ -78,6 +78,8 @@ def lua() -> str:
         f"-- {NOTICE}",
         f'local BATCH_ID = "{decision.BATCH_ID}"\nlocal NO_ID = "{decision.NO_ID}"',
         f"local PENDING_BLOCK = {decision.PENDING_BLOCK}",
+        f"local FULL_BUFFER_FREE_BYTES = {limits.FULL_BUFFER_FREE_BYTES}",
+        f"local MAX_INDEXING_BLOCKS = {limits.MAX_INDEXING_BLOCKS}",
         _lua_table("DECISION_PARTS", (f'"{each}"' for each in Part)),
         _lua_table("Var", (f'{each.name} = "{each}"' for each in Var)),
         _lua_table(

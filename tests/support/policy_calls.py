@@ -23,7 +23,7 @@ def open_methods(policy: Policy) -> dict[str, Method]:
 
 
 def arguments(policy: Policy, method: Method, *, block: int, seed: int) -> dict[str, Any]:
-    """The required arguments by name or position. One that names a block has this one, and texts differ by `seed`."""
+    """The required arguments by name or position. One that names a block has this one, and strings differ by `seed`."""
     height = block if policy.chain.is_decimal else hex(block)
     named_blocks = {method.state, method.blocks, method.receipts}
     found: dict[str, Any] = {}
@@ -65,7 +65,7 @@ def _value(rule: ItemRule, seed: int) -> Any:
 
 
 def _matching(atoms: tuple[Atom, ...], seed: int) -> str:
-    """A text for the pattern. The seed's digits go into its longer parts."""
+    """A string for the pattern. The seed's digits go into its longer parts."""
     text = ""
     for atom in atoms:
         length = max(atom.least, _MIN_LENGTH) if atom.least and atom.most == UNBOUNDED else atom.least

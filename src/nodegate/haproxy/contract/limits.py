@@ -6,6 +6,12 @@ MAX_BUFFERED_BODY_BYTES = 8192
 INSPECTED_BYTES = 12_288
 """A lane always sees this much of a response before it accepts it."""
 
+FULL_BUFFER_FREE_BYTES = 1536
+"""HAProxy stops reading before its buffer has less room than this: it reserves 1,024 bytes for rewriting headers."""
+
+MAX_INDEXING_BLOCKS = 128
+"""The logs of older blocks count as indexed."""
+
 MAX_PART_CALLS = 100
 """What nearly every node takes in one batch. The relay sends a longer one, and splits it if the node refuses."""
 

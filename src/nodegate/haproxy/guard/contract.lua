@@ -5,6 +5,10 @@ local NO_ID = "*"
 
 local PENDING_BLOCK = 999999999999999
 
+local FULL_BUFFER_FREE_BYTES = 1536
+
+local MAX_INDEXING_BLOCKS = 128
+
 local DECISION_PARTS = {
   "concurrent",
   "budget_10s",

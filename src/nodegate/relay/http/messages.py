@@ -60,11 +60,12 @@ def write_message(transport: asyncio.Transport, head: bytes, parts: Sequence[Buf
 
 
 class Content:
-    """A body as it arrives on `transport`, for one reader. `trailers` are complete once it has been read."""
+    """A body as it arrives on `transport`, for one reader. `trailers` are complete once it has been read. Without a
+    transport, nothing pauses or aborts its source."""
 
     __slots__ = ("_chunks", "_error", "_is_complete", "_paused", "_size", "_transport", "_waiter", "trailers")
 
-    def __init__(self, transport: asyncio.Transport) -> None:
+    def __init__(self, transport: asyncio.Transport | None = None) -> None:
         self._is_complete = False
         self.trailers: CIMultiDict[str] | None = None
         self._transport = transport
@@ -139,7 +140,7 @@ class Content:
 
     def abandon(self) -> None:
         """Close the connection, unless the whole body has arrived."""
-        if not self._is_complete:
+        if self._transport and not self._is_complete:
             self._transport.abort()
 
     async def _wait(self) -> None:
@@ -164,7 +165,7 @@ class Content:
     def _limit_unread(self) -> None:
         """Pause or resume the connection. After the end of this body, it belongs to the next message."""
         is_full = self._size > MAX_UNREAD_BYTES and not self._is_complete
-        if is_full == self._paused or self._transport.is_closing():
+        if is_full == self._paused or not self._transport or self._transport.is_closing():
             return
         self._paused = is_full
         if is_full:

@@ -13,7 +13,7 @@ class Produced(Content):
     __slots__ = ("_close", "_source")
 
     def __init__(self, chunks: AsyncIterator[bytes], close: Callable[[], None]) -> None:
-        super().__init__(None)  # type: ignore[arg-type]
+        super().__init__()
         self._source = chunks
         self._close = close
 
@@ -32,6 +32,3 @@ class Produced(Content):
                 self._close()
             except OSError as error:
                 self.fail(str(error) or "the body is cut off")
-
-    def _limit_unread(self) -> None:
-        """Nothing is produced before it is read."""

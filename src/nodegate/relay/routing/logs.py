@@ -17,6 +17,7 @@ import msgspec
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
+from nodegate.haproxy.contract.limits import MAX_INDEXING_BLOCKS
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sender import parse_heights
 from nodegate.relay.routing import floors
@@ -26,9 +27,6 @@ from nodegate.relay.subscriptions.block_logs import IndexState
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
 NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon"
-
-RECENT_BLOCKS = 128
-"""Older blocks count as indexed. So do final ones that are older than `Members.indexing_blocks`."""
 
 MAX_NODES = 16
 
@@ -96,7 +94,7 @@ def _last_block(case: Case) -> tuple[str, str] | None:
         return LATEST, _block_hash(case) or NEW
     heights = parse_heights(case.referral.heights)
     is_final = heights.final is not None and height <= heights.final
-    recent = case.gateway.members(case.referral.pool).indexing_blocks if is_final else RECENT_BLOCKS
+    recent = case.gateway.members(case.referral.pool).indexing_blocks if is_final else MAX_INDEXING_BLOCKS
     if heights.head is not None and height <= heights.head - recent:
         return None
     return hex(height), FIXED if is_final else _block_hash(case) or REORG

@@ -5,9 +5,12 @@
 --   lua.nodegate_await_body FORM ERROR  an action: waits for a response that is held back, and returns 504 at its deadline.
 --                                       ERROR is hex-encoded: the body, or if FORM is `calls`, the error for each call.
 
+local function date_ms(txn)
+  return txn.f:date() * 1000 + txn.f:date_us() // 1000 -- `core.now` is another clock than that of txn.arrival
+end
+
 do
   local GATEWAY_TIMEOUT = 504
-  local FULL_BUFFER_FREE_BYTES = 1536 -- as in retries/failover.py
   local MIN_WAIT_MS = 750 -- the request may have spent its time in a queue, or at other nodes
   local MARGIN_MS = 100 -- after a silence, HAProxy's own timeout would close the connection without an error
   local FIRST_POLL_MS, MAX_POLL_MS = 2, 50
@@ -15,10 +18,6 @@ do
   local function is_held_back(txn)
     local f = txn.f
     return f:status() and f:internal_htx_has_eom() == 0 and f:internal_htx_free() >= FULL_BUFFER_FREE_BYTES
-  end
-
-  local function date_ms(txn)
-    return txn.f:date() * 1000 + txn.f:date_us() // 1000 -- `core.now` is another clock than that of txn.arrival
   end
 
   local function time_out(txn, form, problem)

@@ -91,8 +91,7 @@ do
   -- HAProxy has closed the connection itself. A call that is too heavy must not hit one node after another.
   local function has_timed_out(txn)
     local CLOCK_MARGIN_MS = 50 -- timers and dates round differently
-    local date_ms = txn.f:date() * 1000 + txn.f:date_us() // 1000 -- `core.now` is another clock than that of txn.arrival
-    return date_ms - txn:get_var(Var.ARRIVAL) + CLOCK_MARGIN_MS >= tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout"))
+    return date_ms(txn) - txn:get_var(Var.ARRIVAL) + CLOCK_MARGIN_MS >= tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout"))
   end
 
   -- After losing a reused connection, HAProxy would close the executor's too, without naming the node.

@@ -23,6 +23,7 @@ from nodegate.haproxy.config.retries.referrals import IS_REJECTED, Referrals, ha
 from nodegate.haproxy.contract.decision import DecisionField, Rules
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, QUORUM, RESENT, TRIED
+from nodegate.haproxy.contract.limits import FULL_BUFFER_FREE_BYTES
 from nodegate.haproxy.contract.variables import Var
 
 INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
@@ -39,9 +40,6 @@ INSPECT_DELAY = "1h"
 
 RETRIED_STATUS = 502
 """The status that Lua gives a response to have it retried."""
-
-FULL_BUFFER_FREE_BYTES = 1536
-"""HAProxy stops reading before its buffer has less room than this: it reserves 1,024 bytes for rewriting headers."""
 
 NO_SUCH_NODE = 404
 """The status for a request with `PICK` whose lane lacks that node."""

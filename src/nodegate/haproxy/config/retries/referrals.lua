@@ -14,7 +14,6 @@ do
   local LOG_CHECK_WAIT_MS = 1020 -- without the relay, the call fails, so it outwaits a busy daemon
   local RELAY_DELAYS_MS = { 0, 20, 100, 300, 300, 300, 500, 500 } -- before each try to reach the relay
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
-  local RECENT_BLOCKS = 128 -- as in relay/routing/logs.py
 
   -- Fields that are named like their variables.
   local RECEIVED = { "ahead", "own_node", "steered_to", "indexed", "unindexed" }
@@ -124,7 +123,7 @@ do
     if not txn:get_var(Var.READS_LOGS) then return end
     local pool, decision = txn:get_var(Var.POOL), txn:get_var(Var.DECISION)
     local block = guard.cut(decision, "id") ~= BATCH_ID and guard.required_block(decision)
-    local is_old = block and block <= tonumber(match(guard.get_heights(pool), "^%-?%d+")) - RECENT_BLOCKS
+    local is_old = block and block <= tonumber(match(guard.get_heights(pool), "^%-?%d+")) - MAX_INDEXING_BLOCKS
     return not is_old and guard.logs_method(pool)
   end
 
