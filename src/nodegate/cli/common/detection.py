@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote
 
-from nodegate.cli.common.output import note
+from nodegate.cli.common.plain import note
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Failure, Node, Reading, Scalar, Secret
 from nodegate.common.redaction import shown_url

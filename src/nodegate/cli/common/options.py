@@ -13,7 +13,7 @@ import typer
 from pydantic import BaseModel
 from typer import Option
 
-from nodegate.cli.common.output import note, print_json
+from nodegate.cli.common.plain import note, print_json
 from nodegate.common.errors import BadDocument, NodegateError
 
 if TYPE_CHECKING:

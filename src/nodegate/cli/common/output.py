@@ -1,8 +1,7 @@
-"""Terminal output: tables that fit any width, JSON, and prompts. No business logic."""
+"""Terminal output: tables that fit any width, prompts, and all of `plain`. No business logic."""
 
 from __future__ import annotations
 
-import json
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -10,7 +9,7 @@ from datetime import datetime
 from typing import Any, Literal
 
 import typer
-from pydantic import BaseModel, TypeAdapter, ValidationError
+from pydantic import TypeAdapter, ValidationError
 from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
 from rich.padding import Padding
@@ -18,6 +17,10 @@ from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
+from nodegate.cli.common.plain import clean as clean  # noqa: PLC0414
+from nodegate.cli.common.plain import json_text as json_text  # noqa: PLC0414
+from nodegate.cli.common.plain import note as note  # noqa: PLC0414
+from nodegate.cli.common.plain import print_json as print_json  # noqa: PLC0414
 from nodegate.common.errors import Unsafe
 from nodegate.core.views.formats import span
 
@@ -38,39 +41,6 @@ def console() -> Console:
     if sys.stdout.isatty():
         return Screen(highlight=False)
     return Screen(highlight=False, width=4096)
-
-
-def note(text: str) -> None:
-    """Print a message to standard error, so that standard output stays parsable."""
-    print(clean(text), file=sys.stderr)
-
-
-def print_json(document: BaseModel | Mapping[str, Any]) -> None:
-    """Print a JSON document: indented on a terminal, otherwise on one line."""
-    indent = 2 if sys.stdout.isatty() else None
-    print(json_text(document, indent=indent), flush=True)
-
-
-def json_text(document: BaseModel | Mapping[str, Any], *, indent: int | None = None) -> str:
-    """Format a document as readable JSON, escaping only non-printable characters."""
-    if isinstance(document, Mapping):
-        data = document
-    else:
-        data = document.model_dump(mode="json")
-    text = json.dumps(data, ensure_ascii=False, indent=indent)
-    hidden = {char for char in set(text) if not char.isprintable() and char != "\n"}
-    if not hidden:
-        return text
-    return text.translate({ord(char): json.dumps(char)[1:-1] for char in hidden})
-
-
-def clean(text: str) -> str:
-    """Replace control characters: text from a node must not control the operator's terminal."""
-    if text.isprintable():
-        return text
-    return "".join(
-        char if char.isprintable() or char == "\n" else "\N{REPLACEMENT CHARACTER}" for char in text
-    )
 
 
 def cell(value: object) -> Text:
