@@ -1,4 +1,8 @@
-"""The daemon's components and lifecycle."""
+"""The daemon's components and lifecycle.
+
+The code for a cluster, Consul and Kubernetes is loaded only where the settings use it. Those settings need a restart, so
+a running daemon never loads it from the files of a later release.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,7 @@ import signal
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 from nodegate import __version__
 from nodegate.common.errors import NodegateError, Unavailable
@@ -22,8 +27,6 @@ from nodegate.gateway.api_keys.service import ApiKeyService
 from nodegate.gateway.audit.policies import AuditedPolicies
 from nodegate.gateway.audit.registry import AuditedRegistry
 from nodegate.gateway.audit.spool import collect_forever
-from nodegate.gateway.cluster.cluster import Cluster
-from nodegate.gateway.cluster.rollback import roll_back
 from nodegate.gateway.daemon import suspensions
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
@@ -56,21 +59,23 @@ from nodegate.monitoring.alerting.sharing import EMPTY_RECORD, PeerAlerts, peer_
 from nodegate.monitoring.history import MAX_EVENTS, History
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.metrics import Telemetry
-from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.registry.consul.publisher import Publisher
-from nodegate.nodes.registry.consul.registry import ConsulRegistry
+from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.nodes.registry.keys import KeyedRegistry
-from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
-from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.make import make_registry
 from nodegate.nodes.registry.records.node import declared_nodes
-from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
 from nodegate.relay.guards import Guards
 from nodegate.relay.validators.store import RegistrationStore
+
+if TYPE_CHECKING:
+    from nodegate.gateway.cluster.cluster import Cluster
+    from nodegate.nodes.registry.consul.publisher import Publisher
+    from nodegate.nodes.registry.consul.registry import ConsulRegistry
+    from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
+    from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 
 HAPROXY_START_TIMEOUT = 30.0
 """Seconds to wait for an HAProxy that runs as a separate service; both start at boot."""
@@ -115,14 +120,10 @@ class Daemon:
         self.replay = Replay(self._validator_store, self.clock.system, self.context.snapshot, self._ask)
         self.reconciler = self._make_reconciler()
         self.publisher: Publisher | None = None
-        if isinstance(self.inner, ConsulRegistry):
-            self.publisher = Publisher(self.inner, settings, self.context.snapshot)
-            self.context.require_current = self.inner.require_current
-        self._shared = (
-            self.inner.shared if isinstance(self.inner, ConsulRegistry | KubernetesRegistry) else None
-        )
-        if self._shared is not None:
-            self.context.roll_back = partial(roll_back, self._shared, self.clock.system)
+        self._external: ConsulRegistry | KubernetesRegistry | None = None
+        self._shared: RecoveringKeys | None = None
+        if not isinstance(self.inner, RecoverableRegistry | ReplicatedRegistry):
+            self._connect_external(self.inner)
         self.cluster = self._make_cluster()
         self._revisions = ReplicatedKeys(directory.path / "policy-history.db", self.clock)
         keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")
@@ -250,15 +251,26 @@ class Daemon:
             unmatched_errors=lambda: self.driver.outcomes.unmatched,
         )
 
+    def _connect_external(self, registry: ConsulRegistry | KubernetesRegistry) -> None:
+        from nodegate.gateway.cluster.rollback import roll_back
+        from nodegate.nodes.registry.consul.publisher import Publisher
+        from nodegate.nodes.registry.consul.registry import ConsulRegistry
+
+        self._external = registry
+        self._shared = registry.shared
+        self.context.roll_back = partial(roll_back, registry.shared, self.clock.system)
+        if isinstance(registry, ConsulRegistry):
+            self.publisher = Publisher(registry, self.settings, self.context.snapshot)
+            self.context.require_current = registry.require_current
+
     def _make_cluster(self) -> Cluster | None:
         """Create the cluster; None without a shared registry."""
-        store: ConsulClient | ReplicatedKeys | KubernetesKeys | None = None
-        if isinstance(self.inner, ConsulRegistry):
-            store = self.inner.client
-        elif isinstance(self.inner, ReplicatedRegistry | KubernetesRegistry):
-            store = self.inner.keys
-        if not self.settings.cluster.enabled or store is None:
+        if not self.settings.cluster.enabled or isinstance(self.inner, RecoverableRegistry):
             return None
+        from nodegate.gateway.cluster.cluster import Cluster
+        from nodegate.nodes.registry.consul.registry import ConsulRegistry
+
+        store = self.inner.client if isinstance(self.inner, ConsulRegistry) else self.inner.keys
         prober = self.reconciler.prober
         cluster = Cluster(
             context=self.context,
@@ -291,7 +303,7 @@ class Daemon:
     def _make_shared_registrations(self) -> SharedRegistrations | None:
         if self.cluster is None:
             return None
-        max_bytes = MAX_KUBERNETES_BYTES if isinstance(self.inner, KubernetesRegistry) else MAX_TOTAL_BYTES
+        max_bytes = MAX_KUBERNETES_BYTES if self.settings.registry.kubernetes else MAX_TOTAL_BYTES
         return SharedRegistrations(
             self._validator_store, self.cluster.keys, self.clock.system, self.context.snapshot, max_bytes
         )
@@ -340,8 +352,8 @@ class Daemon:
     def _cached_inventory(self) -> Inventory | None:
         """The sources' current nodes, with the registry's as last read, perhaps in an earlier run."""
         known = self.sourced.last_read
-        if known is None and isinstance(self.inner, ConsulRegistry | KubernetesRegistry):
-            known = self.inner.cached()
+        if known is None and self._external is not None:
+            known = self._external.cached()
         if known is None:
             return None
         return self.registry.with_keys(self.sourced.merge_into(known))

@@ -1,4 +1,4 @@
-"""Creates the registry from the settings."""
+"""Creates the registry from the settings. The code for Consul and Kubernetes is loaded only if they name it."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import ssl
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Seconds
@@ -14,13 +15,13 @@ from nodegate.common.redaction import CONSUL_TOKEN
 from nodegate.common.settings import RegistrySettings, Settings
 from nodegate.common.systemfile.pem import client_context
 from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
-from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
-from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
-from nodegate.nodes.registry.recovery.copy import FILE as COPY_FILE
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
+
+if TYPE_CHECKING:
+    from nodegate.nodes.consul.client import ConsulClient
+    from nodegate.nodes.registry.consul.registry import ConsulRegistry
+    from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 
 SQLITE_FILE = "registry.db"
 REPLICATED_FILE = "gateways.db"
@@ -33,29 +34,48 @@ def make_registry(
     settings: Settings, directory: Path, clock: Clock, environ: Mapping[str, str]
 ) -> RecoverableRegistry | ReplicatedRegistry | ConsulRegistry | KubernetesRegistry:
     """Create the registry without contacting it. Raises Unavailable for unusable certificates."""
-    copy_file = directory / COPY_FILE
     if settings.registry.kubernetes:
-        keys = KubernetesKeys(settings.registry, clock)
-        return KubernetesRegistry(
-            keys, clock, cache_file=directory / KUBERNETES_CACHE_FILE, copy_file=copy_file
-        )
+        return _make_kubernetes(settings.registry, directory, clock)
     if settings.registry.gateways:
         return ReplicatedRegistry(ReplicatedKeys(directory / REPLICATED_FILE, clock), clock)
     if not settings.registry.consul_urls:
         return RecoverableRegistry(directory / SQLITE_FILE, clock)
-    client = make_client(settings.registry, environ)
+    return _make_consul(settings, directory, clock, environ)
+
+
+def _make_kubernetes(settings: RegistrySettings, directory: Path, clock: Clock) -> KubernetesRegistry:
+    from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
+    from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
+    from nodegate.nodes.registry.recovery import copy
+
+    return KubernetesRegistry(
+        KubernetesKeys(settings, clock),
+        clock,
+        cache_file=directory / KUBERNETES_CACHE_FILE,
+        copy_file=directory / copy.FILE,
+    )
+
+
+def _make_consul(
+    settings: Settings, directory: Path, clock: Clock, environ: Mapping[str, str]
+) -> ConsulRegistry:
+    from nodegate.nodes.registry.consul.registry import ConsulRegistry
+    from nodegate.nodes.registry.recovery import copy
+
     return ConsulRegistry(
-        client,
+        make_client(settings.registry, environ),
         clock,
         settings.registry,
         settings.fabio,
         cache_file=directory / CACHE_FILE,
-        copy_file=copy_file,
+        copy_file=directory / copy.FILE,
     )
 
 
 def make_client(settings: RegistrySettings, environ: Mapping[str, str]) -> ConsulClient:
     """Create the Consul client. Raises Unavailable for unusable certificates."""
+    from nodegate.nodes.consul.client import ConsulClient
+
     return ConsulClient(
         settings.base_urls,
         token=_token(settings, environ),
