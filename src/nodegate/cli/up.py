@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Annotated
 from typer import Argument, Option
 
 from nodegate.cli.common.options import DaemonOptions, JsonOptions, State
-from nodegate.cli.common.output import note
+from nodegate.cli.common.plain import note
 from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.errors import Conflict, Unavailable
+from nodegate.common.listener import bind_listener
 from nodegate.common.redaction import shown_url
 from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
 from nodegate.monitoring.telemetry.logs import configure_logging
-from nodegate.web.api.listen import bind_listener
 
 if TYPE_CHECKING:
     from nodegate.common.settings import Settings

@@ -13,6 +13,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import BadDocument, Malformed, Refused
+from nodegate.common.listener import bind_listener
 from nodegate.common.model import Instant
 from nodegate.common.model.clients import is_key_client
 from nodegate.common.ports import system_clock
@@ -29,7 +30,7 @@ from nodegate.haproxy.runtime.tables import Ban, client_network
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.web.api import errors
 from nodegate.web.api.bodies import StrictRoute
-from nodegate.web.api.listen import PUBLIC_SERVER, bind_listener, serve
+from nodegate.web.api.listen import PUBLIC_SERVER, serve
 from nodegate.web.api.middleware import MAX_BODY_BYTES, body_too_large, buffer_body
 
 log = logging.getLogger("nodegate.remote_firewall")

@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import fields, replace
 from functools import partial
-
-from starlette.types import ASGIApp, Receive, Scope, Send
+from typing import TYPE_CHECKING
 
 from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import NodegateError, Refused, Unavailable, Unsafe
 from nodegate.common.kind_files import use_kind_files
+from nodegate.common.listener import bind_listener
 from nodegate.common.model.actor import AUTOMATIC, Actor, ActorType
 from nodegate.common.settings import Settings
 from nodegate.common.settings.changes import reloadable, setting_changes
@@ -28,6 +28,7 @@ from nodegate.core.views.reload import ReloadDocument
 from nodegate.gateway.daemon.config_source import ConfigSource, LoadedConfig, haproxy_files
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watchdog import Watchdog
+from nodegate.gateway.wiring.admin import AdminServer
 from nodegate.gateway.wiring.daemon import Announce, Daemon
 from nodegate.gateway.wiring.jobs import Run, banner, run_all
 from nodegate.haproxy.runtime.alive import until
@@ -37,14 +38,12 @@ from nodegate.nodes.kinds import adapters, adapters_with
 from nodegate.nodes.kinds import faults as kind_faults
 from nodegate.nodes.kinds.files.adapter import FileKind
 from nodegate.nodes.probe.inspection import require_readable
-from nodegate.web.api.app import create_app
-from nodegate.web.api.listen import bind_listener, serve
-from nodegate.web.dashboard.mount import Dashboard
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
 log = logging.getLogger("nodegate.daemon")
 
-MAX_MESSAGE_BYTES = 262_144
-"""Maximum size of a dashboard WebSocket message (clicks and forms)."""
 SWITCH_WAIT = 10.0
 """Seconds for which the admin API holds a request back while the daemon is replaced."""
 ROLLBACK_RETRY_DELAY = 2.0
@@ -80,7 +79,6 @@ class Supervisor(Reloader):
     async def serve(self, announce: Announce, restart_command: Sequence[str] = ()) -> None:
         """Run until SIGINT or SIGTERM. `restart_command` replaces this process if it hangs. Raises Conflict if an address is
         in use, and any error from starting HAProxy."""
-        settings = self._daemon.settings
         address = self._daemon.settings.gateway.admin
         async with AsyncExitStack() as stack:
             stack.enter_context(_handling(signal.SIGHUP, self._hangup.set))
@@ -89,22 +87,15 @@ class Supervisor(Reloader):
                 bind_listener(address, key="gateway.admin", advice="choose another address with --admin")
             )
             await self._start(self._daemon)
-            dashboard = None
-            if settings.dashboard.enabled:
-                dashboard = Dashboard(self._context)
-                stack.push_async_callback(dashboard.close)
+            admin = AdminServer(self._context, listener, self._gated)
+            stack.push_async_callback(admin.close)
             try:
                 announce(self._publish_address())
                 await self._daemon.report_start()
                 for note in self._context.access_notes():
                     log.warning("%s", note)
-                mounts = None
-                if dashboard is not None:
-                    await dashboard.load_early(len(self._context.snapshot().nodes))
-                    mounts = dashboard.mounts
-                app = self._gated(create_app(self._context, mounts=mounts))
-                api: Run = lambda: serve(app, listener, ws_max_size=MAX_MESSAGE_BYTES)  # noqa: E731
-                await self._run({"admin API": api, "reload": self._reload_on_hangup}, restart_command)
+                await admin.load_early()
+                await self._run({"admin API": admin.run, "reload": self._reload_on_hangup}, restart_command)
             except asyncio.CancelledError:  # Ctrl-C before the jobs run: HAProxy is already serving
                 pass
             await self._daemon.shut_down(self._ended_by or signal.SIGINT, announce)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
+from nodegate.common.listener import bind_listener
 from nodegate.context import GatewayContext
-from nodegate.web.api.listen import PUBLIC_SERVER, bind_listener, serve
+from nodegate.web.api.listen import PUBLIC_SERVER, serve
 from nodegate.web.portal.app import Portal
 from nodegate.web.portal.members import Members
 from nodegate.web.portal.operator import Operator

@@ -10,8 +10,9 @@ import pytest
 import uvicorn
 from starlette.responses import PlainTextResponse
 
+from nodegate.common.listener import bind_listener
 from nodegate.web.api import listen
-from nodegate.web.api.listen import PUBLIC_SERVER, _Server, bind_listener
+from nodegate.web.api.listen import PUBLIC_SERVER, _Server
 from support import TEST_TIMEOUT, free_port
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -1,0 +1,85 @@
+"""Loads and serves the admin API and the dashboard's login.
+
+Importing them takes a third of the daemon's start, and no client's request needs them, so the nodes are put into service
+first. They are not left until their first use: by then, an upgrade may have replaced their files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+from collections.abc import Callable
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from nodegate.context import GatewayContext
+from nodegate.haproxy.runtime.alive import until
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+
+    from nodegate.web.dashboard.mount import Dashboard
+
+MAX_MESSAGE_BYTES = 262_144
+"""Maximum size of a dashboard WebSocket message (clicks and forms)."""
+MAX_LOAD_DELAY = 1.0
+"""Seconds that loading waits for the gateway to become ready, which a node that does not respond delays."""
+EARLY_LOAD_MIN_NODES = 100
+"""From this many nodes, loading and probing would slow each other down."""
+
+
+class AdminServer:
+    """Serves on `listener`, whose connections wait until the code is loaded. `gate` wraps the application. `close` it
+    before the event loop ends."""
+
+    def __init__(
+        self, context: GatewayContext, listener: socket.socket, gate: Callable[[ASGIApp], ASGIApp]
+    ) -> None:
+        self._context = context
+        self._listener = listener
+        self._gate = gate
+        self._dashboard: Dashboard | None = None
+        self._app: ASGIApp | None = None
+
+    async def load_early(self) -> None:
+        """Load before the daemon starts probing, if the fleet is large."""
+        nodes = len(self._context.snapshot().nodes)
+        if nodes >= EARLY_LOAD_MIN_NODES:
+            self._app = await self._load()
+        if self._dashboard is not None:
+            await self._dashboard.load_early(nodes)
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+        if self._app is None:
+            await until(self._is_due, MAX_LOAD_DELAY)
+            self._app = await self._load()
+        from nodegate.web.api.listen import serve
+
+        await serve(self._app, self._listener, ws_max_size=MAX_MESSAGE_BYTES)
+
+    async def close(self) -> None:
+        if self._dashboard is not None:
+            await self._dashboard.close()
+
+    async def _is_due(self) -> bool:
+        """True once the gateway serves, or somebody is waiting for the API."""
+        connections = select.poll()
+        connections.register(self._listener, select.POLLIN)
+        return self._context.snapshot().ready or bool(connections.poll(0))
+
+    async def _load(self) -> ASGIApp:
+        # In a thread: a second of imports would delay probes and failover.
+        await asyncio.to_thread(import_module, "nodegate.web.api.app")
+        await asyncio.to_thread(import_module, "nodegate.web.api.listen")
+        from nodegate.web.api.app import create_app
+
+        mounts = None
+        if self._context.settings.dashboard.enabled:
+            await asyncio.to_thread(import_module, "nodegate.web.dashboard.mount")
+            from nodegate.web.dashboard.mount import Dashboard
+
+            self._dashboard = Dashboard(self._context)
+            mounts = self._dashboard.mounts
+        return self._gate(create_app(self._context, mounts=mounts))
