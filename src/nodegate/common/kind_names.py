@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import cache
-from importlib.metadata import EntryPoint, entry_points
+from importlib.metadata import Distribution, EntryPoint, entry_points
 from typing import Any
 
 from nodegate.common.errors import Malformed
@@ -41,8 +41,14 @@ def load(group: str, name: str) -> Any:
 
 def package_name(point: EntryPoint) -> str:
     if point.dist is not None:
-        return point.dist.name
+        return _name_of(point.dist)
     return point.value.partition(":")[0]
+
+
+@cache
+def _name_of(distribution: Distribution) -> str:
+    """Each access to `name` parses the package's metadata, which includes its whole README."""
+    return distribution.name
 
 
 def package_of(kind: str) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import NamedTuple
 
 from nodegate.core.policy.patterns import PathRule, intersection, parse_path
@@ -208,6 +209,7 @@ def _keys_name_methods(policy: Policy) -> bool:
     return policy.client.key_required and bool(keys) and all(key.methods is not None for key in keys)
 
 
+@lru_cache(maxsize=1024)  # checking and compiling a policy each ask for all its methods
 def _control_by_name(kind: str, name: str) -> str | None:
     for patterns, effect in _METHODS.get(kind, {}).items():
         # Some nodes ignore the case of a method's name.

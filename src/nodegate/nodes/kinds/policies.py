@@ -99,6 +99,13 @@ def _layered(kind: str, base: Document, own: Document) -> Layered:
     return Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)
 
 
+@lru_cache
+def shipped_policy(kind: str, _: KindFiles) -> Policy:
+    """The policy of `kind` without an operator's. Raises BadDocument. The active kind files are part of the cache key,
+    because a reload may change them."""
+    return load_policy(kind).policy
+
+
 def idempotent_methods(kind: str) -> frozenset[str]:
     """Methods that the shipped policy of `kind` allows to be retried on another node, for pools without a policy.
     Methods with a `feature` are excluded: only a policy can route them to suitable nodes."""
@@ -107,9 +114,8 @@ def idempotent_methods(kind: str) -> frozenset[str]:
 
 @lru_cache
 def _idempotent_methods(kind: str, files: KindFiles) -> frozenset[str]:
-    """`files` are only part of the cache key: a reload may change a kind's policy."""
     try:
-        methods = load_policy(kind).policy.methods
+        methods = shipped_policy(kind, files).methods
     except BadDocument:
         return frozenset()
     return frozenset(name for name, method in methods.items() if method.idempotent and method.feature is None)

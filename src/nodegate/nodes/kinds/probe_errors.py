@@ -12,7 +12,7 @@ from nodegate.common.model.node_errors import Classification
 from nodegate.enforcement.program import program_parts
 from nodegate.haproxy.config.providers.quotas import ERROR_SCAN_BYTES
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import closed_policy, load_policy
+from nodegate.nodes.kinds.policies import closed_policy, shipped_policy
 
 
 def classify(kind: str, status: int, body: bytes) -> Classification:
@@ -29,10 +29,10 @@ def is_throttled(kind: str, response: Answer) -> bool:
 
 
 @lru_cache(maxsize=64)
-def _guard(kind: str, _: KindFiles) -> Guard:
+def _guard(kind: str, files: KindFiles) -> Guard:
     """The kind files are part of the cache key, because a reload may change them."""
     try:
-        policy = load_policy(kind).policy
+        policy = shipped_policy(kind, files)
     except BadDocument:  # the daemon reports it
         policy = closed_policy(kind).policy
     return Guard(kind, program_parts(policy))

@@ -348,6 +348,8 @@ def failure_of(error: Exception, address: str) -> Failure:
 
 def _tls_arguments(target: Target) -> dict[str, Any]:
     """The keyword arguments with which aiohttp verifies `target`, although it connects to an address."""
+    if target.scheme == "http":  # loading the system's CAs takes a tenth of a second
+        return {}
     context = system_context() if target.tls is True else target.tls
     name = None if target.literal else target.host
     return {"ssl": context, "server_hostname": name}
