@@ -115,7 +115,14 @@ class HaproxyProcess:
         for path in (self.paths.runtime_socket, self.paths.master_socket, self.paths.exporter_socket):
             if len(os.fsencode(path)) > SOCKET_PATH_LIMIT:
                 raise Unsafe(f"{path} is too long for a UNIX socket: choose a shorter --state directory")
-        await self.validate(self.paths.config)
+        try:
+            return await self._launch(listen)
+        except (Conflict, Unavailable):
+            # Only now, to tell a rejected configuration from other causes: the check takes as long as the start.
+            await self.validate(self.paths.config)
+            raise
+
+    async def _launch(self, listen: Iterable[str]) -> int:
         await wait_for_addresses(listen, self.listeners.addresses)
         inherits = bool(self.listeners.addresses)
         offset = _rotate(self.paths.log)

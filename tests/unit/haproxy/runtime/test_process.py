@@ -51,6 +51,14 @@ async def test_a_bad_configuration_is_refused_with_haproxys_words(tmp_path: Path
         await HaproxyProcess(find_haproxy(), Paths(directory=tmp_path)).validate(file)
 
 
+async def test_a_start_with_a_bad_configuration_is_refused_with_haproxys_words(tmp_path: Path) -> None:
+    haproxy = HaproxyProcess(find_haproxy(), Paths(directory=tmp_path))
+    haproxy.paths.config.write_text("global\n    nonsense here\n")
+    with pytest.raises(Unsafe, match=r"haproxy\.cfg:2.*nonsense"):
+        await haproxy.start([])
+    assert await haproxy.processes() is None
+
+
 async def test_a_startup_failure_is_reported_with_haproxys_message_and_a_hint(tmp_path: Path) -> None:
     paths = Paths(directory=tmp_path)
     installed = find_haproxy()
