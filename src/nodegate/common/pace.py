@@ -1,4 +1,4 @@
-"""The pace of the daemon's periodic work, which slows down while the gateway is idle."""
+"""The pace of periodic work: jobs wake together, and the daemon's slow down while the gateway is idle."""
 
 from __future__ import annotations
 
@@ -9,8 +9,24 @@ from contextlib import suppress
 IDLE_INTERVAL = 5.0
 """Seconds between two runs of a periodic job in an idle gateway."""
 
+TIMER_ERROR = 0.002
+"""Seconds by which a timer may fire early: the event loop rounds to milliseconds."""
+
 Sleep = Callable[[float], Awaitable[None]]
 """Waits between two runs of a job, given its usual interval."""
+
+
+def tick_delay(now: float, interval: float) -> float:
+    """Seconds from `now` to the next multiple of `interval`. One within `TIMER_ERROR` counts as reached."""
+    if interval <= TIMER_ERROR:
+        return interval
+    return interval + TIMER_ERROR - (now + TIMER_ERROR) % interval
+
+
+def until_tick(interval: float) -> float:
+    """How long a job with this `interval` should sleep to wake with the others. Waking a quiet process costs more than
+    most jobs do."""
+    return tick_delay(asyncio.get_running_loop().time(), interval)
 
 
 class Pace:
@@ -33,8 +49,6 @@ class Pace:
         if not self.is_idle or seconds >= IDLE_INTERVAL:
             await asyncio.sleep(seconds)
             return
-        # All jobs wake together, which costs less than one after the other.
-        now = asyncio.get_running_loop().time()
         with suppress(TimeoutError):
-            async with asyncio.timeout(max(seconds, IDLE_INTERVAL - now % IDLE_INTERVAL)):
+            async with asyncio.timeout(max(seconds, until_tick(IDLE_INTERVAL))):
                 await self._busy.wait()

@@ -16,6 +16,7 @@ from pathlib import Path
 from traceback import format_tb
 
 from nodegate.common.event_loop import EventLoop
+from nodegate.common.pace import until_tick
 from nodegate.relay.server import serve
 
 LOG_REPEAT_INTERVAL = 3600.0
@@ -62,7 +63,7 @@ async def _return_freed_memory() -> None:
         libc.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
         libc.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
         while True:
-            await asyncio.sleep(TRIM_INTERVAL)
+            await asyncio.sleep(until_tick(TRIM_INTERVAL))
             libc.malloc_trim(0)
 
 

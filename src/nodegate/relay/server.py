@@ -18,6 +18,7 @@ from aiohttp import web
 from nodegate import __version__
 from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
+from nodegate.common.pace import until_tick
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
@@ -93,7 +94,10 @@ DRAIN_TIMEOUT = 3.0
 """Seconds that in-flight requests get to finish when the relay is stopped or replaced."""
 
 TAKEOVER_CHECK_INTERVAL = 0.2
-"""Seconds between checks whether another relay has taken over the socket."""
+"""Seconds between checks whether another relay has taken over the socket, while one is starting."""
+
+SUCCESSOR_CHECK_INTERVAL = 0.5
+"""Seconds between checks whether another relay is starting. Its socket exists during its imports, which take longer."""
 
 RECHECK_TIMEOUT = 5.0
 """Seconds for HAProxy's response when an open connection is rechecked."""
@@ -463,6 +467,9 @@ def _is_recheck(request: Request) -> bool:
 async def _until_replaced(paths: Paths, stop: asyncio.Event) -> None:
     with suppress(OSError):  # HAProxy's directory is gone, perhaps even before the first check
         inode = paths.subscriptions_socket.stat().st_ino
-        while paths.subscriptions_socket.stat().st_ino == inode:  # noqa: ASYNC110 -- a file has no event
-            await asyncio.sleep(TAKEOVER_CHECK_INTERVAL)
+        while paths.subscriptions_socket.stat().st_ino == inode:
+            is_expected = paths.new_subscriptions_socket.exists()
+            await asyncio.sleep(
+                TAKEOVER_CHECK_INTERVAL if is_expected else until_tick(SUCCESSOR_CHECK_INTERVAL)
+            )
     stop.set()

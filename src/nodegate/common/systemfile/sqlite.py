@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Literal, TypeVar
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.pace import until_tick
 
 T = TypeVar("T")
 
@@ -147,7 +148,7 @@ class SqliteStore:
             if found != after:
                 return found
             with suppress(TimeoutError):
-                async with asyncio.timeout(every):
+                async with asyncio.timeout(until_tick(every)):
                     await written.wait()
 
     async def close(self) -> None:

@@ -18,6 +18,7 @@ from nodegate.common.errors import NodegateError, NotFound
 from nodegate.common.model import Intent, Node
 from nodegate.common.model.suspensions import Lie, Suspension
 from nodegate.common.model.trust import owner_of
+from nodegate.common.pace import until_tick
 from nodegate.common.ports import KeyValues
 from nodegate.context import GatewayContext
 from nodegate.core.access import stopped_by_operator
@@ -55,7 +56,7 @@ class Suspensions:
             self._reported.clear()
             await self.apply()
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._reported.wait(), READ_INTERVAL)
+                await asyncio.wait_for(self._reported.wait(), until_tick(READ_INTERVAL))
 
     async def apply(self) -> None:
         """Suspend the reported owners, and read all suspensions."""

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant
+from nodegate.common.pace import until_tick
 from nodegate.common.settings import CertificateSettings
 from nodegate.common.systemfile.pem import read_pem
 from nodegate.common.systemfile.text import UnusableFile
@@ -54,7 +55,7 @@ class Watch:
             if are_facts_due:
                 await self.update_facts()
             count += 1
-            await asyncio.sleep(CHART_INTERVAL)
+            await asyncio.sleep(until_tick(CHART_INTERVAL))
 
     def _chart_snapshot(self, now: Instant) -> None:
         snapshot = self.context.snapshot()

@@ -15,6 +15,7 @@ import aiohttp
 
 from nodegate import __version__
 from nodegate.common.errors import Unavailable
+from nodegate.common.pace import until_tick
 from nodegate.common.programs import spawn_detached
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.alive import alive, end_processes, find_processes, until
@@ -121,7 +122,7 @@ class RelayProcess:
             client.setblocking(False)
             if client.connect_ex(str(self._socket_path)) != 0:
                 await asyncio.sleep(CHECK_INTERVAL)
-            elif await _readable(client, CHECK_INTERVAL):
+            elif await _readable(client, until_tick(CHECK_INTERVAL)):
                 await asyncio.sleep(EXIT_DELAY)
 
     async def _kill_if_hung(self, session: aiohttp.ClientSession) -> str | None:

@@ -20,6 +20,7 @@ from pathlib import Path
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Server, ServerState
 from nodegate.common.model.lanes import BACKEND_PREFIX, backend_name, pool_and_lane
+from nodegate.common.pace import until_tick
 from nodegate.haproxy.config.frontend.listeners import RETIRED, RETIRED_ACL
 from nodegate.haproxy.config.relay.subscriptions import FRONTEND
 from nodegate.haproxy.protocol import reports, wire
@@ -92,7 +93,7 @@ class OldWorkers:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(CHECK_INTERVAL)
+            await asyncio.sleep(until_tick(CHECK_INTERVAL))
             if self._pid is not None and (self._workers or self._pid != self._checked_pid):
                 with suppress(NodegateError):  # the master drops its connections at a reload
                     await self.check(asyncio.get_running_loop().time())

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from pathlib import Path
 
+from nodegate.common.pace import until_tick
 from nodegate.haproxy.contract.paths import Paths
 
 CHECK_INTERVAL = 1.0
@@ -192,7 +193,7 @@ async def watch(
     misses = 0
     watched = Watched(paths.exporter_socket, 0)
     loop = asyncio.get_running_loop()
-    due = loop.time()
+    due = loop.time() + until_tick(CHECK_INTERVAL) - CHECK_INTERVAL
     while True:
         due = max(due + CHECK_INTERVAL, loop.time())
         await asyncio.sleep(due - loop.time())

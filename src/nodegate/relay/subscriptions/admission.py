@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol
 import aiohttp
 
 from nodegate.common.model.clients import is_key_client
+from nodegate.common.pace import until_tick
 from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.contract.paths import Paths
 
@@ -109,7 +110,7 @@ class Admission:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(CHECK_INTERVAL)
+            await asyncio.sleep(until_tick(CHECK_INTERVAL))
             if connections := [each for each in self.connections() if not each.dropped]:
                 # HAProxy may be reloading
                 with suppress(OSError, aiohttp.ClientError, TimeoutError):

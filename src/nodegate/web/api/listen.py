@@ -12,6 +12,8 @@ import uvicorn
 from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 
+from nodegate.common.pace import until_tick
+
 
 async def serve(app: ASGIApp, listener: socket.socket, **options: Any) -> None:
     """Serve `app` until cancelled; `options` are passed to uvicorn in addition to the common ones."""
@@ -43,7 +45,7 @@ class _Server(uvicorn.Server):
     async def main_loop(self) -> None:
         """uvicorn's own wakes ten times a second, to look for a signal. This one only updates the header `Date`."""
         while not await self.on_tick(0):  # noqa: ASYNC110 -- it is a timer
-            await asyncio.sleep(1)
+            await asyncio.sleep(until_tick(1))
 
 
 MAX_CONCURRENT_REQUESTS = 200
