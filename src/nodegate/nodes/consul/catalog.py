@@ -12,8 +12,8 @@ from operator import itemgetter
 from typing import Any, TypeVar
 
 from nodegate.common.errors import Malformed
+from nodegate.common.memo import Memo
 from nodegate.nodes.catalog import CatalogKey, Check, Instance
-from nodegate.nodes.memo import Memo
 
 T = TypeVar("T")
 

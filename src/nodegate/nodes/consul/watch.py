@@ -14,6 +14,7 @@ from dataclasses import replace
 from operator import is_
 from typing import Any
 
+from nodegate.common.memo import Memo
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock
 from nodegate.nodes.catalog import CRITICAL, Catalog, CatalogKey, Check, Instance
@@ -29,7 +30,6 @@ from nodegate.nodes.consul.catalog import (
 )
 from nodegate.nodes.consul.client import WAIT, ConsulClient, Reply, gather_or_cancel, quote_segment
 from nodegate.nodes.consul.damper import Damper, refuse_if_filtered
-from nodegate.nodes.memo import Memo
 
 MAX_SINGLE_FETCHES = 32
 """Up to this many changed services are fetched individually; for more, a sweep is cheaper."""

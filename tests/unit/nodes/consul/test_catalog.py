@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
+from nodegate.common.memo import Memo
 from nodegate.nodes.catalog import CatalogKey, Check, Instance
 from nodegate.nodes.consul.catalog import (
     attach_checks,
@@ -18,7 +19,6 @@ from nodegate.nodes.consul.catalog import (
     parse_service_instances,
     parse_service_names,
 )
-from nodegate.nodes.memo import Memo
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(max_size=5),

@@ -12,13 +12,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from nodegate.common.errors import Malformed
+from nodegate.common.memo import Memo
 from nodegate.common.model import Intent, Node, Source
 from nodegate.common.ports import Entry
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import CRITICAL, CatalogKey, Instance
 from nodegate.nodes.fabio.instance import instance_health, is_relevant
 from nodegate.nodes.fabio.nodes import CatalogNodes, ConversionCache, convert_instances
-from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.records.node import read_record, write_record
 from nodegate.nodes.registry.records.strictjson import strict_json
 

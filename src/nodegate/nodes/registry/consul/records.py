@@ -10,11 +10,11 @@ from enum import Enum
 from pathlib import Path
 
 from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unavailable
+from nodegate.common.memo import Memo
 from nodegate.common.model import Node, Source
 from nodegate.common.ports import Clock, Entry, Listing, version_of
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues
-from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.consul.marker import StoreIdentity, parse_marker
 from nodegate.nodes.registry.consul.nodes import (
     MARKER_KEY,

@@ -16,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from nodegate.common.errors import Conflict, NotFound, Unavailable
+from nodegate.common.memo import Memo
 from nodegate.common.model import Inventory, Node
 from nodegate.common.ports import Clock, Registry
 from nodegate.common.systemfile.sqlite import (
@@ -27,7 +28,6 @@ from nodegate.common.systemfile.sqlite import (
     create_schema,
     open_database,
 )
-from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.records.node import conflict_message, read_records, write_record
 
 SCHEMA = 1
@@ -50,6 +50,8 @@ _FORM = DatabaseSpec(
 )
 
 _Fingerprint = tuple[int, int, int, int]
+_Contents = tuple[int, tuple[Node, ...], tuple[str, ...]]
+"""The index, the nodes and the faults."""
 
 
 class DatabaseFile(SqliteFile):
@@ -207,6 +209,7 @@ class SqliteRegistry(SqliteStore, Registry):
         super().__init__(DatabaseFile(self._path), "registry")
         self._clock = clock
         self._parsed = Memo[str, Node | str]()
+        self._last_read: tuple[sqlite3.Connection, _Contents] | None = None
 
     def __repr__(self) -> str:
         if self._closed:
@@ -253,10 +256,18 @@ class SqliteRegistry(SqliteStore, Registry):
         """Atomically replace `target` with a copy of the file. A damaged file is not copied."""
         await self._run(lambda: self._file.copy(target))
 
-    def _read(self, db: sqlite3.Connection) -> tuple[int, tuple[Node, ...], tuple[str, ...]]:
+    def _read(self, db: sqlite3.Connection) -> _Contents:
+        # Our own writes raise the index, and after anybody else's the file is opened again.
+        index = _index(db)
+        if self._last_read is not None:
+            connection, contents = self._last_read
+            if connection is db and contents[0] == index:
+                return contents
         rows = db.execute("SELECT CAST(id AS BLOB), version, CAST(record AS BLOB) FROM nodes ORDER BY id")
         records = {row[0].decode("utf-8", "backslashreplace"): (row[2], row[1]) for row in rows}
-        return _index(db), *read_records(records, self._parsed)
+        contents = (index, *read_records(records, self._parsed))
+        self._last_read = (db, contents)
+        return contents
 
 
 def _index(db: sqlite3.Connection) -> int:

@@ -11,10 +11,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.common.memo import Memo
 from nodegate.common.model import Instant, Inventory, Node
 from nodegate.common.ports import Clock, Listing, Registry
 from nodegate.common.systemfile.private import read_private, write_private
-from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.kubernetes.contents import compress, decode, to_json
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.layout import NODES

@@ -14,12 +14,12 @@ from pydantic import AfterValidator, ConfigDict, Field, ValidationError, field_v
 from nodegate.common.documents import Document, KeyPath, faults_of, validate
 from nodegate.common.errors import BadDocument, Fault, Malformed
 from nodegate.common.kind_names import unknown_kind_message
+from nodegate.common.memo import Memo
 from nodegate.common.model import Intent, Node, Ownership, Provider, Source, provider_of
 from nodegate.common.settings import Name, ProviderSettings, Scalar, Settings
 from nodegate.common.settings.nodes import KEY, NodeSettings
 from nodegate.common.settings.ownership import parse_ownership
 from nodegate.nodes.kinds import adapters, option_faults
-from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.records.strictjson import strict_json
 
 # Only changes to these fields are validated by the kind, so that a node with an outdated option can still be drained.

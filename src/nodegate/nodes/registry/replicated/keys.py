@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from nodegate.common.errors import Conflict, NotFound
+from nodegate.common.memo import Memo
 from nodegate.common.model import Inventory, Node, Seconds
 from nodegate.common.ports import (
     MAX_BLOCKING_WAIT,
@@ -30,7 +31,6 @@ from nodegate.common.ports import (
     system_clock,
 )
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteStore
-from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.embedded.registry import DatabaseFile
 from nodegate.nodes.registry.records.node import read_records, write_record
 

@@ -11,12 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
+from nodegate.common.memo import Memo
 from nodegate.common.model import Intent, Node, Source
 from nodegate.common.ports import Entry
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.nodes import CatalogNodes
-from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.consul.nodes import (
     MARKER_KEY,
     NODES_PREFIX,

@@ -1,0 +1,27 @@
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nodegate.common.memo import REMEMBERED_CALLS, memoised
+
+
+def scaled(numbers: list[int], *, factor: int = 1) -> list[int]:
+    return [factor * number for number in numbers]
+
+
+@given(st.lists(st.tuples(st.lists(st.integers(0, 1), max_size=2), st.integers(1, 2)), min_size=5))
+def test_a_memoised_function_returns_what_the_plain_one_does(calls: list[tuple[list[int], int]]) -> None:
+    reusing = memoised(scaled)
+    for numbers, factor in calls:
+        assert reusing(numbers, factor=factor) == scaled(numbers, factor=factor)
+
+
+def test_only_the_results_that_were_used_last_are_kept() -> None:
+    reusing = memoised(scaled)
+    first = reusing([-1])
+    others = [reusing([number]) for number in range(REMEMBERED_CALLS - 1)]
+    assert reusing([-1]) is first
+    reusing([-2])
+    assert reusing([-1]) is first
+    assert reusing([0]) is not others[0]
