@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Container, Hashable, Iterable, Mapping
 from dataclasses import replace
+from operator import attrgetter
 
 from nodegate.common.addresses import url_host_port, url_path
 from nodegate.common.errors import Fault
@@ -67,11 +68,11 @@ def ids_by_endpoint(nodes: Iterable[Node]) -> dict[Hashable, list[str]]:
 def upstream_paths(nodes: Iterable[Node], before: Mapping[str, str]) -> dict[str, str]:
     """Each pool's default upstream path, which adds no cost per request: that of nodegate.toml's nodes, or else the
     most common. The path in `before` is kept while any node has it, because changing it needs a reload."""
-    counts: dict[str, Counter[str]] = {}
+    counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for node in nodes:
         if node.key is None:  # a node with a key always has its own path
             weight = _FILE_NODE_VOTES if node.source is Source.FILE else 1
-            counts.setdefault(node.pool, Counter())[url_path(node.url)] += weight
+            counts[node.pool][url_path(node.url)] += weight
     chosen = {}
     for pool, paths in counts.items():
         if before.get(pool) in paths:
@@ -90,9 +91,9 @@ def enforce_pool_kinds(
     nodes are compared, so a new node must not change it. In order of precedence, the kind is the one that is in the
     settings, that nodegate.toml's nodes have, that is `known`, that the pool had `before`, that the registry's own
     nodes have, or that most nodes have. Nodes being removed are kept, since they do not serve."""
-    seen: dict[str, Counter[str]] = {}
-    for node in inventory.nodes:
-        seen.setdefault(node.pool, Counter())[node.kind] += 1
+    seen: defaultdict[str, dict[str, int]] = defaultdict(dict)
+    for (pool, kind), count in Counter(map(attrgetter("pool", "kind"), inventory.nodes)).items():
+        seen[pool][kind] = count
     kinds = {pool: settings.pool(pool).kind or next(iter(counts)) for pool, counts in seen.items()}
     mixed = {pool for pool, counts in seen.items() if counts.keys() != {kinds[pool]}}
     if not mixed:

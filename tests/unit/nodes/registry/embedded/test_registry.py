@@ -25,6 +25,7 @@ from hypothesis import strategies as st
 from contract import registry_process
 from contract.registry_contract import FixedClock, a_node
 from nodegate.common.errors import Conflict, Unavailable
+from nodegate.common.model import Node
 from nodegate.nodes.registry.embedded import registry as embedded
 from nodegate.nodes.registry.embedded.registry import SCHEMA, SqliteRegistry
 from support import TEST_TIMEOUT, until
@@ -177,6 +178,14 @@ async def test_own_writes_do_not_make_it_open_the_file_again(
 
 
 # Other processes
+
+
+async def test_nodes_are_read_again_only_after_a_write(registry: SqliteRegistry) -> None:
+    first = await registry.put(Node(id="a", url="http://192.0.2.1:1", kind="iri"))
+    nodes = (await registry.read()).nodes
+    assert (await registry.read()).nodes is nodes
+    second = await registry.put(Node(id="b", url="http://192.0.2.2:1", kind="iri"))
+    assert (await registry.read()).nodes == (first, second)
 
 
 async def test_a_write_of_another_process_is_noticed(
