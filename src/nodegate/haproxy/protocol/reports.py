@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from operator import itemgetter
 
@@ -48,8 +48,8 @@ _UNIX = "-"
 """The address reported for a UNIX socket. A node's server has one only if its requests are rewritten."""
 _SERVER_ROW = "2"
 _STATE_COLUMNS = (
-    "be_name", "srv_name", "srv_addr", "srv_port", "srv_op_state", "srv_admin_state", "srv_uweight", "srv_check_addr",
-    "srv_check_port",
+    "be_name", "srv_name", "srv_id", "srv_addr", "srv_port", "srv_op_state", "srv_admin_state", "srv_uweight",
+    "srv_check_addr", "srv_check_port",
 )  # fmt: skip
 _STAT_COLUMNS = (
     "type",
@@ -148,8 +148,25 @@ def parse_map(reply: str) -> dict[str, str]:
     return entries
 
 
-def parse_servers(state: str, stat: str) -> tuple[dict[Key, Server], dict[Key, ServerTraffic]]:
-    """All servers and their counters, from the replies to `show servers state` and `show stat`.
+Row = tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerReport:
+    """The nodes' `servers` and their `traffic`. `ids` has one of them for each numeric id, which its lanes share.
+
+    The rest is for the next report: the cells that this one was made from."""
+
+    servers: Mapping[Key, Server]
+    traffic: Mapping[Key, ServerTraffic]
+    ids: Mapping[int, Server]
+    state_rows: Sequence[Row] = field(compare=False)
+    stat_rows: Sequence[Row] = field(compare=False)
+
+
+def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -> ServerReport:
+    """All servers and their counters, from the replies to `show servers state` and `show stat`. The `previous` report
+    only saves time.
 
     A server that is in only one reply (added or deleted in between) is omitted until the next poll. Servers that are
     not nodes are always omitted. Raises Malformed for a missing column or an invalid value.
@@ -157,44 +174,78 @@ def parse_servers(state: str, stat: str) -> tuple[dict[Key, Server], dict[Key, S
     A node whose server was renamed has two servers until the old one is deleted. HAProxy lists them oldest first; the
     old one gets a key that matches no node.
     """
-    rows = {(row[0], row[1]): row[2:] for row in stat_rows(stat)}
+    stats = list(stat_rows(stat))
+    states = list(_state_rows(state))
+    if previous is not None and states == previous.state_rows and (updated := _updated(previous, stats)):
+        return updated
+    by_name = {row[:2]: row for row in stats}
     servers: dict[Key, Server] = {}
     traffic: dict[Key, ServerTraffic] = {}
-    for backend, name, *cells in _state_rows(state):
-        if (row := rows.get((backend, name))) is None or backend.startswith(_NON_NODE_BACKENDS):
+    known: dict[Row, Server] = {}
+    for cells in states:
+        backend = cells[0]
+        if (row := by_name.get(cells[:2])) is None or backend.startswith(_NON_NODE_BACKENDS):
             continue
-        current, limit, total, connect_errors, response_errors, redispatches, backup, cookie = row
-        try:
-            server = _server(backend, name, tuple(cells), cookie, limit, current, backup)
-            key = (backend, server.name)
-            if (former := servers.get(key)) is not None:
-                left = replace(former, name=f"{former.name}:{server_name(former)}", host=server_name(former))
-                servers[backend, left.name] = left
-                traffic[backend, left.name] = traffic[key]
-            servers[key] = server
-            traffic[key] = _traffic(total, (connect_errors, response_errors, redispatches), current)
-        except ValueError as error:
-            raise Malformed(f"cannot parse HAProxy's report of server {backend}/{name}: {error}") from error
-    return servers, traffic
+        server, counters = _parse_server(cells, row)
+        key = (backend, server.name)
+        if (former := servers.get(key)) is not None:
+            left = replace(former, name=f"{former.name}:{server_name(former)}", host=server_name(former))
+            servers[backend, left.name] = known[backend, server_name(former)] = left
+            traffic[backend, left.name] = traffic[key]
+        servers[key] = known[cells[:2]] = server
+        traffic[key] = counters
+    try:
+        ids = {int(cells[2]): known[cells[:2]] for cells in states if cells[:2] in known}
+    except ValueError as error:
+        raise Malformed(f"cannot parse HAProxy's `show servers state`: {error}") from error
+    return ServerReport(servers=servers, traffic=traffic, ids=ids, state_rows=states, stat_rows=stats)
+
+
+def _updated(previous: ServerReport, stats: Sequence[Row]) -> ServerReport | None:
+    """The `previous` report with the counters of `stats`; None if more than those may have changed. HAProxy lists the
+    servers in the same order in both replies."""
+    if stats == previous.stat_rows:
+        return previous
+    if not len(stats) == len(previous.stat_rows) == len(previous.state_rows):
+        return None
+    servers = dict(previous.servers)
+    traffic = dict(previous.traffic)
+    ids = dict(previous.ids)
+    for row, old_row, cells in zip(stats, previous.stat_rows, previous.state_rows, strict=True):
+        if row == old_row:
+            continue
+        if not row[:2] == old_row[:2] == cells[:2] or row[-1] != old_row[-1]:
+            return None
+        if row[0].startswith(_NON_NODE_BACKENDS):
+            continue
+        server, counters = _parse_server(cells, row)
+        key = (server.backend, server.name)
+        old = servers[key]
+        if old.host != server.host:  # the former server of a renamed node
+            return None
+        servers[key] = server
+        traffic[key] = counters
+        if ids[int(cells[2])] is old:
+            ids[int(cells[2])] = server
+    return replace(previous, servers=servers, traffic=traffic, ids=ids, stat_rows=stats)
+
+
+def _parse_server(cells: Row, row: Row) -> tuple[Server, ServerTraffic]:
+    """From its `cells` of `show servers state` and its `row` of `show stat`. Raises Malformed."""
+    backend, name, current, limit, total, connect_errors, response_errors, redispatches, backup, cookie = row
+    try:
+        return (
+            _server(backend, name, cells[3:], cookie, limit, current, backup),
+            _traffic(total, (connect_errors, response_errors, redispatches), current),
+        )
+    except ValueError as error:
+        raise Malformed(f"cannot parse HAProxy's report of server {backend}/{name}: {error}") from error
 
 
 def unreachable_gateways(stat: str, sharing: Sharing) -> frozenset[str]:
     """The names of the peers to which no client can be forwarded, from the reply to `show stat`."""
     down = _DOWN_GATEWAY.findall(stat) if sharing.others else ()
     return frozenset(each.name for each in sharing.others if str(gateway_number(each.name)) in down)
-
-
-def parse_server_ids(state: str, servers: Mapping[Key, Server]) -> dict[int, Server]:
-    """One of `servers` for each numeric id, from the reply to `show servers state`. Raises Malformed."""
-    known = {(server.backend, server_name(server)): server for server in servers.values()}
-    try:
-        return {
-            int(number): known[backend, name]
-            for number, backend, name in _state_rows(state, ("srv_id", "be_name", "srv_name"))
-            if (backend, name) in known
-        }
-    except ValueError as error:
-        raise Malformed(f"cannot parse HAProxy's `show servers state`: {error}") from error
 
 
 def parse_sessions(stat: str) -> int:
@@ -261,12 +312,12 @@ def _administrative(bits: int) -> ServerState:
     return ServerState.READY
 
 
-def _state_rows(reply: str, columns: Sequence[str] = _STATE_COLUMNS) -> Iterator[tuple[str, ...]]:
+def _state_rows(reply: str) -> Iterator[tuple[str, ...]]:
     version, header, *lines = [*check_reply(reply).split("\n"), "", ""]
     if version != "1":
         raise Malformed("HAProxy's `show servers state` is not of version 1")
     names = header.removeprefix("# ").split(" ")
-    pick = itemgetter(*_positions("show servers state", names, columns))
+    pick = itemgetter(*_positions("show servers state", names, _STATE_COLUMNS))
     for line in filter(None, lines):
         cells = line.split(" ")
         if len(cells) != len(names):
@@ -275,18 +326,19 @@ def _state_rows(reply: str, columns: Sequence[str] = _STATE_COLUMNS) -> Iterator
 
 
 def stat_rows(reply: str, columns: Sequence[str] = _STAT_COLUMNS) -> Iterator[tuple[str, ...]]:
-    """The given columns of `show stat` server rows. The first must be `type`, and is not returned. Raises Malformed."""
+    """The given columns of `show stat` server rows. The first must be `type`, and is not returned; at least two
+    must follow. Raises Malformed."""
     header, *lines = check_reply(reply).split("\n")
     positions = _positions("show stat", header.removeprefix("# ").split(","), columns)
-    pick = itemgetter(*positions)
+    kind = positions[0]
+    pick = itemgetter(*positions[1:])
     last = max(positions) + 1
     for line in filter(None, lines):
         cells = _csv_cells(line) if '"' in line else line.split(",", last)
         if len(cells) <= last:
             raise Malformed(f"HAProxy's `show stat` has a malformed line: {line[:200]!r}")
-        kind, *row = pick(cells)
-        if kind == _SERVER_ROW:
-            yield tuple(row)
+        if cells[kind] == _SERVER_ROW:
+            yield pick(cells)
 
 
 def _csv_cells(line: str) -> list[str]:
@@ -307,14 +359,14 @@ def _count(text: str) -> int:
     return int(text) if text else 0
 
 
-_FRONTEND_ROW = re.compile(r"^(?!exporter,)[^,\n]+,FRONTEND,.*", re.MULTILINE)
+_FRONTEND_ROW = re.compile(r"\n((?!exporter,)[^,\n]++,FRONTEND,.*)")
 """The exporter's requests are the daemon's own."""
 
 
 def count_requests(stat: str) -> int:
     """The requests of all frontends in the reply to `show stat`. Raises Malformed."""
     try:
-        columns = stat.partition("\n")[0].split(",")
+        columns = stat[: stat.find("\n")].split(",")
         return sum(_count(row.split(",")[columns.index("req_tot")]) for row in _FRONTEND_ROW.findall(stat))
     except (ValueError, IndexError) as error:
         raise Malformed(f"cannot parse HAProxy's report of its frontends: {error}") from error

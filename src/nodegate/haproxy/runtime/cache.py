@@ -57,14 +57,14 @@ class Cache:
         numeric id, and include those that have just been deleted. Raises Refused, Unavailable."""
         self._generations = self._generations.updated(pools)
         distrusted: dict[str, list[int]] = {pool: [] for pool in trust}
-        for number, server in sorted(servers.items()):
+        for number, server in servers.items():
             pool, _ = pool_and_lane(server.backend)
             if pool in trust and server.name not in trust[pool].nodes:
                 distrusted[pool].append(number)
         commands = [
             *(wire.set_cache_state(pool, *each) for pool, each in self._generations.numbers().items()),
             *(
-                wire.set_cache_trust(pool, trust[pool].chain, ids[:MAX_DISTRUSTED])
+                wire.set_cache_trust(pool, trust[pool].chain, sorted(ids)[:MAX_DISTRUSTED])
                 for pool, ids in distrusted.items()
             ),
         ]

@@ -113,6 +113,7 @@ class HaproxyDriver:
         self._lifecycle = Lifecycle(self._process, self._store, self.firewall, settings.gateway)
         self.pid: int | None = None
         self._known: Mapping[Key, Server] = {}
+        self._report: reports.ServerReport | None = None
         self._written: StaticConfig | None = None
         self._rejected: tuple[str, str, float] | None = None
         self._lock = asyncio.Lock()
@@ -170,9 +171,8 @@ class HaproxyDriver:
         self.access_log.dropped(info.pid, info.dropped_logs)
         try:
             # Parsing 10,000 servers takes 0.1 s, which must not delay probes.
-            servers, traffic = await offload(len(stat), reports.parse_servers, state, stat)
-            self._servers.ids = await offload(len(state), reports.parse_server_ids, state, servers)
-            requests = await offload(len(stat), reports.count_requests, stat)
+            report = await offload(len(stat), reports.parse_servers, state, stat, self._report)
+            requests = reports.count_requests(stat)
             maps = {
                 name: self._maps.read(name, reply)
                 for name, reply in zip(names, map_replies, strict=True)
@@ -180,7 +180,9 @@ class HaproxyDriver:
             }
         except (Malformed, Refused) as error:
             raise Unavailable(str(error)) from error
-        self._known = servers
+        self._report = report
+        self._servers.ids = report.ids
+        self._known = servers = report.servers
         self.pid = info.pid
         config_hash = "" if self.force_reload else parse_config_hash(info.description)
         self.old_workers.observe(info.pid, servers, self._access_of(config_hash))
@@ -190,7 +192,7 @@ class HaproxyDriver:
             routing=routing,
             pid=info.pid,
             uptime=info.uptime,
-            traffic=traffic,
+            traffic=report.traffic,
             requests=requests,
             connections=min(info.connections, limit),
             max_connections=limit,

@@ -170,7 +170,9 @@ class NodeHeights:
         is_same_process = process == self._process
         sent = self._sent if is_same_process else {}
         changed = {name: pool for name, pool in pools.items() if pool != sent.get(name)}
-        running = {(server.name, server.host): number for number, server in servers.items()}
+        running = (
+            {(server.name, server.host): number for number, server in servers.items()} if changed else {}
+        )
         commands = [each for name, pool in changed.items() for each in commands_for(name, pool, running)]
         newly_crowded = crowded - self._sent_crowded if is_same_process else crowded
         commands += [f"nodegate nodes {command_word(name)} {NO_REPORT}" for name in newly_crowded]

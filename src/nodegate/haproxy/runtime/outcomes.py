@@ -83,18 +83,29 @@ class OutcomeCounters:
         """The result of `read`, without the redispatches that were no errors of their nodes. Raises Unavailable."""
         async with self._lock:
             running = await read()
-            keys = {
-                (running.pid, server.backend, server.host or server.name): key
-                for key, server in running.routing.servers.items()
-            }
-            totals = {server: running.traffic[key].errors for server, key in keys.items()}
-            if any(total != self._errors.get(server, _NO_ERRORS).total for server, total in totals.items()):
+            keys = self._with_errors(running)
+            last = {server: self._errors.get(server, _NO_ERRORS).total for server in keys}
+            if any(running.traffic[key].errors != last[server] for server, key in keys.items()):
                 await self._poll()  # after the totals, so that it has every blameless redispatch in them
+                keys = self._with_errors(running)
+            totals = {server: running.traffic[key].errors for server, key in keys.items()}
             self._errors = with_totals(self._errors, totals)
-        traffic = dict(running.traffic)
-        for server, count in self._errors.items():
-            traffic[keys[server]] = replace(traffic[keys[server]], errors=count.errors)
-        return replace(running, traffic=traffic)
+        corrected = {
+            keys[server]: replace(running.traffic[keys[server]], errors=count.errors)
+            for server, count in self._errors.items()
+            if count.errors != count.total
+        }
+        if not corrected:
+            return running
+        return replace(running, traffic={**running.traffic, **corrected})
+
+    def _with_errors(self, running: Running) -> dict[ServerKey, tuple[str, str]]:
+        """The routing's keys of the servers that have errors, or had some."""
+        servers = running.routing.servers
+        keys = {key for key, traffic in running.traffic.items() if traffic.errors}
+        if names := {name for _, _, name in self._errors}:
+            keys.update(key for key, server in servers.items() if (server.host or server.name) in names)
+        return {(running.pid, key[0], servers[key].host or servers[key].name): key for key in keys}
 
     async def _poll(self) -> None:
         """Read lines `COUNT BACKEND SERVER OUTCOME SUBJECT`. An HAProxy without the command prints its help: no counts."""

@@ -49,10 +49,11 @@ class StreamReleaser:
     ) -> Mapping[str, int]:
         """Close the streams that must leave the out-of-service servers of `routing`. Returns how many long-lived streams
         they had, by node id. Raises Unavailable if HAProxy does not respond."""
+        ready = ServerState.READY
         out = {
             (server.backend, server_name(server)): server
             for server in routing.servers.values()
-            if server.state is not ServerState.READY
+            if server.state is not ready
         }
         drained = (key_of(server) for server in out.values() if server.state is ServerState.DRAIN)
         self._drained = {key: self._drained.get(key, now) for key in drained}
@@ -121,17 +122,20 @@ class StreamReleaser:
 
 def _replaced(routing: Routing, fleet_health: FleetHealth, topology: Topology) -> frozenset[Key]:
     """The servers of unresponsive nodes whose backend has another serving node, and would retry there."""
+    down = Status.DOWN
+    silent = {
+        health.node_id
+        for health in fleet_health.nodes.values()
+        if health.status is down and FailureKind.TIMEOUT in health.rules
+    }
+    if not silent:
+        return frozenset()
     serving = {server.backend for server in routing.servers.values() if server.is_up and server.weight}
     serving -= {
         backend_name(pool, name)
         for pool, traffic in topology.traffic.items()
         for name, lane in topology.lanes.get(pool, {}).items()
         if is_never_repeated(lane, traffic)
-    }
-    silent = {
-        health.node_id
-        for health in fleet_health.nodes.values()
-        if health.status is Status.DOWN and FailureKind.TIMEOUT in health.rules
     }
     return frozenset(
         key

@@ -49,29 +49,20 @@ class RuntimeSocket:
         try:
             async with asyncio.timeout(TOTAL_TIMEOUT):
                 reader, writer = await asyncio.open_unix_connection(self.path, limit=_CHUNK_BYTES)
-                # Write and read concurrently: HAProxy stops reading commands while its replies are not read.
-                sending = asyncio.create_task(self._write(writer, request, end=prompts is None))
                 try:
+                    # No waiting for the write: HAProxy stops reading commands while its replies are not read.
+                    writer.write(request)
+                    if prompts is None:
+                        writer.write_eof()
                     return await self._read(reader, prompts)
                 finally:
-                    # Close before the await, where the caller may be cancelled. `close` would wait for unsent commands.
-                    writer.transport.abort()
-                    sending.cancel()
-                    await asyncio.gather(sending, return_exceptions=True)
+                    writer.transport.abort()  # `close` would wait for unsent commands
         except TimeoutError as error:
             raise Unavailable(f"HAProxy does not respond on {self.path}") from error
         except (FileNotFoundError, ConnectionRefusedError) as error:
             raise Unavailable(f"HAProxy is not running: nothing listens on {self.path}") from error
         except OSError as error:
             raise Unavailable(f"lost HAProxy on {self.path}: {error.strerror or error}") from error
-
-    @staticmethod
-    async def _write(writer: asyncio.StreamWriter, request: bytes, *, end: bool) -> None:
-        for start in range(0, len(request), _CHUNK_BYTES):
-            writer.write(request[start : start + _CHUNK_BYTES])
-            await writer.drain()
-        if end:
-            writer.write_eof()
 
     async def _read(self, reader: asyncio.StreamReader, prompts: int | None) -> bytes:
         data = bytearray()

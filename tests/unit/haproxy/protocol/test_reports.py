@@ -1,13 +1,14 @@
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import Server, ServerState, ServerTraffic
+from nodegate.haproxy.config.frontend import health
 from nodegate.haproxy.protocol import reports
 
 INFO = "Name: HAProxy\nVersion: 2.8.25-5cf\nPid: 42\nUptime_sec: 7\nStopping: 0\ndescription: nodegate:abc: d\n\n"
@@ -36,13 +37,13 @@ BACKEND = "pool_main,BACKEND,5,4000,9,0,0,0,1,,0,,http,\n"
 
 
 def servers(state: str, stat: str) -> dict[str, Server]:
-    found, _ = reports.parse_servers(STATE_HEAD + state, STAT_HEAD + FRONTEND + stat + BACKEND)
+    found = reports.parse_servers(STATE_HEAD + state, STAT_HEAD + FRONTEND + stat + BACKEND).servers
     return {name: server for (_, name), server in found.items()}
 
 
 def test_a_server_is_put_together_from_both_reports() -> None:
-    found, traffic = reports.parse_servers(STATE_HEAD + state_row(), STAT_HEAD + stat_row(limit="5"))
-    assert found == {
+    report = reports.parse_servers(STATE_HEAD + state_row(), STAT_HEAD + stat_row(limit="5"))
+    assert report.servers == {
         ("pool_main", "n"): Server(
             backend="pool_main",
             name="n",
@@ -54,7 +55,7 @@ def test_a_server_is_put_together_from_both_reports() -> None:
             sessions=2,
         )
     }
-    assert traffic == {("pool_main", "n"): ServerTraffic(requests=30, errors=6, sessions=2)}
+    assert report.traffic == {("pool_main", "n"): ServerTraffic(requests=30, errors=6, sessions=2)}
 
 
 def test_ids_are_read_with_their_servers() -> None:
@@ -63,17 +64,65 @@ def test_ids_are_read_with_their_servers() -> None:
         state_row("b").replace(" 1 b ", " 17 b "),
         state_row("c").replace(" 1 c ", " 5 c "),
     ]
-    known, _ = reports.parse_servers(
+    report = reports.parse_servers(
         STATE_HEAD + "".join(rows),
         STAT_HEAD + stat_row("a") + stat_row("b") + stat_row("c", cookie="plain//d"),
     )
-    found = reports.parse_server_ids(STATE_HEAD + "".join(rows), known)
-    assert {number: (server.name, server.host) for number, server in found.items()} == {
+    assert {number: (server.name, server.host) for number, server in report.ids.items()} == {
         1: ("a", None),
         17: ("b", None),
         5: ("d", "c"),
     }
-    assert reports.parse_server_ids(STATE_HEAD, known) == {}
+    assert reports.parse_servers(STATE_HEAD, STAT_HEAD + stat_row("a")).ids == {}
+
+
+ROWS = (
+    ("pool_main", "a", 1, "plain"),
+    ("pool_main", "old", 2, "plain//b"),
+    ("pool_main", "new", 3, "plain//b"),
+    ("pool_main:heavy", "a", 1, "plain"),
+    (health.BACKEND, "check", 1, ""),
+)
+"""Backend, name, id and cookie. One node is in two lanes, one has been renamed, and the last server is no node."""
+
+CHANGES = st.lists(
+    st.tuples(
+        st.integers(0, len(ROWS) - 1),
+        st.sampled_from(["sessions", "sessions", "requests", "drained", "no state", "no stat", "tls"]),
+    ),
+    max_size=3,
+)
+
+
+def replies(changes: Collection[tuple[int, str]]) -> tuple[str, str]:
+    state, stat = STATE_HEAD, STAT_HEAD
+    for position, (backend, name, number, cookie) in enumerate(ROWS):
+        own = {what for where, what in changes if where == position}
+        if "no state" not in own:
+            row = state_row(name, administrative=8 * ("drained" in own))
+            state += row.replace("pool_main 1", f"{backend} {number}")
+        if "no stat" not in own:
+            traits = cookie.replace("plain", "verify") if "tls" in own else cookie
+            counters = f"{int('sessions' in own)},,{int('requests' in own)}"
+            stat += f"{backend},{name},{counters},0,0,0,2,,0,{traits},http,\n"
+    return state, stat
+
+
+@given(st.lists(CHANGES, min_size=2, max_size=8))
+@example([[], [(0, "sessions")], [(3, "sessions")], [(1, "sessions")], [(2, "requests")], [(4, "sessions")]])
+@example(
+    [[(0, "no stat")], [(3, "no stat")], [(0, "no state"), (3, "no stat")], [(0, "no state"), (1, "no stat")]]
+)
+def test_the_previous_report_never_changes_the_result(history: list[list[tuple[int, str]]]) -> None:
+    report = None
+    for changes in history:
+        report = reports.parse_servers(*replies(changes), report)
+        assert report == reports.parse_servers(*replies(changes))
+
+
+def test_a_report_without_changes_is_the_previous_one() -> None:
+    report = reports.parse_servers(*replies([]))
+    assert reports.parse_servers(*replies([]), report) is report
 
 
 @pytest.mark.parametrize(
@@ -198,7 +247,6 @@ READERS: tuple[Callable[[str], object], ...] = (
     lambda text: reports.parse_servers(STATE_HEAD + state_row(), text),
     lambda text: reports.parse_servers(STATE_HEAD + text, STAT_HEAD + stat_row()),
     lambda text: reports.parse_servers(STATE_HEAD + state_row(), STAT_HEAD + text),
-    lambda text: reports.parse_server_ids(text, {}),
 )
 
 

@@ -56,4 +56,4 @@ def test_nodegates_own_servers_are_not_nodes_for_the_planner(backend: str) -> No
         "# pxname,svname,type,scur,slim,stot,econ,eresp,wredis,bck,cookie,\n"
         f"{backend},page1,2,0,100,7,0,0,0,0,,\npool_main,n1,2,0,100,7,0,0,0,0,plain,\n"
     )
-    assert list(parse_servers(states, stat)[0]) == [("pool_main", "n1")]
+    assert list(parse_servers(states, stat).servers) == [("pool_main", "n1")]
