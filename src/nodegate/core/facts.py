@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
 
 from nodegate.common.model import (
@@ -11,6 +11,7 @@ from nodegate.common.model import (
     FleetHealth,
     Instant,
     Inventory,
+    Node,
     NodeHealth,
     Observation,
     ProviderState,
@@ -19,6 +20,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.trust import Trust
 from nodegate.common.settings import Settings
+from nodegate.core.node_index import NodeIndex, index_of
 
 _NO_ROUTING = Routing(config_hash="")
 
@@ -48,6 +50,15 @@ class ReconcileFacts:
     main: Routing = _NO_ROUTING
     affine: Set[str] = frozenset()
     granted: ProviderState = field(default_factory=ProviderState)
+
+    @property
+    def index(self) -> NodeIndex:
+        return index_of(self.inventory.nodes)
+
+    def healthy(self, nodes: Iterable[Node]) -> list[NodeHealth]:
+        """The health of those `nodes` that are up or degraded."""
+        found = (self.health.nodes.get(node.id) for node in nodes)
+        return [health for health in found if health is not None and health.status.is_healthy]
 
     def with_health(self, health_by_node: Mapping[str, NodeHealth]) -> ReconcileFacts:
         if not health_by_node:

@@ -26,9 +26,11 @@ class Status(StrEnum):
     DOWN = "down"
     UNKNOWN = "unknown"
 
-    @property
-    def is_healthy(self) -> bool:
-        return self in {Status.UP, Status.DEGRADED}
+    def __init__(self, value: str) -> None:
+        self.is_healthy = value in {
+            "up",
+            "degraded",
+        }  # no property: it is read several times per node and second
 
 
 class Standing(StrEnum):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 
 from nodegate.common.model.probing import Traffic
 
@@ -107,6 +108,7 @@ class Topology:
 BACKEND_PREFIX = "pool_"
 
 
+@lru_cache(maxsize=16_384)
 def backend_name(pool: str, lane: str = MAIN_LANE) -> str:
     """`pool_POOL` for the main lane, else `pool_POOL:LANE`. Pool names have no colon, so these cannot collide."""
     if lane == MAIN_LANE:
@@ -114,6 +116,7 @@ def backend_name(pool: str, lane: str = MAIN_LANE) -> str:
     return f"{BACKEND_PREFIX}{pool}:{lane}"
 
 
+@lru_cache(maxsize=16_384)
 def pool_and_lane(backend: str) -> tuple[str, str]:
     """The inverse of `backend_name`."""
     pool, colon, lane = backend.removeprefix(BACKEND_PREFIX).partition(":")

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from nodegate.common.model import Instant, Running, Seconds, Status
+from nodegate.common.model import Instant, Node, Running, Seconds, Status
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.core.facts import ReconcileFacts
 
@@ -50,10 +51,21 @@ class Activity:
             if requests[pool] != self.requests.get(pool, 0) or pool in unsettled:
                 until = max(until, now + AFTER_REQUEST)
             busy_until[pool] = until
-        for node in facts.inventory.nodes:
-            health = facts.health.nodes.get(node.id)
-            if health is not None and node.pool in busy_until:
-                is_changing = health.streak or health.status is Status.UNKNOWN
-                changed_at = now if is_changing else min(now, health.since)
-                busy_until[node.pool] = max(busy_until[node.pool], changed_at + AFTER_CHANGE)
+        for pool, nodes in facts.index.pools.items():
+            if pool in busy_until:
+                busy_until[pool] = max(busy_until[pool], _last_change(nodes, facts) + AFTER_CHANGE)
         return Activity(requests=requests, busy_until=busy_until, at=now)
+
+
+def _last_change(nodes: Sequence[Node], facts: ReconcileFacts) -> float:
+    """When any of the nodes last changed its status; now if one is about to."""
+    latest = -math.inf
+    unknown = Status.UNKNOWN
+    for node in nodes:
+        if (health := facts.health.nodes.get(node.id)) is None:
+            continue
+        if health.streak or health.status is unknown:
+            return facts.now
+        if health.since > latest:  # noqa: PLR1730 -- a call per node is slower
+            latest = health.since
+    return min(facts.now, latest)

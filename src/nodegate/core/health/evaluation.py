@@ -39,7 +39,6 @@ from nodegate.common.model import (
     Reading,
     Seconds,
     Status,
-    by_pool,
 )
 from nodegate.common.settings import HealthSettings
 from nodegate.core.facts import ReconcileFacts
@@ -61,7 +60,7 @@ def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
     observations = facts.observations
     health_by_node: dict[str, NodeHealth] = {}
     views: dict[str, PoolView] = {}
-    for pool, nodes in by_pool(facts.inventory.nodes).items():
+    for pool, nodes in facts.index.pools.items():
         quorum = quorum_of(pool, nodes, facts)
         context = _PoolContext(
             quorum, facts.now, facts.settings.health, facts.ages, network_of(quorum, observations)
@@ -101,8 +100,7 @@ def _evaluate_node(
         return NodeHealth(
             node_id=node_id, status=Status.UNKNOWN, since=context.now, reasons=("not probed yet",)
         )
-    chain = reported_chain(observation, old)
-    if chain is not None and context.quorum.chain.pending:
+    if context.quorum.chain.pending and (chain := reported_chain(observation, old)) is not None:
         return _while_electing(node_id, chain, old, context)
     first = _is_first(old, observation, context.quorum)
     if old is not None and old.observed_at is not None and observation.at <= old.observed_at and not first:
@@ -296,9 +294,11 @@ def _reasons(
 
 def _expire(health: NodeHealth, context: _PoolContext) -> NodeHealth:
     """Change the status to unknown if the observation is too old, keeping the last known values."""
-    if health.status is Status.UNKNOWN or health.observed_at is None:
-        return health
     limit: float = context.ages.get(health.node_id, context.settings.max_age)
+    if health.observed_at is None or context.now - health.observed_at <= limit:
+        return health
+    if health.status is Status.UNKNOWN:
+        return health
     if health.status is Status.DOWN:
         limit *= DOWN_MAX_AGE_FACTOR
     if context.now - health.observed_at <= limit:

@@ -6,7 +6,7 @@ overlays the probe-based status, which is still tracked and applies again as soo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -38,7 +38,7 @@ def with_memory_rules(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -
     changed = {}
     fleet_health = facts.health
     now = facts.now
-    for node in facts.inventory.nodes:
+    for node in _concerned_nodes(facts):
         health = fleet_health.nodes.get(node.id) or NodeHealth(
             node_id=node.id, status=Status.UNKNOWN, since=now
         )
@@ -53,6 +53,16 @@ def with_memory_rules(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -
         if any(memory := tuple(state for _, state in results)):
             changed[node.id] = replace(changed.get(node.id, health), memory=memory)
     return facts.with_health(changed)
+
+
+def _concerned_nodes(facts: ReconcileFacts) -> Sequence[Node]:
+    """The nodes for which any rule may return something."""
+    if not all(rule in _CONCERNED for rule in RULES):
+        return facts.inventory.nodes
+    names = {name for rule in RULES for name in _CONCERNED[rule](facts)}
+    if not names:
+        return ()
+    return [node for node in facts.inventory.nodes if node.id in names]
 
 
 def _with_findings(
@@ -97,5 +107,15 @@ def _wrong_data(seen: Seen, memory: Memory) -> tuple[Finding | None, Memory]:
     return degraded(check, text), memory
 
 
-RULES: tuple[Callable[[Seen, Memory], tuple[Finding | None, Memory]], ...] = (_registry_check, _wrong_data)
+Rule = Callable[[Seen, Memory], tuple[Finding | None, Memory]]
+
+RULES: tuple[Rule, ...] = (_registry_check, _wrong_data)
 """Each returns its finding (`down(RULE, TEXT)`, `degraded(RULE, TEXT)` or None) and its new state."""
+
+_CONCERNED: Mapping[Rule, Callable[[ReconcileFacts], Iterable[str]]] = {
+    _registry_check: lambda facts: (node.id for node in facts.index.failing),
+    _wrong_data: lambda facts: (
+        name for view in facts.health.pools.values() for name in view.consensus.mismatches
+    ),
+}
+"""The ids of the nodes outside which a rule has neither findings nor state. A rule without an entry gets every node."""

@@ -18,12 +18,10 @@ from dataclasses import dataclass, replace
 from nodegate.common.model import (
     Criteria,
     Instant,
-    Intent,
     Node,
     PoolView,
     Seconds,
 )
-from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import PoolChain, chain_of
 from nodegate.core.health.electors import Electors, electors_of
@@ -131,16 +129,14 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     view = before.pools.get(pool)
     if view is None or view.chain not in {None, chain.name}:  # the heights of another chain mean nothing
         view = PoolView(pool=pool)
-    serving = [node.id for node in nodes if node.intent is Intent.SERVE and not node.transactions_only]
-    probed = {name: observations.get(name) for name in serving if ages.get(name) != math.inf}
+    serving = facts.index.readers[pool]
+    probed = [name for name in serving if ages.get(name) != math.inf] if ages else serving
     # Once the pool's height is known, new nodes must not unsettle it.
-    unprobed = [name for name, each in probed.items() if each is None and view.height is None]
-    oldest = facts.now - facts.settings.health.max_age
-    recent = [each for each in probed.values() if each is not None and each.at >= oldest]
-    samples = [one for each in recent if (one := sample_of(each, before.nodes.get(each.node_id))) is not None]
+    unprobed = [name for name in probed if name not in observations] if view.height is None else []
+    samples = _recent_samples(probed, facts)
     quorum = Quorum(
         criteria=criteria,
-        view=replace(view, chain=chain.name, trust=Trust.of(nodes)),
+        view=replace(view, chain=chain.name, trust=facts.index.trust[pool]),
         votes={},
         min_advances=MIN_TIMED_ADVANCES + 2 * spread,
         chain=chain,
@@ -165,6 +161,16 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     )
 
 
+def _recent_samples(node_ids: Sequence[str], facts: ReconcileFacts) -> list[Sample]:
+    oldest = facts.now - facts.settings.health.max_age
+    before = facts.health.nodes
+    return [
+        sample
+        for each in map(facts.observations.get, node_ids)
+        if each is not None and each.at >= oldest and (sample := sample_of(each, before.get(each.node_id)))
+    ]
+
+
 def _max_trusted_stall(quorum: Quorum) -> Seconds:
     """How long the trusted nodes may stall before the owners take over. A rough block time suffices for that."""
     return replace(quorum, min_advances=MIN_TIMED_ADVANCES).stall_limit(STALL_STEPS) or Seconds(
@@ -185,8 +191,10 @@ def _with_backups_advanced(
 ) -> Mapping[str, Sample]:
     """The old vote of a provider on standby would hold the pool's height back, and side with a lagging node. Instead it
     supports the best of the operator's other nodes, as far as the block time explains that node's lead."""
+    if not facts.index.backups or view.step is None:
+        return votes
     backups = {node.id for node in nodes if node.tier > 1 and node.is_provider} & votes.keys()
-    if not backups or view.step is None:
+    if not backups:
         return votes
     others = [votes[node.id] for node in nodes if node.id in votes and not node.is_third_party]
     best = max(others, key=lambda vote: vote.height, default=None)
@@ -265,6 +273,7 @@ def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Qu
         return quorum
     heights = sorted(vote.height for vote in votes.values())
     times = [vote.at for vote in votes.values()]
+    oldest = min(times)
     tips = sorted(vote.tip for vote in votes.values() if vote.tip is not None)
     informed_majority = (len(tips) + missing) // 2 + 1
     height = heights[count - majority]
@@ -284,7 +293,7 @@ def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Qu
         view=_advance(view, height, max(times), catching_up=2 * far_behind > count),
         ceiling=ceiling,
         informed=len(tips),
-        oldest=min(vote.at for vote in votes.values()),
+        oldest=oldest,
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from nodegate.common.addresses import host_port
@@ -77,8 +77,10 @@ def _map_change(name: str, entries: Mapping[str, str], old: Mapping[str, str] | 
     return Change(kind=ChangeKind.SET_MAP, why=why, map_name=name, entries=entries)
 
 
-def applied(running: Routing, changes: Iterable[Change]) -> Routing:
+def applied(running: Routing, changes: Sequence[Change]) -> Routing:
     """The routing if HAProxy accepts all `changes`. The configuration file is written from it."""
+    if not changes:
+        return running
     config_hash = running.config_hash
     servers = dict(running.servers)
     maps = dict(running.maps)

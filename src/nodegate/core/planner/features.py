@@ -131,7 +131,7 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
     heights = {pool: Heights(head=head) for pool, head in heads.items()}
     known = {pool for pool, own in lanes.items() if pool in heads and HISTORY_FEATURES.keys() & own.keys()}
     members = by_pool(
-        node for node in facts.inventory.nodes if node.pool in known and _is_meant_to_serve(node)
+        node for pool in known for node in facts.index.pools.get(pool, ()) if _is_meant_to_serve(node)
     )
     for pool, pool_nodes in members.items():
         past = {lane: _retention(pool_nodes, lane, heads[pool], facts, outcome) for lane in HISTORY_FEATURES}
@@ -234,12 +234,13 @@ def _unindexed_height(feature: str, observation: Observation | None) -> int:
 
 def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[str]]:
     """The ids of the eligible nodes of each lane that not all nodes may serve, by the lane's backend."""
-    pools = by_pool(facts.inventory.nodes)
+    pools = facts.index.pools
+    limited = {node.pool for node in facts.index.providers if node.provider and node.provider.methods}
     eligible = {}
     for pool, own in lanes.items():
         nodes = pools.get(pool, ())
         trust = facts.trust_of(pool)
-        is_limited = any(node.provider is not None and node.provider.methods for node in nodes)
+        is_limited = pool in limited
         for lane, config in own.items():
             feature = config.feature
             backend = backend_name(pool, lane)

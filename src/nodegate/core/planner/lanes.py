@@ -7,6 +7,7 @@ from collections.abc import Mapping, Set
 from dataclasses import replace
 
 from nodegate.common.addresses import url_host_port
+from nodegate.common.memo import memoised
 from nodegate.common.model import ChangeKind, Node, Plan, Reading, Routing, Server, ServerState
 from nodegate.common.model.lanes import (
     BACKEND_PREFIX,
@@ -23,11 +24,20 @@ from nodegate.core.planner.plan import Key, server_attributes
 
 
 def main_lane(running: Routing) -> Routing:
-    others = set(filter(_is_other_lane, {backend for backend, _ in running.servers}))
+    main, others = _by_lane(running.servers)
     if not others:
         return running
-    servers = {key: server for key, server in running.servers.items() if key[0] not in others}
-    return replace(running, servers=servers)
+    return replace(running, servers=main)
+
+
+@memoised
+def _by_lane(servers: Mapping[Key, Server]) -> tuple[Mapping[Key, Server], Mapping[Key, Server]]:
+    """The servers of the main lanes, and those of all others."""
+    lanes = set(filter(_is_other_lane, {backend for backend, _ in servers}))
+    if not lanes:
+        return servers, {}
+    main = {key: server for key, server in servers.items() if key[0] not in lanes}
+    return main, {key: server for key, server in servers.items() if key[0] in lanes}
 
 
 POW_LANE = "pow"
@@ -45,7 +55,7 @@ def with_lanes(plan: Plan, facts: ReconcileFacts, lanes: Lanes, eligible: Mappin
     `eligible` has the ids of the nodes allowed in a lane, by backend; lanes not listed take any node.
     If only backup-tier nodes support a lane, they serve it.
     """
-    have = {key: server for key, server in facts.running.servers.items() if _is_other_lane(key[0])}
+    have = _by_lane(facts.running.servers)[1]
     if not have and not any(lanes.values()):
         return plan
     outcome = applied(facts.main, plan.changes)
@@ -70,7 +80,7 @@ def _with_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
     """Restore the weights of the nodes that take only transactions, which is 0 in the main lane."""
     servers = {
         key: replace(server, weight=node.weight)
-        for node in facts.inventory.nodes
+        for node in facts.index.providers
         if node.transactions_only
         and (server := outcome.servers.get(key := (backend_name(node.pool), node.id)))
     }

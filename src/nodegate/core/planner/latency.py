@@ -7,10 +7,10 @@ calls. Only pools with sticky sessions need this: least-connections balancing av
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from statistics import median_low
 
-from nodegate.common.model import Instant, Intent, Node, NodeHealth, Seconds, Server
+from nodegate.common.model import Instant, Node, NodeHealth, Seconds, Server
 from nodegate.common.model.lanes import UPGRADE_LANE
 from nodegate.common.model.latency import ClientVotes
 from nodegate.core.facts import ReconcileFacts
@@ -55,6 +55,11 @@ class Slowness:
     changed_at: Instant | None = None
     hold: Seconds = MIN_HOLD
     pending_since: Instant | None = None
+    fastest: Seconds | None = field(init=False)
+    """The lowest latency of the `probes`."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "fastest", min(self.latencies, default=None))
 
     @property
     def latencies(self) -> list[Seconds]:
@@ -67,15 +72,15 @@ def update_slowness(
     """The new states, by node id, of the serving nodes in sticky pools. Nodes are compared within their tier."""
     if not facts.affine:
         return {}
-    tiers: dict[tuple[str, int], list[Node]] = {}
     states: dict[str, Slowness] = {}
-    for node in facts.inventory.nodes:
-        health = facts.health.nodes.get(node.id)
-        if node.pool in facts.affine and node.intent is Intent.SERVE and health and health.status.is_healthy:
-            tiers.setdefault((node.pool, node.tier), []).append(node)
-            states[node.id] = _with_probe(before.get(node.id) or Slowness(), health)
-    for nodes in tiers.values():
-        states |= _update_tier(nodes, states, facts, votes)
+    for (pool, _), nodes in facts.index.tiers.items():
+        if pool in facts.affine:
+            tier = {
+                health.node_id: _with_probe(before.get(health.node_id) or Slowness(), health)
+                for health in facts.healthy(nodes)
+            }
+            states |= tier
+            states |= _update_tier(nodes, tier, facts, votes)
     return states
 
 
@@ -84,16 +89,11 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
     slow = {name: state.reason for name, state in states.items() if state.reason}
     if not slow:
         return facts
-    nodes = [node for node in facts.inventory.nodes if node.id in states]
-    health_by_node = facts.health.nodes
-    covered = {
-        (node.pool, node.tier)
-        for node in nodes
-        if node.id not in slow and takes_clients(node.id, node.pool, facts)
-    }
-    healths = [
-        health_by_node[node.id] for node in nodes if node.id in slow and (node.pool, node.tier) in covered
-    ]
+    healths: list[NodeHealth] = []
+    for (pool, _), nodes in facts.index.tiers.items():
+        others = (node.id for node in nodes if node.id in states and node.id not in slow)
+        if any(takes_clients(name, pool, facts) for name in others):
+            healths += (facts.health.nodes[node.id] for node in nodes if node.id in slow)
     return facts.with_health(
         {
             each.node_id: replace(each, reserve=True, reasons=(*each.reasons, slow[each.node_id]))
@@ -116,7 +116,8 @@ def _update_tier(
     facts: ReconcileFacts,
     votes: Mapping[str, ClientVotes],
 ) -> dict[str, Slowness]:
-    best = {node.id: min(states[node.id].latencies) for node in nodes if states[node.id].probes}
+    """The states that change. `states` are those of the healthy ones among the tier's `nodes`."""
+    best = {name: state.fastest for name, state in states.items() if state.fastest is not None}
     if not best:
         return {}
     # The median, so that at most half of the nodes are slow by probes.
@@ -126,26 +127,26 @@ def _update_tier(
         voters = trust.deciding(best, float) | trust.delegates(best, float)
         usual = max(usual, median_low((voters or best).values()))
     limit = SLOW_FACTOR * usual + SLOW_MARGIN
-    total = ClientVotes.sum_of(votes[node.id] for node in nodes if node.id in votes)
-    reasons = {
-        node.id: _slow_probes(states[node.id], usual, limit) or _slow_traffic(votes.get(node.id), total)
-        for node in nodes
-    }
-    suspects = [node for node in nodes if reasons[node.id] or states[node.id].reason]
-    if not suspects:
-        return _without_pending(states, reasons)
+    voted = votes.keys() & states.keys()
+    total = ClientVotes.sum_of(votes[name] for name in voted)
+    reasons = {name: reason for name in voted if (reason := _slow_traffic(votes[name], total))}
+    reasons |= {name: _slow_probes(latency, usual) for name, latency in best.items() if latency > limit}
+    names = reasons.keys() | {name for name, state in states.items() if state.reason}
+    if not names:
+        return _without_pending(states)
+    suspects = [node for node in nodes if node.id in names]
     peers = [
         node
         for node in nodes
-        if not (reasons[node.id] or states[node.id].reason) and takes_clients(node.id, node.pool, facts)
+        if node.id in states and node.id not in names and takes_clients(node.id, node.pool, facts)
     ]
     if not trust.confirms([node.id for node in peers]):
         peers = []
     load = _load(peers, facts.running.servers.values())
     has_room = (
-        2 * len(suspects) <= len(nodes) and load <= MAX_LOAD_TO_TAKE and not any(map(_is_metered, peers))
+        2 * len(suspects) <= len(states) and load <= MAX_LOAD_TO_TAKE and not any(map(_is_metered, peers))
     )
-    updated = _without_pending(states, reasons)
+    updated = _without_pending(states)
     for node in suspects:
         state = states[node.id]
         if state.reason:
@@ -157,20 +158,21 @@ def _update_tier(
     return updated
 
 
-def _without_pending(states: Mapping[str, Slowness], names: Iterable[str]) -> dict[str, Slowness]:
+def _without_pending(states: Mapping[str, Slowness]) -> dict[str, Slowness]:
     """Only those that change: copying thousands of states is slow."""
-    pending = (name for name in names if states[name].pending_since is not None)
-    return {name: replace(states[name], pending_since=None) for name in pending}
+    return {
+        name: replace(state, pending_since=None)
+        for name, state in states.items()
+        if state.pending_since is not None
+    }
 
 
-def _slow_probes(state: Slowness, usual: float, limit: float) -> str:
-    if (latency := min(state.latencies, default=0)) <= limit:
-        return ""
+def _slow_probes(latency: float, usual: float) -> str:
     return f"deprioritised: slow, {latency * 1000:,.0f} ms for a probe where the pool takes {usual * 1000:,.0f} ms"
 
 
-def _slow_traffic(own: ClientVotes | None, total: ClientVotes) -> str:
-    if own is None or own.clients < MIN_CLIENTS or own.slow < SLOW_SHARE * own.clients:
+def _slow_traffic(own: ClientVotes, total: ClientVotes) -> str:
+    if own.clients < MIN_CLIENTS or own.slow < SLOW_SHARE * own.clients:
         return ""
     others = total.clients - own.clients
     if not others or total.slow - own.slow > PEER_SHARE * others:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping, Set
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from operator import attrgetter
@@ -12,7 +11,6 @@ from urllib.parse import urlsplit
 from nodegate.common.addresses import is_address, url_port
 from nodegate.common.model import (
     Intent,
-    Inventory,
     Node,
     NodeHealth,
     Routing,
@@ -60,10 +58,6 @@ def pool_of(backend: str) -> str:
     return backend.removeprefix(BACKEND_PREFIX)
 
 
-def by_server(inventory: Inventory) -> dict[Key, Node]:
-    return {(backend_name(node.pool), node.id): node for node in inventory.nodes}
-
-
 @lru_cache(maxsize=65_536)
 def endpoint(url: str) -> Endpoint:
     """The endpoint of a node's URL. Raises ValueError for what `settings.checked_url` refuses."""
@@ -82,11 +76,28 @@ class _Pool:
     policy_maxconn: int | None
     divisor: int
     hosts: Hosts
+    inputs: tuple[object, ...]
+    """The values above on which a server that needs no change depends."""
 
 
-def desired_routing(facts: ReconcileFacts, topology: Topology, rewritten: Set[str] = frozenset()) -> Routing:
+_routing_attributes = attrgetter(
+    "status", "failures", "standing", "address", "reserve", "ramp", "rests_until"
+)
+"""All that a node's server takes from its health. The rest changes with every probe."""
+
+Settled = dict[Key, tuple[object, ...]]
+"""By server, the inputs with which it was last found to need no change. This only saves time."""
+
+
+def desired_routing(
+    facts: ReconcileFacts,
+    topology: Topology,
+    rewritten: Set[str] = frozenset(),
+    settled: Settled | None = None,
+) -> Routing:
     """The desired routing of the main lanes, before safety checks. The lower of the policy's and the node's
-    concurrency limit applies. `rewritten` are the ids of the nodes whose requests are rewritten.
+    concurrency limit applies. `rewritten` are the ids of the nodes whose requests are rewritten. `settled`
+    is updated for the next call.
 
     | node                    | server exists                               | no server    |
     |-------------------------|---------------------------------------------|--------------|
@@ -107,32 +118,29 @@ def desired_routing(facts: ReconcileFacts, topology: Topology, rewritten: Set[st
     probes verified, not what the name resolves to elsewhere.
     """
     present = facts.main.servers
-    settings = facts.settings
-    pools: dict[str, _Pool] = {}
-    wanted: dict[Key, Server] = {}
-    nodes = by_server(facts.inventory)
-    former = _of_renamed_pools(present, nodes)
-    sizes = Counter(node.pool for node in nodes.values() if node.pool in facts.affine)
+    nodes = facts.index.by_server
+    strays = [key for key in present if key not in nodes]
+    former = _of_renamed_pools(present, strays, nodes)
     hosts = Hosts(topology.named, facts.running.servers, rewritten)
+    pools = {name: _pool(name, facts, topology, hosts) for name in facts.index.pools}
+    settled = {} if settled is None else settled
+    wanted: dict[Key, Server] = {}
     for key, node in nodes.items():
-        pool = pools.get(node.pool)
-        if pool is None:
-            pool = pools[node.pool] = _Pool(
-                key[0],
-                settings.pool(node.pool),
-                settings.health.fall,
-                _policy_maxconn(topology, node.pool),
-                divisor=weight_divisor(sizes[node.pool]),
-                hosts=hosts,
-            )
-        current = present.get(key)
-        known = current or former.get(key)
-        server = _server(node, facts.health.nodes.get(node.id), current, pool, known)
+        pool = pools[node.pool]
+        health = facts.health.nodes.get(node.id)
+        server = current = present.get(key)
+        inputs = (node, health and _routing_attributes(health), current, pool.inputs, node.id in rewritten)
+        if current is None or settled.get(key) != inputs:
+            server = _server(node, health, current, pool, current or former.get(key))
+            if server is current:
+                settled[key] = inputs
         if server is not None:
             wanted[key] = server
-    for key, current in present.items():
-        if key in nodes:
-            continue
+    if len(settled) > len(nodes):
+        for key in settled.keys() - nodes.keys():
+            del settled[key]
+    for key in strays:
+        current = present[key]
         # The planner does not manage HAProxy's other backends (the no-pool responses, the exporter).
         kept = _retire(current) if key[0].startswith(BACKEND_PREFIX) else current
         if kept is not None:
@@ -140,18 +148,31 @@ def desired_routing(facts: ReconcileFacts, topology: Topology, rewritten: Set[st
     return Routing(config_hash=topology.config_hash, servers=wanted, maps=topology.maps)
 
 
+def _pool(name: str, facts: ReconcileFacts, topology: Topology, hosts: Hosts) -> _Pool:
+    settings = facts.settings.pool(name)
+    fall = facts.settings.health.fall
+    maxconn = _policy_maxconn(topology, name)
+    divisor = weight_divisor(len(facts.index.pools[name])) if name in facts.affine else 1
+    inputs = (settings, fall, maxconn, divisor, name in hosts.pools)
+    return _Pool(backend_name(name), settings, fall, maxconn, divisor, hosts, inputs)
+
+
 def _policy_maxconn(topology: Topology, pool: str) -> int | None:
     lane = topology.lanes.get(pool, {}).get(MAIN_LANE)
     return lane.concurrency if lane is not None else None
 
 
-def _of_renamed_pools(present: Mapping[Key, Server], nodes: Mapping[Key, Node]) -> dict[Key, Server]:
+def _of_renamed_pools(
+    present: Mapping[Key, Server], strays: Sequence[Key], nodes: Mapping[Key, Node]
+) -> dict[Key, Server]:
     """The servers of pools that have no nodes left, moved to their nodes' new pools. Only servers with an unchanged
-    endpoint qualify: the state of a different endpoint proves nothing."""
+    endpoint qualify: the state of a different endpoint proves nothing. `strays` are the servers without a node."""
+    if not strays:
+        return {}
     backends = {backend for backend, _ in nodes}
     orphans = {
-        name: current
-        for (backend, name), current in present.items()
+        name: present[backend, name]
+        for backend, name in strays
         if backend not in backends and backend.startswith(BACKEND_PREFIX)
     }
     moved: dict[Key, Server] = {}

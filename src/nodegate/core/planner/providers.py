@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 
 from nodegate.common.addresses import url_path
 from nodegate.common.errors import Malformed
+from nodegate.common.memo import memoised
 from nodegate.common.model import Change, ChangeKind, Node, Ownership, Plan, Server, Traffic
 from nodegate.common.model.lanes import Topology, backend_name
 from nodegate.common.model.runtime_maps import (
@@ -37,9 +38,16 @@ def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]
     server with a reason."""
     settings = facts.settings
     default_paths = {pool: _default_path(pool, settings, each) for pool, each in topology.traffic.items()}
+    return _rewritten_nodes(facts.inventory.nodes, default_paths, topology.service_pools, settings)
+
+
+@memoised
+def _rewritten_nodes(
+    nodes: Sequence[Node], default_paths: Mapping[str, str], service_pools: Set[str], settings: Settings
+) -> frozenset[str]:
     names = set()
-    for node in facts.inventory.nodes:
-        default_path = None if node.pool in topology.service_pools else default_paths.get(node.pool, "")
+    for node in nodes:
+        default_path = None if node.pool in service_pools else default_paths.get(node.pool, "")
         if _is_rewritten(node, default_path) and _is_verifiable(node, settings):
             names.add(node.id)
     return frozenset(names)
@@ -98,7 +106,8 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
     }
     for each in entries.values():
         wanted |= each
-    wanted |= method_entries(facts.inventory.nodes, topology.lanes, outcome)
+    if facts.index.providers:
+        wanted |= method_entries(facts.inventory.nodes, topology.lanes, outcome)
     if wanted == known:
         return plan
     change = Change(
@@ -121,8 +130,8 @@ def with_key_errors(facts: ReconcileFacts) -> ReconcileFacts:
     """Add a reason for each node whose key has become unreadable, and which still uses the last one."""
     updated = {
         node.id: replace(health, reasons=(*health.reasons, f"its last key stays in use: {node.secret.fault}"))
-        for node in facts.inventory.nodes
-        if node.secret.fault and node.secret.value and (health := facts.health.nodes.get(node.id)) is not None
+        for node in facts.index.with_key_faults
+        if node.secret.value and (health := facts.health.nodes.get(node.id)) is not None
     }
     return facts.with_health(updated)
 

@@ -9,10 +9,10 @@ The same weight keeps calls from a node whose data is in doubt, with or without 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
 
-from nodegate.common.model import Intent, NodeHealth, PoolView, Seconds, Server
+from nodegate.common.model import NodeHealth, PoolView, Seconds, Server
 from nodegate.common.model.lanes import backend_name
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import RESERVE_WEIGHT
@@ -29,22 +29,17 @@ def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
     """
     if not facts.affine:
         return facts
-    serving: dict[tuple[str, int], list[NodeHealth]] = {}
-    fleet_health = facts.health
-    for node in facts.inventory.nodes:
-        health = fleet_health.nodes.get(node.id)
-        if node.pool not in facts.affine or node.intent is not Intent.SERVE or health is None:
-            continue
-        if health.status.is_healthy:
-            serving.setdefault((node.pool, node.tier), []).append(health)
     deprioritised: dict[str, NodeHealth] = {}
-    for (pool, _), healths in serving.items():
-        view = fleet_health.pools.get(pool) or PoolView(pool=pool)
-        servers = {
-            health.node_id: facts.main.servers.get((backend_name(pool), health.node_id)) for health in healths
-        }
-        reasons = {**_late(healths, view, servers), **_failing(healths)}
-        if any(server and server.is_up for name, server in servers.items() if name not in reasons):
+    for (pool, _), nodes in facts.index.tiers.items():
+        if pool not in facts.affine:
+            continue
+        healths = facts.healthy(nodes)
+        view = facts.health.pools.get(pool) or PoolView(pool=pool)
+        reasons = {**_late(healths, view, facts), **_failing(healths)}
+        if not reasons:
+            continue
+        others = (_server_of(each.node_id, pool, facts) for each in healths if each.node_id not in reasons)
+        if any(server and server.is_up for server in others):
             deprioritised |= {
                 health.node_id: replace(health, reserve=True, reasons=(*health.reasons, reason))
                 for health in healths
@@ -61,13 +56,9 @@ def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
     }
     if not outvoted:
         return facts
-    tiers: dict[tuple[str, int], list[NodeHealth]] = {}
-    for node in facts.inventory.nodes:
-        health = facts.health.nodes.get(node.id)
-        if node.intent is Intent.SERVE and health is not None and health.status.is_healthy:
-            tiers.setdefault((node.pool, node.tier), []).append(health)
     deprioritised: dict[str, NodeHealth] = {}
-    for (pool, _), healths in tiers.items():
+    for (pool, _), nodes in facts.index.tiers.items():
+        healths = facts.healthy(nodes)
         trust = facts.trust_of(pool)
         voters = [each.node_id for each in healths if trust.has_vote(each.node_id)]
         # One trusted node outvotes any number of third parties, but cannot carry their load.
@@ -86,9 +77,13 @@ def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
 
 def takes_clients(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
     health = facts.health.nodes[node_id]
-    server = facts.main.servers.get((backend_name(pool), node_id))
+    server = _server_of(node_id, pool, facts)
     has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
     return has_weight and not health.reserve and health.rests_until is None
+
+
+def _server_of(node_id: str, pool: str, facts: ReconcileFacts) -> Server | None:
+    return facts.main.servers.get((backend_name(pool), node_id))
 
 
 def seconds_behind(health: NodeHealth, view: PoolView) -> float:
@@ -101,13 +96,12 @@ def seconds_behind(health: NodeHealth, view: PoolView) -> float:
     return health.observed_at - view.height_at + (missing - 1) * (view.step or 0.0)
 
 
-def _late(
-    healths: Iterable[NodeHealth], view: PoolView, servers: Mapping[str, Server | None]
-) -> dict[str, str]:
+def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) -> dict[str, str]:
     late = {}
     for health in healths:
-        behind = seconds_behind(health, view)
-        server = servers[health.node_id]
+        if health.height == view.height or (behind := seconds_behind(health, view)) <= 0:
+            continue
+        server = _server_of(health.node_id, view.pool, facts)
         has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
         tolerance = max(MAX_BLOCK_DELAY, view.step or 0.0) if has_weight else 0.0
         if behind > tolerance:

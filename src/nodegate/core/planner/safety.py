@@ -32,7 +32,7 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.settings import SafetySettings
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.plan import Key, by_server, pool_of
+from nodegate.core.planner.plan import Key, pool_of
 
 PANIC = "panic threshold"
 LAST_READY = "last ready server"
@@ -66,7 +66,7 @@ def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
         _key(change): change.server.state for change in changes if _sets_state(change) and change.server
     }
     after = _Outcome(running=running, health=facts.health.nodes, pools=facts.health.pools, states=states)
-    kept = _kept_on_health(by_server(inventory), after, settings)
+    kept = _kept_on_health(facts.index.by_server, after, settings)
     allowed: list[Change] = []
     withheld: list[Withheld] = []
     on_missing = _on_missing_nodes(inventory, facts.now, settings)
@@ -146,6 +146,8 @@ class _Outcome:
     def emptied(self) -> frozenset[str]:
         """Backends left without a ready server. Servers still to be added do not count: HAProxy may refuse them."""
         touched = {backend for backend, _ in self.states}
+        if not touched:
+            return frozenset()
         ready = {
             key[0] for key, server in self.running.items() if self.state(key, server) is ServerState.READY
         }
@@ -167,6 +169,10 @@ def _kept_on_health(
     nodes: Mapping[Key, Node], after: _Outcome, settings: SafetySettings
 ) -> dict[Key, _Objection]:
     """The servers that must serve although their nodes are down, with the reason."""
+    ready = ServerState.READY
+    if not after.states and all(server.state is ready for server in after.running.values()):
+        return {}
+    on_standby = {Standing.STANDBY, Standing.WAITS}
     primaries: defaultdict[str, _Tally] = defaultdict(_Tally)
     backups: defaultdict[str, _Tally] = defaultdict(_Tally)
     for key, node in nodes.items():
@@ -174,14 +180,14 @@ def _kept_on_health(
         if server is None or node.intent is not Intent.SERVE or 0 in (server.weight, node.weight):
             continue
         health = after.health.get(key[1])
-        if health and (health.standing in {Standing.STANDBY, Standing.WAITS} or health.rests_until):
+        if health and (health.standing in on_standby or health.rests_until):
             continue  # it does not carry a share of the pool's requests
         if health and _is_discredited(node, health):
             continue
         tallies = backups if server.backup else primaries
         tally = tallies[key[0]]
         tally.total += 1
-        if after.state(key, server) is ServerState.READY:
+        if after.state(key, server) is ready:
             tally.stay += 1
             tally.responding += server.is_up
         elif _may_be_kept(health) and not _may_be_on_another_chain(

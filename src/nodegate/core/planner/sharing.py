@@ -9,9 +9,10 @@ distributed randomly between pools.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
+from nodegate.common.memo import memoised
 from nodegate.common.model import FleetHealth, Intent, Inventory, Node, Status
 from nodegate.common.routes import PlacedRoute, Route, RouteActions, Target, Variant, by_node, shares, weights
 
@@ -58,18 +59,26 @@ def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> Share
         return SharedRoutes(inventory=inventory, routes=None)
     if not inventory.routes:
         return SharedRoutes(inventory=inventory, routes=())
-    nodes = {node.id: node for node in inventory.nodes}
-    out = {name for name, node in nodes.items() if node.intent is not Intent.SERVE}
-    out |= {name for name, health in fleet_health.nodes.items() if health.status is Status.DOWN}
+    down = {name for name, health in fleet_health.nodes.items() if health.status is Status.DOWN}
+    nodes, routes = _assign(inventory.nodes, inventory.routes, down)
+    return SharedRoutes(inventory=replace(inventory, nodes=nodes), routes=routes)
+
+
+@memoised
+def _assign(
+    declared: Sequence[Node], unsorted: Sequence[Route], down: Set[str]
+) -> tuple[tuple[Node, ...], tuple[PlacedRoute, ...]]:
+    nodes = {node.id: node for node in declared}
+    out = {name for name, node in nodes.items() if node.intent is not Intent.SERVE} | down
     pools = _Pools(nodes=nodes)
-    for node in inventory.nodes:
+    for node in declared:
         pools.own.setdefault(node.pool, set()).add(node.id)
-    routes = sorted(inventory.routes, key=lambda route: (route.host, route.path))
+    routes = sorted(unsorted, key=lambda route: (route.host, route.path))
     groups = [_groups(route, nodes, out) for route in routes]
     for group in (group for each in groups for group in each):
         group.pool = _pool_for(group, pools)
     weighed = []
-    for node in inventory.nodes:
+    for node in declared:
         weight = pools.weights.get(node.pool, {}).get(node.id, node.weight)
         weighed.append(node if weight == node.weight else replace(node, weight=weight))
     guests = [
@@ -78,10 +87,8 @@ def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> Share
         if pool not in pools.own
         for name, weight in each.items()
     ]
-    return SharedRoutes(
-        inventory=replace(inventory, nodes=(*weighed, *guests)),
-        routes=tuple(_place_route(route, each) for route, each in zip(routes, groups, strict=True) if each),
-    )
+    placed = tuple(_place_route(route, each) for route, each in zip(routes, groups, strict=True) if each)
+    return (*weighed, *guests), placed
 
 
 def _groups(route: Route, nodes: Mapping[str, Node], out: Set[str]) -> list[_Group]:

@@ -11,7 +11,7 @@ from nodegate.core.planner.diff import diff
 from nodegate.core.planner.features import eligible_nodes, with_issuers
 from nodegate.core.planner.lanes import with_lanes
 from nodegate.core.planner.latency import Slowness, with_slow_nodes
-from nodegate.core.planner.plan import desired_routing
+from nodegate.core.planner.plan import Settled, desired_routing
 from nodegate.core.planner.providers import rewritten_nodes, with_key_errors, with_upstreams
 from nodegate.core.planner.quotas import with_cooldowns
 from nodegate.core.planner.reserve import with_outvoted_nodes, with_reserve
@@ -33,10 +33,10 @@ def assign_roles(
     return with_tiers(facts, crowded)
 
 
-def plan_changes(facts: ReconcileFacts, topology: Topology) -> Plan:
+def plan_changes(facts: ReconcileFacts, topology: Topology, settled: Settled | None = None) -> Plan:
     """Plan the changes that bring HAProxy to `topology` with the right servers. Health, intents and safety checks count
-    each node once, in the main lane; the other lanes mirror it."""
-    wanted = desired_routing(facts, topology, rewritten_nodes(facts, topology))
+    each node once, in the main lane; the other lanes mirror it. `settled` is as for `desired_routing`."""
+    wanted = desired_routing(facts, topology, rewritten_nodes(facts, topology), settled)
     wanted = with_probation_cap(wanted, facts)
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     plan = withhold_unsafe(diff(facts.main, wanted), facts)

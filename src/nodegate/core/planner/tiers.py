@@ -25,7 +25,6 @@ from nodegate.common.model import (
     ServerState,
     Standing,
     Status,
-    by_pool,
 )
 from nodegate.common.model.lanes import backend_name, pool_and_lane
 from nodegate.common.model.runtime_maps import STANDBY
@@ -53,7 +52,7 @@ def update_overflow(before: Mapping[str, Overflow], facts: ReconcileFacts) -> di
     refusing = facts.granted.refusing
     tiers = {
         pool: {node.id: node.tier for node in nodes}
-        for pool, nodes in by_pool(facts.inventory.nodes).items()
+        for pool, nodes in facts.index.pools.items()
         if settings.pool(pool).tier_max_wait is not None or refusing or before.get(pool, Overflow()).helping
     }
     if not tiers:
@@ -158,8 +157,8 @@ def with_tiers(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> Reconc
     inventory = facts.inventory
     running = facts.main
     settings = facts.settings
-    pools: dict[str, list[_Member]] = {node.pool: [] for node in inventory.nodes if node.tier > 1}
-    pools |= {pool_of(backend): [] for (backend, _), server in running.servers.items() if server.backup}
+    pools: dict[str, list[_Member]] = {node.pool: [] for node in facts.index.backups}
+    pools |= {pool_of(server.backend): [] for server in running.servers.values() if server.backup}
     if not pools:
         return facts
     for node in inventory.nodes:

@@ -21,7 +21,6 @@ from nodegate.common.model import (
     PoolView,
     Reading,
     Server,
-    ServerTraffic,
     Snapshot,
     Standing,
     Status,
@@ -206,11 +205,11 @@ def servers_by_node(snapshot: Snapshot, only: str | None = None) -> defaultdict[
     for key, server in snapshot.running.routing.servers.items():
         if only is not None and server.node_id != only:
             continue
-        traffic = snapshot.running.traffic.get(key, ServerTraffic())
         entry = by_node[server.node_id]
         entry.servers.append(server)
-        entry.requests += traffic.requests
-        entry.errors += traffic.errors
+        if (traffic := snapshot.running.traffic.get(key)) is not None:
+            entry.requests += traffic.requests
+            entry.errors += traffic.errors
     return by_node
 
 

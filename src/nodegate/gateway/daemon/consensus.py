@@ -14,6 +14,7 @@ from typing import Literal, TypeVar, cast
 from pydantic import BaseModel, ValidationError
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.common.memo import memoised
 from nodegate.common.model import (
     BlockParameter,
     BlockRef,
@@ -172,10 +173,9 @@ class ConsensusChecker:
         """Add each pool's consensus to `facts`, whose health must be that from probes alone. `with_clients` are
         the ids of the nodes that have served clients lately."""
         views = dict(facts.health.pools)
+        providers = by_pool(node for node in facts.index.providers if node.kind in self._block_reading_kinds)
         pools = {}
-        for name, nodes in by_pool(
-            node for node in facts.inventory.nodes if node.kind in self._block_reading_kinds
-        ).items():
+        for name, nodes in _pools_of_kinds(facts.inventory.nodes, self._block_reading_kinds).items():
             if name not in facts.criteria or self._settings.pool(name).checks == "none":
                 continue
             view = views[name]
@@ -184,13 +184,12 @@ class ConsensusChecker:
                 pool = self._restore(view, nodes)
             pool.view = view
             pool.unit = facts.criteria[name].unit
-            self._set_nodes(pool, nodes)
+            self._set_nodes(pool, nodes, providers.get(name, ()))
             pool.candidates = candidates_of(pool.nodes, facts, with_clients)
-            serving = {node.id for node in nodes if node.intent is Intent.SERVE}
-            if (
-                len(serving) == 1 and serving <= pool.state.disputes.ejected
-            ):  # an operator has chosen this node
-                pool.state = pool.state.without(serving)
+            if ejected := pool.state.disputes.ejected:
+                serving = {node.id for node in nodes if node.intent is Intent.SERVE}
+                if len(serving) == 1 and serving <= ejected:  # an operator has chosen this node
+                    pool.state = pool.state.without(serving)
             # The first node to be probed must not define the pool's history alone.
             pool.is_probed = pool.is_probed or view.height is not None
             pools[name] = pool
@@ -211,17 +210,19 @@ class ConsensusChecker:
     def unsettled_pools(self) -> set[str]:
         return {name for name, pool in self._pools.items() if pool.candidates and not pool.state.is_settled}
 
-    def _set_nodes(self, pool: _Pool, nodes: Sequence[Node]) -> None:
+    def _set_nodes(self, pool: _Pool, nodes: Sequence[Node], providers: Sequence[Node]) -> None:
         idle = {
             node.id: node
-            for node in nodes
+            for node in providers
             if (subject := self._subject(node.id)) and subject.is_idle_provider
         }
         for name, node in pool.idle_providers.items():
             if name not in idle:
                 pool.capabilities = pool.capabilities.in_service(node)
         pool.idle_providers = idle
-        pool.nodes = [with_standby_quota(node) if node.id in idle else node for node in nodes]
+        pool.nodes = nodes
+        if idle:
+            pool.nodes = [with_standby_quota(node) if node.id in idle else node for node in nodes]
 
     async def run(self) -> None:
         """Run each pool's rounds and probes until cancelled. A slow pool does not delay the others."""
@@ -409,6 +410,11 @@ class ConsensusChecker:
         else:
             self._saved = records
             self.faults = ()
+
+
+@memoised
+def _pools_of_kinds(nodes: Sequence[Node], kinds: Collection[str]) -> Mapping[str, Sequence[Node]]:
+    return by_pool(node for node in nodes if node.kind in kinds)
 
 
 def _read_blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:

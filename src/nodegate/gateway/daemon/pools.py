@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Container
+from collections.abc import Collection, Mapping, Sequence
 from math import inf
 
+from nodegate.common.memo import memoised
 from nodegate.common.model import (
     Criteria,
     Intent,
     Inventory,
+    Node,
     NodeHealth,
     PoolView,
     Seconds,
     Standing,
+    by_pool,
     probe_interval,
 )
 from nodegate.common.model.standby import with_standby_quota
 from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import criteria_of
+from nodegate.core.node_index import index_of
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.nodes.kinds import adapter_of, adapters
@@ -34,16 +37,20 @@ they made each reconciliation several times as slow."""
 
 
 def crowded_pools(inventory: Inventory, limit: int = MAX_NODES_WITH_LANES) -> frozenset[str]:
-    sizes = Counter(node.pool for node in inventory.nodes)
-    return frozenset(pool for pool, size in sizes.items() if size > limit)
+    return frozenset(pool for pool, nodes in index_of(inventory.nodes).pools.items() if len(nodes) > limit)
 
 
-def pools_of(settings: Settings, inventory: Inventory) -> dict[str, str]:
+def pools_of(settings: Settings, inventory: Inventory) -> Mapping[str, str]:
     """All pools with their kinds: the declared ones, and those that nodes name. An empty `main` is added where
     nodes are expected in it, unless the registry can supply routes. Without it, an unknown path has no pool and gets 404."""
+    return _pools_of(settings, inventory.nodes, has_routes=inventory.routes is not None)
+
+
+@memoised
+def _pools_of(settings: Settings, nodes: Sequence[Node], *, has_routes: bool) -> Mapping[str, str]:
     pools = {name: pool.kind for name, pool in settings.pools.items()}
     leaving: dict[str, str | None] = {}
-    for node in inventory.nodes:
+    for node in nodes:
         known = leaving if node.intent is Intent.REMOVE else pools
         if known.get(node.pool) is None:
             known[node.pool] = node.kind
@@ -51,7 +58,7 @@ def pools_of(settings: Settings, inventory: Inventory) -> dict[str, str]:
         pools[name] = pools.get(name) or kind
     expected = not pools or any(source.pool == "main" for source in settings.sources)
     kinds = {name: kind or "http" for name, kind in pools.items()}
-    if expected and inventory.routes is None:
+    if expected and not has_routes:
         return {"main": "http"} | kinds
     return kinds
 
@@ -75,28 +82,32 @@ def pools_with_affinity(settings: Settings, inventory: Inventory) -> frozenset[s
 
 def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
     """The heights of pools with serving nodes, ignoring deprioritised and cooldown nodes (little traffic)."""
-    serving: dict[str, list[NodeHealth]] = {}
-    paid = set()
-    fleet_health = facts.health
-    for node in facts.inventory.nodes:
-        health = fleet_health.nodes.get(node.id)
-        if health is None or node.transactions_only or health.reserve or health.rests_until is not None:
+    providers = by_pool(facts.index.providers)
+    seen = {}
+    for pool, nodes in facts.index.pools.items():
+        excluded = {node.id for node in providers.get(pool, ()) if node.transactions_only}
+        serving = {
+            health.node_id: health
+            for health in facts.healthy(nodes)
+            if not health.reserve and health.rests_until is None and health.node_id not in excluded
+        }
+        if not serving:
             continue
-        if health.status.is_healthy:
-            serving.setdefault(node.pool, []).append(health)
-            gets_traffic = health.standing not in {Standing.STANDBY, Standing.WAITS}
-            if gets_traffic and node.paid_plan is not None and node.paid_plan.counts_calls:
-                paid.add(node.pool)
-    views = {pool: fleet_health.pools.get(pool) or PoolView(pool=pool) for pool in serving}
-    return {
-        pool: PoolSnapshot(
-            view=views[pool],
-            level=all((health.height or 0) >= (views[pool].height or 0) for health in healths),
-            paid=pool in paid,
+        view = facts.health.pools.get(pool) or PoolView(pool=pool)
+        seen[pool] = PoolSnapshot(
+            view=view,
+            level=all((health.height or 0) >= (view.height or 0) for health in serving.values()),
+            paid=any(_is_paid(node, serving.get(node.id)) for node in providers.get(pool, ())),
             affine=pool in facts.affine,
         )
-        for pool, healths in serving.items()
-    }
+    return seen
+
+
+def _is_paid(node: Node, health: NodeHealth | None) -> bool:
+    """True if the node gets traffic, and its provider counts the calls."""
+    if health is None or health.standing in {Standing.STANDBY, Standing.WAITS}:
+        return False
+    return node.paid_plan is not None and node.paid_plan.counts_calls
 
 
 def max_probe_interval(settings: Settings) -> Seconds:
@@ -107,12 +118,12 @@ def max_probe_interval(settings: Settings) -> Seconds:
 
 
 def observation_ages(
-    inventory: Inventory, in_cooldown: Container[str], settings: Settings
+    inventory: Inventory, in_cooldown: Collection[str], settings: Settings
 ) -> dict[str, Seconds]:
     """Maximum ages in seconds for provider nodes (rarely probed) and cooldown nodes (not probed: never expire)."""
     interval = Seconds(settings.probe.interval)
     ages = {}
-    for node in inventory.nodes:
+    for node in inventory.nodes if in_cooldown else index_of(inventory.nodes).providers:
         if node.id in in_cooldown:
             ages[node.id] = Seconds(inf)
             continue

@@ -17,7 +17,6 @@ from nodegate.common.model import (
     Failure,
     FleetHealth,
     Instant,
-    Intent,
     Inventory,
     Observation,
     Running,
@@ -25,7 +24,6 @@ from nodegate.common.model import (
     Snapshot,
     Source,
     Status,
-    by_pool,
 )
 from nodegate.common.model.call_stats import CallStats, Rescues
 from nodegate.common.model.standby import idle_providers
@@ -44,6 +42,7 @@ from nodegate.core.planner.features import heights_of_pools
 from nodegate.core.planner.lanes import main_lane
 from nodegate.core.planner.latency import Slowness, update_slowness
 from nodegate.core.planner.node_heights import node_heights
+from nodegate.core.planner.plan import Settled
 from nodegate.core.planner.sharing import assign_route_pools
 from nodegate.core.planner.steps import assign_roles, plan_changes
 from nodegate.core.planner.tiers import Overflow, update_overflow
@@ -79,6 +78,9 @@ log = logging.getLogger("nodegate.daemon")
 
 RECONCILE_INTERVAL = 1.0
 """Seconds between reconciliations without a change; servers that HAProxy itself marked down are noticed within this time."""
+RECONCILE_INTERVAL_PER_NODE = 0.0003
+MAX_RECONCILE_INTERVAL = 3.0
+"""The same for large fleets. Otherwise reconciliations without a change would use up the budget, and changes would wait."""
 MAX_CPU_SHARE = 0.25
 """Long-run CPU share for reconciling: thousands of changing nodes cost at most a quarter of a core. After a quiet period
 several reconciliations may run back to back, as a new node needs."""
@@ -129,6 +131,7 @@ class Reconciler:
         self._config_builder = DesiredConfigBuilder(self._settings, self.driver, self.policies)
         self._crowding: dict[str, Overflow] = {}
         self._slowness: dict[str, Slowness] = {}
+        self._settled: Settled = {}
         self._activity = Activity()
         self.heartbeats = 0  # grows while the loop is working, also if it finds nothing to reconcile
         self._started_at = self._probing_since = self._clock.now()
@@ -235,11 +238,13 @@ class Reconciler:
 
     async def _until_due(self) -> None:
         """An idle gateway only looks for new requests in most intervals."""
-        idle_until = self._clock.now() + IDLE_INTERVAL - RECONCILE_INTERVAL
+        stretched = min(MAX_RECONCILE_INTERVAL, RECONCILE_INTERVAL_PER_NODE * len(self.snapshot.nodes))
+        interval = max(RECONCILE_INTERVAL, stretched)
+        idle_until = self._clock.now() + IDLE_INTERVAL - interval
         while True:
             self.heartbeats += 1
             with suppress(TimeoutError):
-                async with asyncio.timeout(RECONCILE_INTERVAL):
+                async with asyncio.timeout(interval):
                     await self._wake.wait()
                     return
             if not self.context.pace.is_idle or self._clock.now() >= idle_until or await self._has_requests():
@@ -326,9 +331,9 @@ class Reconciler:
         """Plan and apply the changes to HAProxy. Raises NodegateError if HAProxy is unreachable."""
         driver = self.driver
         running = await self._running()
-        for (_, name), server in running.routing.servers.items():
+        for server in running.routing.servers.values():
             if server.marked_down:
-                self.prober.probe_soon(name)
+                self.prober.probe_soon(server.name)
         granted = await self.quotas.update(facts.inventory, running, facts.now)
         self.prober.set_throttled(granted.cooldowns.keys())
         facts = replace(facts, running=running.routing, main=main_lane(running.routing), granted=granted)
@@ -340,7 +345,7 @@ class Reconciler:
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
         nodes = () if known.awaits_cluster else shared.inventory.nodes
         facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))
-        plan = plan_changes(facts, static_config)
+        plan = plan_changes(facts, static_config, self._settled)
         outcome = applied(running.routing, plan.changes)
         await self.members.publish(facts, outcome, static_config.lanes)
         refused = await driver.apply(plan, outcome, static_config)
@@ -369,7 +374,7 @@ class Reconciler:
         """Check idle pools less, and providers rarely while they are on standby."""
         self._activity = self._activity.after(facts, running, self.consensus.unsettled_pools())
         self.prober.idle_pools = self.consensus.idle_pools = self._activity.idle_pools
-        pools = by_pool(facts.inventory.nodes).values()
+        pools = [facts.index.pools[name] for name in {node.pool for node in facts.index.backups}]
         idle = [node for pool in pools for node in idle_providers(pool, facts.health.nodes)]
         self.prober.set_idle_providers(node.id for node in idle)
 
@@ -392,9 +397,11 @@ class Reconciler:
         self.on_snapshot(self.snapshot)
 
     async def _forget_removed(self, facts: ReconcileFacts) -> None:
+        if not facts.index.leaving:
+            return
         serving = {name for _, name in facts.running.servers}
-        for node in facts.inventory.nodes:
-            if node.intent is Intent.REMOVE and node.id not in serving and node.source is Source.REGISTRY:
+        for node in facts.index.leaving:
+            if node.id not in serving and node.source is Source.REGISTRY:
                 try:
                     await self.context.registry.delete(node.id, node.version)
                 except NotFound:
@@ -458,7 +465,9 @@ class Reconciler:
 
 def only_adds(before: Inventory, after: Inventory) -> bool:
     """True if only nodes were added. They need no reconciliation until their first probe result requests one."""
-    present = {node.id: node for node in after.nodes}
     if after.routes != before.routes:
         return False
+    if after.nodes == before.nodes:
+        return True
+    present = {node.id: node for node in after.nodes}
     return all((now := present.get(node.id)) is node or now == node for node in before.nodes)

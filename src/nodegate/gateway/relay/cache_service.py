@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Heights, Instant, Node, by_pool
+from nodegate.common.model import Heights, Instant, Node
 from nodegate.common.pace import Sleep
 from nodegate.common.settings import CacheSettings
 from nodegate.core.facts import ReconcileFacts
@@ -103,7 +103,7 @@ class CacheService:
             if self._settings.enabled and cache_sources.cacheable_methods(each.loaded.policy)
             for pool in each.pools
         }
-        members = by_pool(node for node in facts.inventory.nodes if node.pool in policies)
+        members = {pool: nodes for pool, nodes in facts.index.pools.items() if pool in policies}
         pools = {}
         for pool, policy in policies.items():
             before = self._pools.get(pool)

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections import defaultdict
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 import msgspec
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Node, Routing, Server, by_pool
+from nodegate.common.memo import memoised
+from nodegate.common.model import Node, PoolView, Routing, Server
 from nodegate.common.model.lanes import Lanes, backend_name
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.holdings import holdings_of_pools
+from nodegate.core.planner.plan import Key
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.relay.members import MIN_INDEXING_BLOCKS, Members
 
@@ -24,17 +27,25 @@ MAX_INDEXING_BLOCKS = 128
 
 
 def members_of(facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> dict[str, Members]:
-    pools = {
-        pool: _members(pool, nodes, facts, routing) for pool, nodes in by_pool(facts.inventory.nodes).items()
-    }
-    for pool, view in facts.health.pools.items():
-        if pool in pools and view.step:
-            pools[pool] = msgspec.structs.replace(pools[pool], indexing_blocks=indexing_blocks(view.step))
-    for pool, holdings in holdings_of_pools(facts, lanes, routing).items():
-        by_server = {
-            server_name(routing.servers[backend_name(pool), node]): own for node, own in holdings.items()
-        }
-        pools[pool] = msgspec.structs.replace(pools.get(pool, Members()), holdings=by_server)
+    holdings = holdings_of_pools(facts, lanes, routing)
+    in_service = _in_service(routing.servers)
+    providers = {node.pool for node in facts.index.providers if node.is_provider}
+    pools = {}
+    for pool, nodes in facts.index.pools.items():
+        backend = backend_name(pool)
+        view = facts.health.pools.get(pool) or PoolView(pool=pool)
+        names, backups = _serving(nodes, view, in_service.get(backend, {}))
+        pools[pool] = Members(
+            trust=view.trust,
+            servers=names,
+            backups=backups,
+            spares_calls=pool in providers and _spares_calls(nodes, view, facts, routing),
+            holdings={
+                server_name(routing.servers[backend, node]): own
+                for node, own in holdings.get(pool, {}).items()
+            },
+            indexing_blocks=indexing_blocks(view.step) if view.step else MIN_INDEXING_BLOCKS,
+        )
     return pools
 
 
@@ -46,33 +57,43 @@ def indexing_blocks(block_time: float) -> int:
     return blocks
 
 
-def _members(pool: str, nodes: Collection[Node], facts: ReconcileFacts, routing: Routing) -> Members:
-    view = facts.health.pools.get(pool)
-    if view is None or not view.trust.owners:
-        servers = _up(pool, (node.id for node in nodes), routing)
-        spares_calls = _serve_only_providers(nodes, routing) and not facts.settings.pool(pool).check_log_index
-        return _with_servers(Members(spares_calls=spares_calls), [each for each in servers if each.weight])
+@memoised
+def _in_service(servers: Mapping[Key, Server]) -> Mapping[str, Mapping[str, Server]]:
+    """By backend and node id."""
+    backends: defaultdict[str, dict[str, Server]] = defaultdict(dict)
+    for (backend, name), server in servers.items():
+        if server.is_up:
+            backends[backend][name] = server
+    return dict(backends)
+
+
+def _serving(
+    nodes: Collection[Node], view: PoolView, in_service: Mapping[str, Server]
+) -> tuple[dict[str, str], frozenset[str]]:
+    """HAProxy's names of the servers that the relay may use, by node id, and the ids of the backups among them."""
     trust = view.trust
-    # A safety check may keep a stalled node in service, but it must not be followed or believed.
-    names = trust.owners.keys() if view.by_owners else trust.owners.keys() | trust.trusted
-    return _with_servers(Members(trust=trust), _up(pool, names, routing))
+    if trust.owners:
+        # A safety check may keep a stalled node in service, but it must not be followed or believed.
+        ids = trust.owners.keys() if view.by_owners else trust.owners.keys() | trust.trusted
+        return _names([in_service[name] for name in ids if name in in_service])
+    return _names_of_weighted(nodes, in_service)
 
 
-def _up(pool: str, nodes: Iterable[str], routing: Routing) -> list[Server]:
-    servers = (routing.servers.get((backend_name(pool), node)) for node in nodes)
-    return [each for each in servers if each and each.is_up]
+@memoised
+def _names_of_weighted(
+    nodes: Collection[Node], in_service: Mapping[str, Server]
+) -> tuple[dict[str, str], frozenset[str]]:
+    return _names([server for node in nodes if (server := in_service.get(node.id)) and server.weight])
 
 
-def _with_servers(members: Members, servers: Collection[Server]) -> Members:
-    return msgspec.structs.replace(
-        members,
-        servers={each.name: server_name(each) for each in servers},
-        backups=frozenset(each.name for each in servers if each.backup),
-    )
+def _names(servers: Collection[Server]) -> tuple[dict[str, str], frozenset[str]]:
+    backups = frozenset(each.name for each in servers if each.backup)
+    return {each.name: server_name(each) for each in servers}, backups
 
 
-def _serve_only_providers(nodes: Collection[Node], routing: Routing) -> bool:
-    if not any(node.is_provider for node in nodes):
+def _spares_calls(nodes: Collection[Node], view: PoolView, facts: ReconcileFacts, routing: Routing) -> bool:
+    """True if only providers serve the pool, which has no third parties."""
+    if view.trust.owners or facts.settings.pool(view.pool).check_log_index:
         return False
     tiers: dict[bool, list[Node]] = {False: [], True: []}
     for node in nodes:

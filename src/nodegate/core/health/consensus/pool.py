@@ -126,7 +126,7 @@ class PoolState:
             if dispute.confirmed:
                 mismatches[name] = (*mismatches.get(name, ()), dispute.mismatch)
         trusted = {
-            each.node.id for each in candidates if each.node.id in self.passed or metered_interval(each.node)
+            node.id for node, _, _, _ in candidates if node.id in self.passed or metered_interval(node)
         }
         history = self.history if self.history.is_current else History()
         return Consensus(

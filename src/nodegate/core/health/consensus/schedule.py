@@ -123,7 +123,7 @@ def _voters(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
 
 def metered_interval(node: Node) -> Seconds | None:
     """Average seconds between the rounds of a node whose provider counts calls; None for any other node."""
-    if node.paid_plan is None or not node.paid_plan.counts_calls:
+    if node.provider is None or node.paid_plan is None or not node.paid_plan.counts_calls:
         return None
     return Seconds(max(MIN_METERED_INTERVAL, CALLS_PER_ROUND * probe_interval(node.provider, Seconds(0.0))))
 

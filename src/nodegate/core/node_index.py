@@ -1,0 +1,77 @@
+"""What reconciliations look up about the declared nodes. Each part is computed once for as long as they are unchanged."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+
+from nodegate.common.memo import memoised
+from nodegate.common.model import Intent, Node, by_pool
+from nodegate.common.model.lanes import backend_name
+from nodegate.common.model.trust import Trust
+
+
+class NodeIndex:
+    """All parts keep the order of `nodes`."""
+
+    def __init__(self, nodes: Sequence[Node]) -> None:
+        self._nodes = nodes
+
+    @cached_property
+    def pools(self) -> Mapping[str, Sequence[Node]]:
+        return by_pool(self._nodes)
+
+    @cached_property
+    def by_server(self) -> Mapping[tuple[str, str], Node]:
+        """By the key of the node's server in its pool's main lane."""
+        return {(backend_name(node.pool), node.id): node for node in self._nodes}
+
+    @cached_property
+    def tiers(self) -> Mapping[tuple[str, int], Sequence[Node]]:
+        """The nodes whose intent is to serve, by pool and tier."""
+        tiers: dict[tuple[str, int], list[Node]] = {}
+        for node in self._nodes:
+            if node.intent is Intent.SERVE:
+                tiers.setdefault((node.pool, node.tier), []).append(node)
+        return tiers
+
+    @cached_property
+    def readers(self) -> Mapping[str, Sequence[str]]:
+        """By pool, the ids of the nodes whose intent is to serve, and that take more than transactions."""
+        return {
+            pool: [node.id for node in nodes if node.intent is Intent.SERVE and not node.transactions_only]
+            for pool, nodes in self.pools.items()
+        }
+
+    @cached_property
+    def trust(self) -> Mapping[str, Trust]:
+        """By pool."""
+        return {pool: Trust.of(nodes) for pool, nodes in self.pools.items()}
+
+    @cached_property
+    def providers(self) -> Sequence[Node]:
+        """The nodes that are a provider's, or have limits like one."""
+        return [node for node in self._nodes if node.provider is not None or node.is_provider]
+
+    @cached_property
+    def backups(self) -> Sequence[Node]:
+        """The nodes behind the first tier."""
+        return [node for node in self._nodes if node.tier > 1]
+
+    @cached_property
+    def failing(self) -> Sequence[Node]:
+        """The nodes that fail the registry's own checks."""
+        return [node for node in self._nodes if node.failing]
+
+    @cached_property
+    def with_key_faults(self) -> Sequence[Node]:
+        return [node for node in self._nodes if node.secret.fault]
+
+    @cached_property
+    def leaving(self) -> Sequence[Node]:
+        return [node for node in self._nodes if node.intent is Intent.REMOVE]
+
+
+@memoised
+def index_of(nodes: Sequence[Node]) -> NodeIndex:
+    return NodeIndex(nodes)
