@@ -9,11 +9,12 @@ import asyncio
 import errno
 import os
 import ssl
-from dataclasses import dataclass
+from collections.abc import Awaitable
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from time import perf_counter
 from types import SimpleNamespace, TracebackType
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 import aiohttp
 from yarl import URL
@@ -28,6 +29,8 @@ from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.kinds.mistakes import PLAIN_HTTP_HINT
 from nodegate.nodes.probe.addresses import Addresses
 from nodegate.nodes.probe.target import Target
+
+Result = TypeVar("Result")
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
@@ -62,7 +65,6 @@ class _Stage:
     """Progress for the timeout message. `connected_at` uses `perf_counter`: the loop's clock may be frozen."""
 
     timeout_message: str
-    address: str | None = None
     connected_at: float | None = None
 
     def connect(self) -> None:
@@ -110,46 +112,47 @@ class Exchanger:
             remaining = deadline.at - asyncio.get_running_loop().time()
             target = target.at(request.websocket)
             deadline = Deadline.within(Seconds(remaining / 2))
-        stage = _Stage(timeout_message=f"the name {target.host} was not resolved")
-        try:
-            async with asyncio.timeout(None) as timeout:
-                timer = _Timer(timeout, deadline)
-                try:
-                    outcome = await self._try_addresses(target, request, stage)
-                finally:
-                    timer.cancel()
-        except TimeoutError:
-            if stage.address is not None:
-                self._addresses.record_failure(target.connect_host, target.port, stage.address)
-            text = f"{stage.timeout_message} within {deadline.seconds:g} s"
-            outcome = Failure(kind=FailureKind.TIMEOUT, text=text)
-        address = None if request.websocket else stage.address
-        return ExchangeResult(outcome=outcome, address=address, connected=stage.connected_at is not None)
+        result = await self._try_addresses(target, request, deadline)
+        if request.websocket:
+            return replace(result, address=None)
+        return result
 
-    async def _try_addresses(self, target: Target, request: Question, stage: _Stage) -> Answer | Failure:
-        candidates: tuple[str, ...] | Failure = (target.connect_host,)
-        if not target.literal and target.pinned is None:
-            candidates = await self._addresses.candidates(target.host, target.port)
+    async def _try_addresses(self, target: Target, request: Question, deadline: Deadline) -> ExchangeResult:
+        candidates = await self._candidates(target, deadline)
         if isinstance(candidates, Failure):
-            return candidates
-        outcome: Answer | Failure = Failure(kind=FailureKind.NAME, text=f"{target.host} has no address")
+            return ExchangeResult(outcome=candidates, address=None)
         for address in candidates:
-            stage.address = address
-            stage.connected_at = None
-            stage.timeout_message = f"no connection to {host_port(address, target.port)}"
-            try:
-                outcome = await self._exchange(target, address, request, stage)
-            except TimeoutError:
-                raise
-            except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
-                outcome = failure_of(error, host_port(address, target.port))
-            if isinstance(outcome, Answer):
+            result = await self.send_to(address, target, request, deadline)
+            if isinstance(result.outcome, Answer):
                 self._addresses.record_success(target.connect_host, target.port, address)
                 break
             self._addresses.record_failure(target.connect_host, target.port, address)
-            if outcome.kind is not FailureKind.REFUSED:
+            if result.outcome.kind is not FailureKind.REFUSED:
                 break
-        return outcome
+        return result
+
+    async def _candidates(self, target: Target, deadline: Deadline) -> tuple[str, ...] | Failure:
+        """The addresses to try; at least one."""
+        if target.literal or target.pinned is not None:
+            return (target.connect_host,)
+        try:
+            return await _until(deadline, self._addresses.candidates(target.host, target.port))
+        except TimeoutError:
+            return _timed_out(f"the name {target.host} was not resolved", deadline)
+
+    async def send_to(
+        self, address: str, target: Target, request: Question, deadline: Deadline
+    ) -> ExchangeResult:
+        """As `send`, to one of the target's addresses."""
+        peer = host_port(address, target.port)
+        stage = _Stage(timeout_message=f"no connection to {peer}")
+        try:
+            outcome = await _until(deadline, self._exchange(target, address, request, stage))
+        except TimeoutError:
+            outcome = _timed_out(stage.timeout_message, deadline)
+        except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
+            outcome = failure_of(error, peer)
+        return ExchangeResult(outcome=outcome, address=address, connected=stage.connected_at is not None)
 
     async def _exchange(
         self, target: Target, address: str, request: Question, stage: _Stage
@@ -250,6 +253,20 @@ class Exchanger:
         if partial:
             return bytes(body)
         return self._too_large()
+
+
+async def _until(deadline: Deadline, work: Awaitable[Result]) -> Result:
+    """Raises TimeoutError."""
+    async with asyncio.timeout(None) as timeout:
+        timer = _Timer(timeout, deadline)
+        try:
+            return await work
+        finally:
+            timer.cancel()
+
+
+def _timed_out(what: str, deadline: Deadline) -> Failure:
+    return Failure(kind=FailureKind.TIMEOUT, text=f"{what} within {deadline.seconds:g} s")
 
 
 class _Timer:

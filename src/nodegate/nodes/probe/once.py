@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from typing import cast
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import (
@@ -111,8 +112,9 @@ async def probe_once(
         text = without_key(text, node)
         # This is only a message, so a key of any length can be redacted safely.
         outcome = replace(outcome, text=text.replace(node.secret.value or KEY, KEY))
-    if learn is not None and isinstance(outcome, Reading) and isinstance(adapter, Learner):
-        learn(adapter.learned(node, responses))
+    # Not `isinstance`: checking a protocol takes as long as parsing a response.
+    if learn is not None and isinstance(outcome, Reading) and getattr(adapter, "learned", None):
+        learn(cast(Learner, adapter).learned(node, responses))
     return Observation(
         node_id=node.id,
         at=now,

@@ -185,4 +185,4 @@ def probe_config_changed(before: Node, after: Node) -> bool:
     def probe_config(node: Node) -> tuple[object, ...]:
         return node.url, node.kind, node.pool, node.tls_verify, dict(node.options), node.address, node.headers
 
-    return probe_config(before) != probe_config(after)
+    return before is not after and probe_config(before) != probe_config(after)

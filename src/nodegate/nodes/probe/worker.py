@@ -25,6 +25,7 @@ from nodegate.common.model import (
 from nodegate.common.ports import Adapter, Clock
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import PACKAGE, conventions_of
+from nodegate.nodes.probe.delegation import DelegatingExchanger
 from nodegate.nodes.probe.exchange import Exchanger
 from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.schedule import Schedule, Start
@@ -39,6 +40,11 @@ MIN_TICK_INTERVAL = 0.01
 # Maximum probes started per tick. A machine short of CPU ticks less often and so has fewer probes in flight; with many,
 # each would exceed the latency limit.
 MAX_STARTS_PER_TICK = 10
+# The same for probes whose requests the probe process sends, at its own pace. More would make the event loop's iterations
+# so long that a reconciliation, which needs dozens of them, would starve.
+MAX_DELEGATED_PER_TICK = 60
+# In a larger fleet, the probes' requests are sent by a process of their own.
+MAX_NODES_IN_PROCESS = 1000
 # Seconds before the same kind of error is logged again.
 LOG_REPEAT_INTERVAL = 60.0
 # Seconds until a node that rate limited a probe is probed again.
@@ -195,7 +201,7 @@ class Prober:
     async def run(self) -> None:
         """Probe until cancelled. May be run again afterwards; observations are kept."""
         try:
-            async with Exchanger(max_bytes=self._settings.max_bytes) as exchanger:
+            async with DelegatingExchanger(self._settings, is_wanted=self._is_large) as exchanger:
                 self._exchanger = exchanger
                 try:
                     while True:
@@ -206,12 +212,19 @@ class Prober:
         finally:
             self._exchanger = None
 
-    def _start_due(self, exchanger: Exchanger) -> None:
+    def _is_large(self) -> bool:
+        return len(self._subjects) > MAX_NODES_IN_PROCESS
+
+    def _start_due(self, exchanger: DelegatingExchanger) -> None:
         self._wake.clear()
         now = self._clock.now()
-        for start in self._schedule.start(
-            now, min(MAX_STARTS_PER_TICK, self._settings.concurrency - len(self._tasks))
-        ):
+        local = 0
+        for _ in range(MAX_DELEGATED_PER_TICK):
+            has_room = local < MAX_STARTS_PER_TICK and len(self._tasks) < self._settings.concurrency
+            if not has_room or not (starts := self._schedule.start(now, 1)):
+                return
+            (start,) = starts
+            local += not exchanger.delegates(self._subjects[start.node_id].target)
             if start.node_id in self._throttled or self._is_probed_by_peer(start.node_id, now):
                 self._schedule.done(start.node_id, now, ok=None)
                 continue

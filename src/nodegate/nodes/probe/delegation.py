@@ -1,0 +1,149 @@
+"""Hands the exchanges of a large fleet to the probe process.
+
+A thousand exchanges per second take most of a core, and a reconciliation would count as latency of the nodes that respond
+meanwhile. The schedule, the choice of addresses and the adapters stay in the daemon, which sends the requests itself
+whenever the process does not run."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+from types import TracebackType
+from typing import Any
+
+from nodegate import __version__
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Question
+from nodegate.common.settings import ProbeSettings
+from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
+from nodegate.nodes.probe.messages import Channel, Order, Reply
+from nodegate.nodes.probe.target import Target
+
+log = logging.getLogger("nodegate.probe")
+
+MODULE = "nodegate.nodes.probe.process"
+
+MAX_SILENCE = 15.0
+"""Seconds without a reply, beyond the probes' timeout, after which the process is ended: it hangs, or is not needed."""
+
+RESTART_DELAY = 60.0
+"""Seconds after a failure of the process before the next one is started."""
+
+
+class DelegatingExchanger(Exchanger):
+    """Uses the probe process while it `is_wanted`. A TLS context cannot be passed to it, so pools with `tls_ca` do not."""
+
+    def __init__(self, settings: ProbeSettings, *, is_wanted: Callable[[], bool]) -> None:
+        super().__init__(max_bytes=settings.max_bytes)
+        self._settings = settings
+        self._is_wanted = is_wanted
+        self._supervisor: asyncio.Task[None] | None = None
+        self._channel: Channel | None = None  # while the process takes orders
+        self._numbers = count()
+        self._waiting: dict[int, asyncio.Future[Reply]] = {}
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            if self._supervisor is not None:
+                self._supervisor.cancel()
+                await asyncio.gather(self._supervisor, return_exceptions=True)
+        finally:
+            await super().__aexit__(kind, error, trace)
+
+    def delegates(self, target: Target) -> bool:
+        """True if the process would get an exchange with `target` now."""
+        return self._channel is not None and self._qualifies(target)
+
+    def _qualifies(self, target: Target) -> bool:
+        return isinstance(target.tls, bool) and self._is_wanted()
+
+    async def send_to(
+        self, address: str, target: Target, request: Question, deadline: Deadline
+    ) -> ExchangeResult:
+        if self._qualifies(target):
+            if self._channel is not None:
+                return await self._delegate(self._channel, address, target, request, deadline)
+            if self._supervisor is None or self._supervisor.done():
+                self._supervisor = asyncio.create_task(self._supervise())
+        return await super().send_to(address, target, request, deadline)
+
+    async def _delegate(
+        self, channel: Channel, address: str, target: Target, request: Question, deadline: Deadline
+    ) -> ExchangeResult:
+        loop = asyncio.get_running_loop()
+        number = next(self._numbers)
+        self._waiting[number] = loop.create_future()
+        try:
+            channel.send(Order(number, address, target, request, deadline.at - loop.time(), deadline.seconds))
+            reply = await self._waiting[number]
+        finally:
+            del self._waiting[number]
+        if isinstance(reply.result, str):
+            raise Unavailable(reply.result)
+        # The time that the messages have waited for either process is not the node's fault.
+        deadline.at = max(deadline.at, loop.time() + reply.time_left)
+        return reply.result
+
+    async def _supervise(self) -> None:
+        try:
+            await self._run_process()
+        except (Unavailable, OSError) as error:
+            log.warning("the daemon sends all probes itself for now: %s", error)
+            await asyncio.sleep(RESTART_DELAY)
+
+    async def _run_process(self) -> None:
+        """Run the process until it is no longer needed. Raises Unavailable or OSError if it fails."""
+        ours, theirs = socket.socketpair()
+        with theirs:
+            channel = Channel(*await asyncio.open_unix_connection(sock=ours))
+            try:
+                # In a session of its own, so that Ctrl-C reaches only the daemon.
+                process = await asyncio.create_subprocess_exec(
+                    *(sys.executable, "-m", MODULE, str(self._settings.max_bytes)),
+                    stdin=theirs.fileno(),
+                    start_new_session=True,
+                )
+            except BaseException:
+                channel.close()
+                raise
+        try:
+            await self._receive_replies(channel)
+        finally:
+            self._channel = None
+            for number in self._waiting:
+                self._resolve(Reply(number, "the probe process has ended", 0.0))
+            channel.close()
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+
+    async def _receive_replies(self, channel: Channel) -> None:
+        try:
+            if await self._receive(channel) != [__version__]:
+                raise Unavailable("another version of nodegate has been installed")
+            self._channel = channel
+            while True:
+                for reply in await self._receive(channel):
+                    self._resolve(reply)
+        except TimeoutError:
+            if self._waiting or self._channel is None:
+                raise Unavailable("the probe process does not respond") from None
+
+    async def _receive(self, channel: Channel) -> list[Any]:
+        async with asyncio.timeout(self._settings.timeout + MAX_SILENCE):
+            messages = await channel.receive()
+        if not messages:
+            raise Unavailable("the probe process has ended")
+        return messages
+
+    def _resolve(self, reply: Reply) -> None:
+        waiter = self._waiting.get(reply.number)
+        if waiter is not None and not waiter.done():  # its probe may have been cancelled
+            waiter.set_result(reply)

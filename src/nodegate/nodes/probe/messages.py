@@ -1,0 +1,68 @@
+"""What the daemon and its probe process send each other. The process begins with its version, then replies to orders.
+
+Messages are pickled: only these two processes have the connection, and a node's headers need not be valid Unicode."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from typing import Any, NamedTuple
+
+from nodegate.common.model import Question
+from nodegate.nodes.probe.exchange import ExchangeResult
+from nodegate.nodes.probe.target import Target
+
+_LENGTH_BYTES = 4
+
+
+class Order(NamedTuple):
+    """One exchange. Its probe has `time_left` of its `timeout`, both in seconds."""
+
+    number: int
+    address: str
+    target: Target
+    request: Question
+    time_left: float
+    timeout: float
+
+
+class Reply(NamedTuple):
+    """The `result` of an order, or the message of a local failure."""
+
+    number: int
+    result: ExchangeResult | str
+    time_left: float
+
+
+class Channel:
+    """One end of the connection. What is sent in one iteration of the event loop takes one system call."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._unsent: list[object] = []
+
+    def send(self, message: object) -> None:
+        """The caller bounds the messages in flight."""
+        if not self._unsent:
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._unsent.append(message)
+
+    async def receive(self) -> list[Any]:
+        """The next messages; none once the other end is gone."""
+        try:
+            length = int.from_bytes(await self._reader.readexactly(_LENGTH_BYTES))
+            data = await self._reader.readexactly(length)
+        except (asyncio.IncompleteReadError, OSError):
+            return []
+        messages: list[Any] = pickle.loads(data)  # noqa: S301 -- written by our other process
+        return messages
+
+    def close(self) -> None:
+        self._writer.transport.abort()
+
+    def _flush(self) -> None:
+        messages, self._unsent = self._unsent, []
+        if not self._writer.is_closing():
+            data = pickle.dumps(messages)
+            self._writer.write(len(data).to_bytes(_LENGTH_BYTES) + data)

@@ -1,0 +1,54 @@
+"""The probe process: `python -m nodegate.nodes.probe.process MAX_BYTES`, with a socket to the daemon as standard input.
+
+It only sends requests and reads their responses. It keeps no state, and exits when the daemon closes the socket."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import socket
+import sys
+
+from nodegate import __version__
+from nodegate.common.errors import Unavailable
+from nodegate.common.event_loop import EventLoop
+from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
+from nodegate.nodes.probe.messages import Channel, Order, Reply
+
+GC_THRESHOLD = 20_000
+"""With Python's default, the garbage collector scans the exchanges in flight over and over."""
+
+MAX_STARTS_PER_ITERATION = 4
+"""Of the event loop. Orders come in bursts, and exchanges that start together add to each other's latency."""
+
+
+async def serve(connection: socket.socket, max_bytes: int) -> None:
+    channel = Channel(*await asyncio.open_unix_connection(sock=connection))
+    channel.send(__version__)
+    async with Exchanger(max_bytes=max_bytes) as exchanger, asyncio.TaskGroup() as tasks:
+        while orders := await channel.receive():
+            for count, order in enumerate(orders):
+                if count % MAX_STARTS_PER_ITERATION == 0:
+                    await asyncio.sleep(0)
+                tasks.create_task(_carry_out(order, exchanger, channel))
+        channel.close()
+
+
+async def _carry_out(order: Order, exchanger: Exchanger, channel: Channel) -> None:
+    loop = asyncio.get_running_loop()
+    deadline = Deadline(at=loop.time() + order.time_left, seconds=order.timeout)
+    result: ExchangeResult | str
+    try:
+        result = await exchanger.send_to(order.address, order.target, order.request, deadline)
+    except Unavailable as error:
+        result = str(error)
+    except Exception as error:  # a bug that one node triggers must not end the exchanges with all others
+        result = f"{type(error).__name__}: {error}"
+    channel.send(Reply(order.number, result, deadline.at - loop.time()))
+
+
+if __name__ == "__main__":
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
+    with asyncio.Runner(loop_factory=EventLoop) as runner:
+        runner.run(serve(socket.socket(fileno=sys.stdin.fileno()), int(sys.argv[1])))
