@@ -321,11 +321,25 @@ class Reconciler:
                 name: each for name, each in self._restored_statuses.items() if name not in probed
             }
         self._evaluated = facts.health
+        self._recheck_failures(facts)
         running = self.snapshot.running
         facts = self.consensus.apply(facts, running.votes.keys() if running else ())
         facts = self.cache.with_verdicts(facts)
         facts = with_audit_doubts(facts, self.audit_doubts())
         return with_memory_rules(facts, before.nodes)
+
+    def _recheck_failures(self, facts: ReconcileFacts) -> None:
+        """Only failures that have been counted: a newer observation would replace one that has not."""
+        for name in [name for name, good in self._outcomes.items() if not good]:
+            health = facts.health.nodes.get(name)
+            observation = facts.observations.get(name)
+            if (
+                health
+                and observation
+                and health.status.is_healthy
+                and isinstance(observation.outcome, Failure)
+            ):
+                self.prober.recheck(observation)
 
     async def _apply(self, known: Snapshot, facts: ReconcileFacts) -> Snapshot:
         """Plan and apply the changes to HAProxy. Raises NodegateError if HAProxy is unreachable."""

@@ -45,6 +45,8 @@ MAX_STARTS_PER_TICK = 10
 MAX_DELEGATED_PER_TICK = 60
 # In a larger fleet, the probes' requests are sent by a process of their own.
 MAX_NODES_IN_PROCESS = 1000
+# Seconds after a failure at which such a fleet checks a serving node again, since its interval is long.
+RECHECK_DELAY = 1.0
 # Seconds before the same kind of error is logged again.
 LOG_REPEAT_INTERVAL = 60.0
 # Seconds until a node that rate limited a probe is probed again.
@@ -178,6 +180,14 @@ class Prober:
         self._urgent.add(node_id)
         self._schedule.soon(node_id, self._clock.now())
         self._wake.set()
+
+    def recheck(self, failure: Observation) -> None:
+        """In a large fleet, probe a node that still serves despite this `failure` again shortly after it."""
+        if self._is_large() and failure.node_id not in self._tasks:
+            at = Instant(max(self._clock.now(), failure.at + RECHECK_DELAY))
+            self._urgent.add(failure.node_id)
+            self._schedule.soon(failure.node_id, at)
+            self._wake.set()
 
     def set_throttled(self, node_ids: Iterable[str]) -> None:
         """Pause probes of these nodes, which their providers throttle, and probe those whose cooldown has ended."""

@@ -45,6 +45,7 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.nodes.probe import worker
 from support.daemon.daemon_double import DaemonDouble
 
 
@@ -196,6 +197,27 @@ async def test_a_moved_node_is_reevaluated_and_keeps_its_server_until_the_new_ad
     bed.observe("a", "192.0.2.2", Reading(height=7, claimed_tip=7, peers=3))
     await bed.control.reconcile()
     assert (bed.data.server("a").address, bed.data.server("a").port) == ("192.0.2.2", 9)
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+async def test_only_a_large_fleet_rechecks_a_failing_node_and_only_until_it_is_down(
+    monkeypatch: pytest.MonkeyPatch, is_large: bool
+) -> None:
+    monkeypatch.setattr(worker, "MAX_NODES_IN_PROCESS", 0 if is_large else 1)
+    bed = Bed()
+    await bed.declare(node("a"))
+    delays: list[float] = []
+    prober = bed.control.prober
+    monkeypatch.setattr(
+        prober._schedule, "soon", lambda name, at: delays.append(at - prober.observations[name].at)
+    )
+    refused = Failure(kind=FailureKind.REFUSED, text="connection refused")
+    for outcome in (Reading(height=5, claimed_tip=5, peers=3), refused, refused, refused, refused):
+        bed.observe("a", "192.0.2.1", outcome)
+        await bed.control.reconcile()
+    assert bed.control.snapshot.health.nodes["a"].status is Status.DOWN
+    assert len(delays) == (2 if is_large else 0)
+    assert all(delay >= worker.RECHECK_DELAY - 0.001 for delay in delays)
 
 
 async def test_a_dead_node_triggers_reconciliation_until_it_is_down_and_again_when_it_responds(
