@@ -29,10 +29,17 @@ _HASH = re.compile(r"[0-9A-Za-z]{8,128}")
 _DECIMAL = re.compile(r"[0-9]{1,20}")
 
 
+def _no_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not JSON")
+
+
+_DECODER = json.JSONDecoder(parse_constant=_no_constant)
+
+
 def parse(body: bytes) -> Any:
     """`body` as a JSON value. Raises Malformed for anything but one UTF-8 JSON text without NaN."""
     try:
-        return json.loads(body.decode("utf-8"), parse_constant=_no_constant)
+        return _DECODER.decode(body.decode("utf-8"))
     except (ValueError, RecursionError) as error:
         found = f"it begins {quote(body, 60)}" if body else "it is empty"
         raise Malformed(f"the response is not JSON: {found}") from error
@@ -219,7 +226,3 @@ def _number(value: float) -> str:
     if isinstance(value, int) and abs(value) > MAX_INTEGER:
         return "beyond 64 bits"
     return str(value)
-
-
-def _no_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not JSON")

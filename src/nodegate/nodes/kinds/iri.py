@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any
 
 from nodegate.common.errors import Malformed
@@ -98,7 +99,7 @@ class Iri(KindAdapter):
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Send getNodeInfo, then the commands that may be blocked. Those are optional, and some take seconds."""
-        (response,) = yield (command(node, "getNodeInfo"),)
+        (response,) = yield (_node_info(_api_version(node)),)
         info = _info(response)
         height = fields.integer(info, "latestSolidSubtangleMilestoneIndex")
         tip = fields.integer(info, "latestMilestoneIndex")
@@ -136,11 +137,21 @@ class Iri(KindAdapter):
 
 
 def command(node: Node, name: str, arguments: Mapping[str, Any] | None = None) -> Question:
-    headers = {
-        "Content-Type": "application/json",
-        "X-IOTA-API-Version": str(node.options.get("api_version", "1")),
-    }
-    return Question(headers=headers, body=json.dumps({"command": name, **(arguments or {})}).encode())
+    return _question(_api_version(node), {"command": name, **(arguments or {})})
+
+
+def _api_version(node: Node) -> str:
+    return str(node.options.get("api_version", "1"))
+
+
+def _question(api_version: str, document: Mapping[str, Any]) -> Question:
+    headers = {"Content-Type": "application/json", "X-IOTA-API-Version": api_version}
+    return Question(headers=headers, body=json.dumps(document).encode())
+
+
+@lru_cache(maxsize=16)  # every probe needs it twice
+def _node_info(api_version: str) -> Question:
+    return _question(api_version, {"command": "getNodeInfo"})
 
 
 def _info(response: Answer) -> Mapping[str, Any]:
