@@ -41,6 +41,8 @@ SOCKET = "/ui/_nicegui_ws/"
 FILES = "/ui/_nicegui/"
 SESSION = "nodegate.session"
 """Key of the session's id in the ASGI scope of a page."""
+PRELOAD = "nodegate.preload"
+"""Set in the scope of a page that no viewer has requested."""
 NONCE = "nodegate.nonce"
 PARALLEL_CHECKS = 2
 """Concurrent password checks; each takes 64 MiB and a tenth of a second."""

@@ -13,7 +13,7 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from nodegate.web.dashboard.auth import FILES, NONCE, SESSION
+from nodegate.web.dashboard.auth import FILES, NONCE, PRELOAD, SESSION
 
 ASSET_CACHE_CONTROL = "public, max-age=31536000, immutable"
 """Cache-Control of files whose path has their version in it."""
@@ -124,7 +124,7 @@ async def preload(app: ASGIApp, paths: Iterable[str], session: str) -> None:
     """Request the pages from `app` with the session, and the files that they name."""
 
     async def viewed(scope: Scope, receive: Receive, send: Send) -> None:
-        await app({**scope, SESSION: session, NONCE: "none"}, receive, send)
+        await app({**scope, SESSION: session, NONCE: "none", PRELOAD: True}, receive, send)
 
     names: set[str] = set()
     async with _client(viewed) as client:

@@ -17,7 +17,7 @@ from nodegate.core.access import Right
 from nodegate.core.views.formats import plural
 from nodegate.monitoring.telemetry.events import Severity
 from nodegate.web.dashboard.actions import ActionResult, perform
-from nodegate.web.dashboard.auth import SESSION
+from nodegate.web.dashboard.auth import PRELOAD, SESSION
 from nodegate.web.dashboard.elements import ROOT, link, tag
 from nodegate.web.dashboard.formats import UTC_ZONE, device_zone
 from nodegate.web.dashboard.hub import Hub, LiveData
@@ -269,6 +269,8 @@ async def open_page(hub: Hub, client: Client, request: Request, title: str, here
     frame.build(title, here)
     await build(frame)
     frame.update(await hub.latest())
+    if PRELOAD in request.scope:  # nobody will see it, and an update of 10,000 nodes takes a second
+        return
     hub.subscribe(client.id, frame.update, lambda: client.has_socket_connection)
     client.on_delete(lambda: hub.unsubscribe(client.id))
 
