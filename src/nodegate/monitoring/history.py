@@ -84,7 +84,8 @@ class Ring:
             return
         if slot > self._slot:
             size = len(self._means)
-            for skipped in range(max(self._slot + 1, slot - size + 1), slot + 1):
+            first = slot if self._slot < 0 else self._slot + 1  # a new ring is empty already
+            for skipped in range(max(first, slot - size + 1), slot + 1):
                 self._means[skipped % size] = math.nan
             self._slot = slot
             self._sum = 0.0
