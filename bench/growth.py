@@ -6,17 +6,14 @@ Probes are rare, so that reconciliation is what is measured.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from itertools import pairwise
 
-import aiohttp
-
 from bench.environment import scratch
 from bench.figures import Figure, Outcome, ratio
-from bench.fleet import declare
+from bench.fleet import add, declare
 from bench.rig import Daemon, Usage, until
-from nodegate.common.errors import Unavailable
 from nodegate.common.model import Node
 from nodegate.tools.lab.remote import LabNode, LabProcess
 
@@ -80,7 +77,7 @@ async def _cost(count: int, *, pools: int) -> Cost:
                 started = Usage.of(daemon.pid)
                 quiet = await _idle_reconcile_cpu(daemon)
                 before = Usage.of(daemon.pid)
-                await _add(daemon, nodes[count:])
+                await add(daemon, nodes[count:])
                 await _until_serving(daemon, len(nodes))
                 after = Usage.of(daemon.pid)
     return Cost(
@@ -109,17 +106,6 @@ async def _idle_reconcile_cpu(daemon: Daemon) -> float:
     await asyncio.sleep(QUIET_SECONDS)
     after = Usage.of(daemon.pid)
     return (after.cpu - before.cpu) / ((await daemon.metrics())[RECONCILE_COUNT] - passes)
-
-
-async def _add(daemon: Daemon, nodes: Sequence[Node]) -> None:
-    """Add the nodes one by one, as a script would. Raises Unavailable if one is refused."""
-    headers = {"Authorization": f"Bearer {(daemon.state / 'token').read_text().strip()}"}
-    async with aiohttp.ClientSession(headers=headers) as session:
-        for node in nodes:
-            document = {"id": node.id, "url": node.url, "kind": node.kind, "pool": node.pool}
-            async with session.post(f"{daemon.admin_url}/api/v1/nodes", json=document) as response:
-                if response.status != 201:
-                    raise Unavailable(f"{node.id} is refused: {await response.text()}")
 
 
 def _figures(of: str, costs: Mapping[int, Cost]) -> list[Figure]:
