@@ -176,7 +176,7 @@ def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -
     """
     stats = list(stat_rows(stat))
     states = list(_state_rows(state))
-    if previous is not None and states == previous.state_rows and (updated := _updated(previous, stats)):
+    if previous is not None and (updated := _updated(previous, states, stats)):
         return updated
     by_name = {row[:2]: row for row in stats}
     servers: dict[Key, Server] = {}
@@ -201,20 +201,24 @@ def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -
     return ServerReport(servers=servers, traffic=traffic, ids=ids, state_rows=states, stat_rows=stats)
 
 
-def _updated(previous: ServerReport, stats: Sequence[Row]) -> ServerReport | None:
-    """The `previous` report with the counters of `stats`; None if more than those may have changed. HAProxy lists the
-    servers in the same order in both replies."""
-    if stats == previous.stat_rows:
+def _updated(previous: ServerReport, states: Sequence[Row], stats: Sequence[Row]) -> ServerReport | None:
+    """The `previous` report with the rows that differ; None if servers may have come, gone or been renamed. HAProxy
+    lists them in the same order in both replies."""
+    if stats == previous.stat_rows and states == previous.state_rows:
         return previous
-    if not len(stats) == len(previous.stat_rows) == len(previous.state_rows):
+    if not len(stats) == len(states) == len(previous.stat_rows) == len(previous.state_rows):
         return None
     servers = dict(previous.servers)
     traffic = dict(previous.traffic)
     ids = dict(previous.ids)
-    for row, old_row, cells in zip(stats, previous.stat_rows, previous.state_rows, strict=True):
-        if row == old_row:
+    for row, old_row, cells, old_cells in zip(
+        stats, previous.stat_rows, states, previous.state_rows, strict=True
+    ):
+        if row == old_row and cells == old_cells:
             continue
-        if not row[:2] == old_row[:2] == cells[:2] or row[-1] != old_row[-1]:
+        has_same_name = row[:2] == old_row[:2] == cells[:2]
+        has_same_id_and_cookie = cells[:3] == old_cells[:3] and row[-1] == old_row[-1]
+        if not (has_same_name and has_same_id_and_cookie):
             return None
         if row[0].startswith(_NON_NODE_BACKENDS):
             continue
@@ -227,7 +231,7 @@ def _updated(previous: ServerReport, stats: Sequence[Row]) -> ServerReport | Non
         traffic[key] = counters
         if ids[int(cells[2])] is old:
             ids[int(cells[2])] = server
-    return replace(previous, servers=servers, traffic=traffic, ids=ids, stat_rows=stats)
+    return replace(previous, servers=servers, traffic=traffic, ids=ids, state_rows=states, stat_rows=stats)
 
 
 def _parse_server(cells: Row, row: Row) -> tuple[Server, ServerTraffic]:

@@ -113,6 +113,7 @@ def replies(changes: Collection[tuple[int, str]]) -> tuple[str, str]:
 @example(
     [[(0, "no stat")], [(3, "no stat")], [(0, "no state"), (3, "no stat")], [(0, "no state"), (1, "no stat")]]
 )
+@example([[], [(0, "drained")], [(3, "drained")], [(2, "drained")], [(1, "drained")], [], [(2, "tls")]])
 def test_the_previous_report_never_changes_the_result(history: list[list[tuple[int, str]]]) -> None:
     report = None
     for changes in history:
