@@ -27,10 +27,8 @@ class Status(StrEnum):
     UNKNOWN = "unknown"
 
     def __init__(self, value: str) -> None:
-        self.is_healthy = value in {
-            "up",
-            "degraded",
-        }  # no property: it is read several times per node and second
+        # Not a property: it is read several times per node and second.
+        self.is_healthy = value in {"up", "degraded"}
 
 
 class Standing(StrEnum):

@@ -18,12 +18,11 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.holdings import holdings_of_pools
 from nodegate.core.planner.plan import Key
 from nodegate.haproxy.config.backend.server_names import server_name
+from nodegate.haproxy.contract.limits import MAX_INDEXING_BLOCKS
 from nodegate.relay.members import MIN_INDEXING_BLOCKS, Members
 
 INDEXING_SECONDS = 15.0
 """How long a working node may take to index a block's logs."""
-
-MAX_INDEXING_BLOCKS = 128
 
 
 def members_of(facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> dict[str, Members]:

@@ -118,7 +118,7 @@ class HaproxyProcess:
         try:
             return await self._launch(listen)
         except (Conflict, Unavailable):
-            # Only now, to tell a rejected configuration from other causes: the check takes as long as the start.
+            # Only now, to distinguish a rejected configuration from other causes: the check takes as long as the start.
             await self.validate(self.paths.config)
             raise
 
