@@ -1,6 +1,6 @@
 """nodegate: a load balancer and API firewall for blockchain nodes.
 
-docs/architecture.md describes the main loop and every package.
+docs/architecture.md follows a request, and describes the main loop and the layers.
 """
 
 __version__ = "0.7.0"

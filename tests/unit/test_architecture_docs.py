@@ -1,4 +1,4 @@
-"""docs/architecture.md names each folder in the order of the import law, and every package in it."""
+"""docs/architecture.md names the layers and the files of a request. Each package describes itself."""
 
 from __future__ import annotations
 
@@ -14,9 +14,6 @@ SOURCE = ROOT / "src" / "nodegate"
 MAP = (ROOT / "docs" / "architecture.md").read_text("utf-8")
 LAW = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["importlinter"]["contracts"]
 (LAYERS,) = (contract["layers"] for contract in LAW if contract.get("containers") == ["nodegate"])
-(PURE,) = (
-    contract["source_modules"] for contract in LAW if "asyncio" in contract.get("forbidden_modules", ())
-)
 FOLDERS = [
     name for layer in LAYERS[2:] for name in layer.split(" | ")
 ]  # below `__main__` and the released aliases
@@ -27,36 +24,14 @@ PACKAGES = sorted(
 )
 
 
-def rows() -> dict[str, tuple[str, bool]]:
-    """Each package of the map, as FOLDER/NAME, with what it does and whether it is documented as pure."""
-    found: dict[str, tuple[str, bool]] = {}
-    folder = ""
-    for first, name, text in re.findall(r"^\| (\S*) ?\| (?:`(\w+)`)? ?\| (.+) \|$", MAP, re.MULTILINE):
-        if first.startswith("`"):
-            folder = first.strip("`")
-        found[f"{folder}/{name}".rstrip("/")] = (text, text.endswith("; pure"))
-    return found
+def test_the_page_has_the_layers_in_the_order_of_the_import_contract() -> None:
+    assert re.findall(r"^\| `(\w+)` \|", MAP, re.MULTILINE) == FOLDERS
 
 
-def test_the_map_has_the_folders_in_the_order_of_the_import_law() -> None:
-    assert list(dict.fromkeys(name.partition("/")[0] for name in rows())) == FOLDERS
-
-
-def test_the_map_has_each_package_of_a_folder_and_no_other() -> None:
-    there = {
-        f"{folder}/{path.stem}"
-        for folder in FOLDERS
-        if folder not in {"cli", "context"}
-        for path in (SOURCE / folder).iterdir()
-        if not path.stem.startswith("__") and (path.suffix == ".py" or (path / "__init__.py").exists())
-    }
-    assert {name for name in rows() if "/" in name} == there
-
-
-def test_packages_documented_as_pure_are_covered_by_the_purity_contract() -> None:
-    held = {name.removeprefix("nodegate.").replace(".", "/") for name in PURE}
-    for name, (_, pure) in rows().items():
-        assert pure == (name in held or name.partition("/")[0] in held), name
+def test_every_file_that_the_page_names_is_there() -> None:
+    named = re.findall(r"`(\w+/[\w/.]+)`", MAP)
+    assert named
+    assert [path for path in named if not (SOURCE / path).exists()] == []
 
 
 @pytest.mark.parametrize("package", PACKAGES)
