@@ -19,7 +19,7 @@ build = runpy.run_path(str(DOCS.parent / "scripts" / "site" / "build.py"))["buil
 SEARCHES = {
     "rate limit": "concepts/firewall",
     "high availability": "guides/high-availability",
-    "sticky": "concepts/load-balancing",
+    "sticky": "concepts/failover",
     "service discovery": "guides/service-discovery",
     "rolling upgrade": "guides/rolling-upgrades",
     "allowlist": "guides/firewall",
