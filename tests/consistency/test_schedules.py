@@ -37,7 +37,7 @@ MAX_PER_10_000: dict[str, float | None] = {
     Guarantee.MONOTONIC: 1,
     Guarantee.SHARED: 1,
     Guarantee.READ_YOUR_WRITES: 0,
-    # Likewise a failed check before the first late node is known (the same page). It affects several calls at once.
+    # Likewise a failed check before the first late node is known (consistency.md). It affects several calls at once.
     Guarantee.COMPLETE: 2,
     Guarantee.CONTAINED: 0,
     Guarantee.EJECTION: 0,
