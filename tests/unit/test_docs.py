@@ -123,10 +123,10 @@ def test_the_documents_for_hosts_are_valid() -> None:
     fleet, *more = (
         each for each in found["docs/tools/provision.md"] if "listen" not in each.get("gateway", {})
     )
-    for changes in ({}, *more, *found["docs/tools/hardening.md"]):
+    for changes in ({}, *more):
         Fleet.model_validate(fleet | changes)
-    (audit,) = found["docs/tools/doctor.md"]
-    DoctorDocument.model_validate(audit)
+    (expectations,) = found["docs/tools/diagnostics.md"]
+    DoctorDocument.model_validate(expectations)
 
 
 @pytest.mark.parametrize(
