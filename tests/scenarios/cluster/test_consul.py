@@ -32,7 +32,7 @@ timeout = 5.0
 server_timeout = 3.0
 """
 
-POLICY = Path(__file__).parents[3] / "docs" / "guides/consul.md"
+POLICY = Path(__file__).parents[3] / "docs" / "guides/service-discovery.md"
 
 
 def toml(agent: ConsulAgent, more: str = "") -> str:
@@ -44,7 +44,7 @@ def toml_of(urls: list[str], more: str = "") -> str:
 
 
 def policy_of_the_docs() -> str:
-    """The access policy as docs/guides/consul.md has it."""
+    """The access policy as docs/guides/service-discovery.md has it."""
     return POLICY.read_text(encoding="utf-8").partition("```hcl\n")[2].partition("```")[0]
 
 

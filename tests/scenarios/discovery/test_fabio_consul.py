@@ -115,7 +115,8 @@ async def test_the_guide_migrates_a_service_from_fabio_and_then_off_consul(
     fabio = await Node(name="fabio", answer=lambda _: http(table.encode())).start()
     services.nodes["fabio"] = fabio
     port = free_port()
-    guide = Page.read("guides/migrate-from-fabio.md").replace(
+    section = Page.read("guides/migrate.md").section("From Fabio")
+    guide = section.replace(
         {
             "*:9990": f"127.0.0.1:{port}",
             ":9990": f":{port}",

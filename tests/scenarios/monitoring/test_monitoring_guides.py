@@ -192,7 +192,7 @@ async def test_prometheus_scrapes_the_gateway_and_grafana_finds_its_dashboards(t
         folder.mkdir(parents=True)
     async with Gateway() as gateway:
         operator = Operator(gateway)
-        page = Page.read("guides/prometheus-grafana.md").replace(
+        page = Page.read("guides/monitoring.md").replace(
             {
                 "sudo ": "",
                 " -o prometheus": "",

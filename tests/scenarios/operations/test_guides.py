@@ -163,7 +163,7 @@ async def test_behind_a_proxy(operator: Operator, example: int, curl_options: st
 @pytest.mark.npm
 @needs_anvil
 async def test_allow_a_method() -> None:
-    page = Page.read("guides/allow-a-method.md")
+    page = Page.read("guides/firewall.md").section("Allow one more method")
     export, apply, request = page.commands()
     async with Anvil("node") as node, operating([node]) as operator:
         await ask(node, [("anvil_mine", 3)])
@@ -196,7 +196,7 @@ async def test_firewall(operator: Operator) -> None:
     page = Page.read("guides/firewall.md").replace({"/var/lib/nodegate": str(operator.gateway.state)})
     export, *apply, request = page.section("Change the policy").commands()
     assert "method-denied" not in await operator.run(export, request)
-    operator.write("policy.toml", *page.blocks("toml"))
+    operator.write("policy.toml", *page.section("Change the policy").blocks("toml"))
     await operator.run(*apply)
     await operator.until_output(request, "method-denied")
     await operator.run(*page.section("Test a policy").commands())
@@ -243,7 +243,8 @@ async def test_migrate_from_nginx() -> None:
             old.removeprefix("http://"): node.url.removeprefix("http://")
             for old, node in zip(NODE_URLS, nodes, strict=True)
         }
-        page = Page.read("guides/migrate-from-nginx.md").replace({**addresses, "/etc/nginx/conf.d/": ""})
+        section = Page.read("guides/migrate.md").section("From nginx")
+        page = section.replace({**addresses, "/etc/nginx/conf.d/": ""})
         operator.write("rpc.conf", page.blocks("nginx")[0] + rest_of_file)
         *commands, request = page.commands()
         await operator.run(*commands)
@@ -265,7 +266,8 @@ async def test_migrate_from_erpc(monkeypatch: pytest.MonkeyPatch) -> None:
         Anvil("b", chain_id=8453) as base,
         LabProvider(ethereum.url, terms) as provider,
     ):
-        page = Page.read("guides/migrate-from-erpc.md").replace(
+        section = Page.read("guides/migrate.md").section("From eRPC")
+        page = section.replace(
             {
                 NODE_URLS[0]: ethereum.url,
                 NODE_URLS[1]: base.url,

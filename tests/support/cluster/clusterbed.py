@@ -217,7 +217,7 @@ async def new_cluster(folder: Path) -> AsyncIterator[Cluster]:
 
 async def _gateway_token(cluster: Cluster, folder: Path) -> str:
     """Create the gateways' token with the policy and the commands of the Consul guide."""
-    section = Page.read("guides/consul.md").section("ACL policy")
+    section = Page.read("guides/service-discovery.md").section("ACL policy")
     (folder / "nodegate.hcl").write_text(section.blocks("hcl")[0])
 
     def consul(command: str) -> str:
