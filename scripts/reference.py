@@ -38,6 +38,8 @@ from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
 from nodegate.haproxy.contract import errors
 from nodegate.monitoring.telemetry import catalog
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.tools.host.neighbours import exporter
+from nodegate.tools.host.sockets import gauge
 from nodegate.web.api.app import create_app
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
@@ -309,16 +311,14 @@ def commands() -> Blocks:
 def metrics() -> Blocks:
     yield (
         "The admin address serves these metrics at `/metrics`, with the usual `process_*` metrics of the daemon, and "
-        "HAProxy's own at `/metrics/haproxy`. See [Prometheus and Grafana](../guides/prometheus-grafana.md) for the setup."
+        "HAProxy's own at `/metrics/haproxy`. See [Prometheus and Grafana](../guides/monitoring.md#prometheus-and-grafana) for the setup."
     )
     yield (
         "- Clients cannot create label values. Methods that the policy does not list are counted as `other`, or as "
         "`unlisted` if it allows them. No metric has clients as a label: `/api/v1/clients` lists them.\n"
         "- The counters of methods and rules are HAProxy's. They survive a reload, restart at zero with HAProxy, and are "
         "absent while it does not respond.\n"
-        "- The metrics of a feature that is not in use are absent, as are those of WebSockets while the relay hangs.\n"
-        "- [`nodegate sockets`](../tools/sockets.md#prometheus-metrics) and "
-        "[`nodegate neighbours`](../tools/neighbours.md#prometheus-metrics) export metrics of their own."
+        "- The metrics of a feature that is not in use are absent, as are those of WebSockets while the relay hangs."
     )
     for group, definitions in catalog.GROUPS.items():
         yield f"## {group}"
@@ -326,6 +326,14 @@ def metrics() -> Blocks:
             ("Metric", "Type", "Labels", "Description"),
             ((f"`{name}`", each.type, code(each.labels), each.help) for name, each in definitions.items()),
         )
+    yield "## Host tools"
+    yield (
+        "[`nodegate sockets`](../tools/diagnostics.md#detect-connection-leaks-with-sockets) and "
+        "[`nodegate neighbours`](../tools/provision.md#iri-neighbours-and-hornet-peers) export these themselves. "
+        "The names of the two counters end in `_total`. While a node is unreachable, its neighbours have no metrics."
+    )
+    described = {**gauge.METRICS, **exporter.METRICS}
+    yield table(("Metric", "Description"), ((f"`{name}`", text) for name, text in described.items()))
 
 
 def event_kinds() -> Blocks:

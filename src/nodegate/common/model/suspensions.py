@@ -1,4 +1,4 @@
-"""What audits find, and the suspensions that follow from proven lies. See docs/concepts/audits.md."""
+"""What audits find, and the suspensions that follow from proven lies. See docs/concepts/trust.md."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ Mailbox = Annotated[str, AfterValidator(checked_mailbox)]
 
 
 class MailSettings(Section):
-    """The SMTP server for [alerts](guides/alerts.md) and the [registration page](guides/registration-page.md)."""
+    """The SMTP server for [alerts](guides/alerts.md) and the [registration page](guides/community-pool.md#2-open-the-registration-page)."""
 
     server: Address | None = None
     """SMTP server as `HOST:PORT`. The usual port is 587 with STARTTLS and 465 with TLS. If unset, no email is sent."""

@@ -78,17 +78,17 @@ class PoolSettings(Section):
     preserve_host: bool = False
     """Forward the client's `Host` header instead of sending the node's own name."""
     balance: Literal["leastconn", "roundrobin", "source", "first"] = "leastconn"
-    """[Load-balancing](concepts/load-balancing.md) algorithm. `leastconn` picks the node with the fewest requests in
+    """[Load-balancing](concepts/failover.md) algorithm. `leastconn` picks the node with the fewest requests in
     flight, `roundrobin` takes turns, `source` hashes the client's address, and `first` fills each node up to its
     `maxconn` before it uses the next."""
     affinity: bool | None = None
-    """[Sticky sessions](concepts/load-balancing.md#sticky-sessions): keep each client on one node, so that it never
+    """[Sticky sessions](concepts/failover.md#sticky-sessions): keep each client on one node, so that it never
     sees the chain go backwards. If unset, they are on, except for the kind `http` and when `balance` is not
     `leastconn`."""
     websocket: bool = True
     """Allow WebSocket upgrades."""
     check_log_index: bool | None = None
-    """Send `eth_getLogs` for new blocks only to nodes that have [indexed them](concepts/complete-logs.md). The check
+    """Send `eth_getLogs` for new blocks only to nodes that have [indexed them](concepts/consistency.md#complete-logs). The check
     takes about three calls per node and block, so if unset it is on, except in pools with a provider."""
     degraded_weight: float = Field(0.1, ge=0, le=1)
     """Fraction of its weight that a degraded node keeps."""
@@ -107,7 +107,7 @@ class PoolSettings(Section):
     """Number of recent blocks for which every node has the state. Calls for [older state](reference/node-kinds.md)
     go to archive nodes."""
     checks: Literal["all", "forks", "none"] = "all"
-    """How the nodes' data is [compared](concepts/fork-detection.md): `all` runs fork detection and spot checks of
+    """How the nodes' data is [compared](concepts/health-checks.md#fork-detection): `all` runs fork detection and spot checks of
     logs, receipts and state, `forks` omits the spot checks, and `none` disables both."""
     finality_depth: int = Field(128, ge=1, le=1_000_000)
     """Number of blocks below the head from which a block counts as finalized, on chains whose nodes have no

@@ -87,7 +87,7 @@ class RegistrySettings(Section):
     `url` selects it:
 
     - `"sqlite"`: a file in the state directory.
-    - `consul://HOST:PORT`, or `consuls://` for TLS: [Consul](guides/consul.md). Several addresses are tried in
+    - `consul://HOST:PORT`, or `consuls://` for TLS: [Consul](guides/service-discovery.md#consul). Several addresses are tried in
       order, so list the local agent first.
     - `kubernetes://NAMESPACE/NAME`: the [Kubernetes API](reference/kubernetes-registry.md). `NAME` defaults to
       `nodegate`.

@@ -36,7 +36,7 @@ DAY = 86_400.0
 
 
 class PortalSettings(Section):
-    """The [registration page](guides/registration-page.md), on which node owners add their own nodes."""
+    """The [registration page](guides/community-pool.md#2-open-the-registration-page), on which node owners add their own nodes."""
 
     listen: Address | None = None
     """Address on which the page is served over plain HTTP. If unset, the page is disabled."""
@@ -113,7 +113,7 @@ class ClusterSettings(Section):
     """Seconds after which an absent gateway is forgotten. Until then, it can rejoin without a reload of HAProxy."""
     join_wait: float = Field(7.0, ge=0, le=600)
     """Seconds for which a new gateway serves no clients while no other gateway has confirmed that Consul or Kubernetes
-    has [lost no data](concepts/registry-recovery.md#new-gateways). The first gateway of a cluster waits this long."""
+    has [lost no data](concepts/clustering.md#new-gateways). The first gateway of a cluster waits this long."""
     peers: Address | None = None
     """Address on which HAProxy receives bans and rate limit counters from the other gateways. If unset, rate limits
     and automatic bans apply per gateway."""
@@ -126,7 +126,7 @@ class ClusterSettings(Section):
     """Apply each client's budget and rate limits across all gateways; this needs `peers`. If false, only bans are
     shared."""
     forward_clients: bool = True
-    """Pass a client that reaches several gateways to its [home gateway](concepts/home-gateways.md), so that its filters
+    """Pass a client that reaches several gateways to its [home gateway](concepts/clustering.md#home-gateways), so that its filters
     work and its reads are monotonic; this needs `peers`. Set it to false if `peers_ca` also issues certificates to other
     machines."""
     share_alerts: bool = True
@@ -208,7 +208,7 @@ class GatewaySettings(Section):
     be missing until the first [certificate](guides/https.md) is issued. If unset, no challenges are served."""
     health: Address | None = None
     """Address of a plain HTTP health check endpoint that reports whether HAProxy has nodes to send requests to, for
-    [keepalived](guides/virtual-ip.md), cloud load balancers and DNS. If unset, there is no such endpoint."""
+    [keepalived](guides/high-availability.md#virtual-ip), cloud load balancers and DNS. If unset, there is no such endpoint."""
     node_header: Header = "X-Nodegate-Node"
     """Response header that names the node that served the request. An empty string disables it."""
     node_alias: bool = True
@@ -339,7 +339,7 @@ class DashboardSettings(Section):
 
 
 class RemoteFirewallSettings(Section):
-    """The [remote firewall](guides/remote-firewall.md), through which nodes ask the gateways to block clients."""
+    """The [remote firewall](guides/firewall.md#remote-firewall-for-iota-nodes), through which nodes ask the gateways to block clients."""
 
     listen: Address | None = None
     """Address on which nodes report the clients to block, over plain HTTP. If unset, the remote firewall is

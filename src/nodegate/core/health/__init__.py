@@ -2,6 +2,8 @@
 
 There are single-node rules (`rules`), stateful rules (`memory`) and pool rules (`pool`). `assess` applies the
 single-node rules; `evaluate_health` adds the pool rules and the hysteresis (rise, fall).
+
+Clients' responses replace no probe, because they show neither a node's chain nor its sync flag.
 """
 
 from nodegate.core.health.evaluation import evaluate_health, restore_since

@@ -1,4 +1,4 @@
-"""What audits have found without proving a lie. See docs/concepts/audits.md.
+"""What audits have found without proving a lie. See docs/concepts/trust.md.
 
 An owner whose responses often cannot be verified is reported and deprioritised. A trusted node that most established
 owners contradict is only reported.

@@ -281,7 +281,7 @@ class Method(Section):
     and those in `client.trusted` or `client.local` that do not use a browser. Use it for methods that change a
     node's state without a signature."""
     part_of: MethodName | None = None
-    """The method that this one was [split from](concepts/firewall.md#when-the-shipped-policy-changes). An API key
+    """The method that this one was [split from](concepts/firewall.md#when-the-default-policy-changes). An API key
     that may call that method may call this one too."""
     class_: Class = Field("read", alias="class")
     """[Class](#classesname) of the method, which selects its lane."""
@@ -297,7 +297,7 @@ class Method(Section):
     """Maximum number of concurrent calls per node. Setting it gives the method a lane of its own. If unset, the
     limit of its class applies."""
     sticky: bool = True
-    """With `false`, calls ignore [sticky sessions](concepts/load-balancing.md) and go to the least busy node. It
+    """With `false`, calls ignore [sticky sessions](concepts/failover.md) and go to the least busy node. It
     applies once all methods of the lane have it, so set `concurrency` too."""
     idempotent: bool = False
     """The call is safe to repeat, so it may be [retried on another node](concepts/failover.md)."""
@@ -584,7 +584,7 @@ class BodyRules(Section):
     split_batches: bool | Annotated[int, Field(ge=1, le=1000)] = False
     """Maximum number of calls of a batch that are sent to a node together. `true` sends them one by one, for nodes
     that accept no batches. With `false`, a node gets [as many as it
-    accepts](concepts/load-balancing.md#large-batches)."""
+    accepts](concepts/failover.md#large-batches)."""
     max_cost: int = Field(10_000, ge=1, le=1_000_000_000)
     """Maximum cost of one call in compute units. A batch that costs more is split into parts that do not."""
 
@@ -661,7 +661,7 @@ class ChainRules(Section):
     block_request: BlockRequest | None = None
     header_request: HeaderRequest | None = None
     logs_method: MethodName | None = None
-    """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/complete-logs.md)."""
+    """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/consistency.md#complete-logs)."""
     pruned_results: tuple[Text, ...] = Field((), max_length=8)
     """Strings near the start of a result which mean that the node has pruned the data, for nodes that report this without a
     JSON-RPC error. The call is then retried as after an error of the class `pruned`."""

@@ -1,4 +1,4 @@
-"""Scaling rules (`_RULES`, as in docs/guides/autoscaling.md): the first one that applies decides the pool's next action."""
+"""Scaling rules (`_RULES`): the first one that applies decides the pool's next action."""
 
 from __future__ import annotations
 

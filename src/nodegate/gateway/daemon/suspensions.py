@@ -1,4 +1,4 @@
-"""Suspends the owners of lying nodes. See docs/concepts/audits.md.
+"""Suspends the owners of lying nodes. See docs/concepts/trust.md.
 
 Their nodes are drained as by an operator, which every gateway and release obeys. The evidence is kept in a key-value
 store: the cluster's, or a file of this gateway.

@@ -1,4 +1,4 @@
-//! Who a request counts for. This is the only definition of a *client*; docs/concepts/clients.md explains it.
+//! Who a request counts for. This is the only definition of a *client*; docs/concepts/firewall.md explains it.
 //!
 //! The decision's last line is the *account*, which has the counters for rate limits, concurrency and fair queuing:
 //!

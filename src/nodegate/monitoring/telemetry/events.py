@@ -68,7 +68,7 @@ class Kind(StrEnum):
     NEIGHBOURS_BACK = "neighbours-back", _I, "neighbours"
     """A node has two or more neighbours again."""
     NEIGHBOUR_DEAD = "neighbour-dead", _W
-    """[`nodegate neighbours watch`](tools/neighbours.md) reported a dead neighbour of a node."""
+    """[`nodegate neighbours watch`](tools/provision.md#iri-neighbours-and-hornet-peers) reported a dead neighbour of a node."""
     NEIGHBOUR_BACK = "neighbour-back"
     """That neighbour is active again."""
     POOL_EMPTY = "pool-empty", _C, "service"
@@ -86,7 +86,7 @@ class Kind(StrEnum):
     CACHE_MISMATCH = "cache-mismatch", _W
     """A [recheck](concepts/caching.md#rechecks) found a cache entry that differs from a node's result."""
     OWNER_SUSPENDED = "owner-suspended", _C
-    """An [audit](concepts/audits.md) proved a response false, and all nodes of that owner were drained."""
+    """An [audit](concepts/trust.md#audits) proved a response false, and all nodes of that owner were drained."""
     SUSPENSION_LIFTED = "suspension-lifted"
     """An operator ended an owner's suspension."""
     WITHHELD = "withheld", _W, "safety"
@@ -108,7 +108,7 @@ class Kind(StrEnum):
     """No missing node is waiting for a decision any more."""
     DATA_LOST = "data-lost", _C, "data"
     """Consul or Kubernetes has lost data or gone back in time, and the gateways have
-    [written their changes back](concepts/registry-recovery.md)."""
+    [written their changes back](concepts/clustering.md#recovery-from-registry-data-loss)."""
     DATA_SETTLED = "data-settled", _I, "data"
     """No data loss is waiting for a decision any more."""
     LOSS_RESOLVED = "loss-resolved"
@@ -124,11 +124,11 @@ class Kind(StrEnum):
     DAEMON_HUNG = "daemon-hung", _W
     """The daemon was stopped or [hung](troubleshooting.md#the-daemon-hangs), and did not update the routing."""
     BANNED = "banned", _I, "ban"
-    """A client was banned by the policy, by an operator, or [by a node](guides/remote-firewall.md)."""
+    """A client was banned by the policy, by an operator, or [by a node](guides/firewall.md#remote-firewall-for-iota-nodes)."""
     UNBANNED = "unbanned", _I, "ban"
     """A client's ban expired or was lifted."""
     BLOCK_REFUSED = "block-refused", _W
-    """A node asked to block a client, and the [remote firewall](guides/remote-firewall.md) refused."""
+    """A node asked to block a client, and the [remote firewall](guides/firewall.md#remote-firewall-for-iota-nodes) refused."""
     POLICY_APPLIED = "policy-applied", _I, "policy"
     """Another version of a policy became active."""
     POLICY_FAULT = "policy-fault", _W
@@ -183,7 +183,7 @@ class Kind(StrEnum):
     SCALING_FAILED = "scaling-failed", _W
     """Autoscaling could not start or stop a node."""
     REGISTERED = "registered"
-    """An owner confirmed a node on the [registration page](guides/registration-page.md)."""
+    """An owner confirmed a node on the [registration page](guides/community-pool.md#2-open-the-registration-page)."""
     REGISTRATION = "registration"
     """A registration was approved, or it ended: rejected, banned, withdrawn or removed."""
     REGISTRATION_BAN = "registration-ban"

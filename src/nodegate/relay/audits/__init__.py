@@ -1,4 +1,4 @@
-"""Audits: repeats a sample of third parties' real responses on other nodes. See docs/concepts/audits.md.
+"""Audits: repeats a sample of third parties' real responses on other nodes. See docs/concepts/trust.md.
 
 - `auditor` takes the `samples`, and keeps audits within their limits. `retries` decides about a second attempt.
 - `audit` asks the witnesses about one claim, and reaches a verdict.

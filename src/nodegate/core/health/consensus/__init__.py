@@ -1,4 +1,4 @@
-"""Fork detection and spot checks: compares the data that a pool's nodes return. Pure; see docs/concepts/fork-detection.md.
+"""Fork detection and spot checks: compares the data that a pool's nodes return. Pure; see docs/concepts/health-checks.md.
 
 The daemon runs *rounds*. `schedule` chooses a round's nodes and heights, and `votes` compares their blocks. `samples`
 chooses the blocks whose data `spot_checks` compares. `disputes` decides when a failure has lasted too long for a reorg,
@@ -6,4 +6,6 @@ chooses the blocks whose data `spot_checks` compares. `disputes` decides when a 
 
 Between rounds, `capabilities` learns how far back EVM nodes have logs (`log_retention`), and whether they honour the block
 parameter (`block_parameter`).
+
+A round fetches the blocks itself, instead of using the probes'. Results of different ages would show a fork after every reorg.
 """

@@ -1,7 +1,7 @@
 """Screening: a third party gets no credentials, and only the responses of its kind's API reach clients.
 
 Every way to a node ends in a lane, so the rules here also cover the relay, the caches and other gateways.
-See docs/concepts/third-party-responses.md.
+See docs/concepts/trust.md.
 """
 
 from __future__ import annotations

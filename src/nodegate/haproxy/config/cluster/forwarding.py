@@ -3,7 +3,7 @@
 The first gateway that serves a client claims it in a replicated table. Another gateway only validates the request and
 passes it on, so the home alone limits, bills and logs it. A request that the home declines, or that cannot reach it, is
 retried on the sender's own listener for forwarded requests. A gateway that is dead or cut off is nobody's home
-(`standings`). See docs/concepts/home-gateways.md.
+(`standings`). See docs/concepts/clustering.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Sampling for audits, in the lanes of pools that have third parties. See docs/concepts/audits.md.
+"""Sampling for audits, in the lanes of pools that have third parties. See docs/concepts/trust.md.
 
 The filter in `audits.lua` only copies. A sampled request takes the same path as any other, so its node cannot recognise
 it, and its client does not depend on the relay.

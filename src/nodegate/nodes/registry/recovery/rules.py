@@ -1,7 +1,9 @@
 """Compares a key in the store with the gateway's copy, and distinguishes a lost change from a later one. Pure.
 
 A changed value is decided by its stamp. A missing key is decided by the gateway's checkpoint: if the store has one that
-was written after the gateway saw the key, then the store has had the key, and somebody has deleted it."""
+was written after the gateway saw the key, then the store has had the key, and somebody has deleted it.
+
+The store's own index shows no loss, because `consul snapshot restore` and etcd's `--bump-revision` move it forward."""
 
 from __future__ import annotations
 
