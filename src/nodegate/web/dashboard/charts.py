@@ -164,7 +164,8 @@ def _options() -> dict[str, Any]:
         "tooltip": {"trigger": "axis", "confine": True, "renderMode": "richText"},
         "xAxis": {
             "type": "time",
-            "axisLabel": text_style | {"hideOverlap": True, "padding": [0, 6]},
+            # The test for overlap ignores `padding`, but not `textMargin`.
+            "axisLabel": text_style | {"hideOverlap": True, "textMargin": [0, 8]},
             "axisLine": line,
             "axisTick": {"show": False},
         },

@@ -93,8 +93,11 @@ async def build(frame: Frame) -> None:
 
     with ui.element("div").classes("cards"):
         _charts(frame, detail)
-    nothing = "The access log has no failed requests for this node."
-    errors_card(frame, "Latest errors", nothing, node_id)
+    nothing = (
+        "The access log shows no HTTP error that a client got from this node. "
+        "Attempts that were retried elsewhere, and JSON-RPC errors, are not listed here."
+    )
+    errors_card(frame, "Latest HTTP errors sent to clients", nothing, node_id)
     with card("Error rates by method"):
         error_rates = Grid(
             frame, "Error rates", "method", ERROR_RATES, key="method", empty="No JSON-RPC calls yet."
@@ -154,7 +157,7 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Status since": zone.date(detail.since),
         "Height": number(detail.height) + (f", {age}" if age else ""),
         "Lag": number(detail.lag),
-        "Rescued from this node": detail.rescued.text if detail.rescued and detail.rescued.total else "-",
+        "Retried elsewhere": detail.rescued.text if detail.rescued and detail.rescued.total else "-",
         "Peers": number(detail.peers),
         "Software": detail.software_version or "-",
         "Chain": (None if observed is None else named_chain(observed.chain, observed.chain_name)) or "-",
