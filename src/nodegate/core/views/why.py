@@ -9,9 +9,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from itertools import islice
+from typing import NamedTuple
 
 from pydantic import Field
 
+from nodegate.common.model import Instant, Seconds
 from nodegate.common.model.lanes import HISTORY_FEATURES
 from nodegate.core.access_line import AccessLine, line_fields
 from nodegate.core.views.attempts import Attempt, attempts_of, earlier_attempts, superseded
@@ -110,6 +112,15 @@ class Explanation(View):
     line: Mapping[str, str | int | float | None] = Field(description="the line of the access log")
 
 
+class Outage(NamedTuple):
+    """A node was found to be down. `text` is that of the event."""
+
+    node: str
+    pool: str
+    at: Instant
+    text: str
+
+
 def termination(code: str) -> Termination:
     """Describe a code such as `sH--`; unknown letters are reported as such."""
     letters = (code + "--")[:2]
@@ -163,6 +174,27 @@ def explain(
         "line": line_fields(line),
     }
     return Explanation(**(asdict(line) | values))
+
+
+def has_unlisted_retries(line: AccessLine) -> bool:
+    """The log does not name the node of a refused connection or of a hedged attempt."""
+    return (line.retries or 0) > len(line.discarded)
+
+
+def outage_notes(line: AccessLine, outages: Iterable[Outage]) -> tuple[str, ...]:
+    """Name the nodes that probably caused the unlisted retries: those of the pool that went down at about that time."""
+    end = line.at + (line.total_ms or 0) / 1000 + OUTAGE_MARGIN
+    named = {line.node, *(node for node, _ in line.discarded)}
+    suspects = {
+        outage.node: outage.text
+        for outage in outages
+        if outage.pool == line.pool and outage.node not in named and line.at <= outage.at <= end
+    }
+    notes = (
+        f"an earlier attempt probably went to {node}; soon afterwards: {text}"
+        for node, text in suspects.items()
+    )
+    return tuple(islice(notes, MAX_OTHER_OUTCOMES))
 
 
 def _others(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
@@ -248,10 +280,10 @@ def _advice(line: AccessLine, remedy: str | None) -> list[str]:
         advice_lines.append("status and body are the node's own; the gateway let the request through")
     if line.verdict == "failed" and (past := HISTORY_FEATURES.get(line.lane or "")):
         advice_lines.append(f"it reads {past}, which only some nodes have: see `nodegate nodes list --json`")
-    if line.retries and line.retries > len(line.discarded):  # refused connections and hedges are not listed
+    if has_unlisted_retries(line):
         where = ", the last on another node" if line.moved else ""
         tries = "1 retry" if line.retries == 1 else f"{line.retries} retries"
-        advice_lines.append(f"it took {tries}{where}; `nodegate nodes list` shows which nodes fail")
+        advice_lines.append(f"it took {tries}{where}; a node could not be reached, was busy, or was too slow")
     slow = max(_times(line), key=lambda stretch: stretch.ms, default=None)
     if line.verdict == "served" and slow is not None and slow.ms >= SLOW_MS:
         advice_lines.append(_SLOW[slow.name])
@@ -263,6 +295,9 @@ UPGRADED = 101
 
 MAX_OTHER_OUTCOMES = 10
 """Distinct outcomes shown for the calls of a WebSocket, and requests shown for a trace."""
+
+OUTAGE_MARGIN = Seconds(30.0)
+"""How long after a request the probes may take to find that its node is down."""
 
 SLOW_MS = 1000
 """A phase that takes this long gets advice."""

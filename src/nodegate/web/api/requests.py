@@ -12,9 +12,9 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 
 from nodegate.common.errors import Malformed, NotFound, Unavailable
-from nodegate.common.model import Instant
+from nodegate.common.model import Instant, Seconds
 from nodegate.context import Firewall, GatewayContext
-from nodegate.core.access_line import AccessLine, trace_id_of
+from nodegate.core.access_line import AccessLine, parse_instant, trace_id_of
 from nodegate.core.policy.active import ActivePolicy
 from nodegate.core.policy.limits import limit_of
 from nodegate.core.views.api_keys import KeyRow
@@ -22,9 +22,18 @@ from nodegate.core.views.key_remedies import key_remedy
 from nodegate.core.views.nodes import alias_of
 from nodegate.core.views.policy import BanRow
 from nodegate.core.views.requests import RequestsDocument, account_of, request_filter, request_row
-from nodegate.core.views.why import Explanation, explain, main_line
+from nodegate.core.views.why import (
+    Explanation,
+    Outage,
+    explain,
+    has_unlisted_retries,
+    main_line,
+    outage_notes,
+)
 from nodegate.haproxy.runtime.tables import client_network
+from nodegate.monitoring.alerting import store
 from nodegate.monitoring.telemetry.access_log import MAX_SEARCH_BYTES, find_lines, newest
+from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.clients import ban_row
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
@@ -87,7 +96,24 @@ async def show_request(context: Context, id: str) -> Explanation:
     ban = await _ban_of(line, context.firewall)
     found = explanation(line, policy, others, ban, await _stored_key_of(line, context))
     alias = None if found.node is None else alias_of(context.snapshot(), found.node)
-    return found.model_copy(update={"alias": alias})
+    notes = outage_notes(line, await _outages_since(line.at, context)) if has_unlisted_retries(line) else ()
+    return found.model_copy(update={"alias": alias, "advice": (*found.advice, *notes)})
+
+
+async def _outages_since(since: Instant, context: GatewayContext) -> list[Outage]:
+    """The first ones in the event log, of nodes that still exist. Empty if the log cannot be read."""
+    query = store.Query(first=True, since=since, kinds=(Kind.NODE_DOWN.value,), limit=store.MAX_ROWS)
+    try:
+        found = await context.alerting.events(query, Seconds(0.0))
+    except Unavailable:
+        return []
+    inventory = context.snapshot().inventory
+    nodes = {f"node/{node.id}": node for node in (inventory.nodes if inventory else ())}
+    return [
+        Outage(node.id, node.pool, parse_instant(event.at), event.text)
+        for event in found.events
+        if (node := nodes.get(event.subject))
+    ]
 
 
 async def _find_lines(context: GatewayContext, wanted: str) -> tuple[AccessLine, ...]:

@@ -6,10 +6,36 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nodegate.common.model import Instant
 from nodegate.common.model.lanes import ARCHIVE_LANE, HISTORY_FEATURES
 from nodegate.core.access_line import parse_line
-from nodegate.core.views.why import explain, main_line, termination
+from nodegate.core.views.why import (
+    OUTAGE_MARGIN,
+    Outage,
+    explain,
+    has_unlisted_retries,
+    main_line,
+    outage_notes,
+    termination,
+)
 from support.dataplane.access_lines import line, refused
+
+
+def test_a_retry_after_a_refused_connection_names_the_node_of_the_pool_that_went_down_then():
+    retried = line(retries="+1")
+    soon = Instant(retried.at + 2)
+    outages = [
+        Outage("dead", "main", soon, "dead is down: connection refused"),
+        Outage("n1", "main", soon, "it has served the request"),
+        Outage("foreign", "other", soon, "in another pool"),
+        Outage("before", "main", Instant(retried.at - 1), "it got no requests any more"),
+        Outage("later", "main", Instant(soon + OUTAGE_MARGIN), "too late"),
+    ]
+    assert outage_notes(retried, outages) == (
+        "an earlier attempt probably went to dead; soon afterwards: dead is down: connection refused",
+    )
+    assert has_unlisted_retries(retried)
+    assert not has_unlisted_retries(line(retries="+1", tried="dead=failed"))
 
 
 def test_a_served_request_says_who_what_where_and_how_long():
