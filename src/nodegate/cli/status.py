@@ -73,10 +73,13 @@ def _show(document: StatusDocument) -> None:
         **{source.url: source.text for source in document.sources},
         "HAProxy": document.haproxy.text,
         "reconciled": f"{span(document.pass_age_seconds)} ago, took {document.pass_ms:.1f} ms",
-        "plan": f"{plural(document.changes, 'change')}, {document.withheld} withheld",
+        "pending": f"{plural(document.changes, 'change')}, {document.withheld} withheld",
     }
-    if document.rescued is not None:
-        facts["rescued"] = document.rescued.text
+    if document.failed_attempts is not None:
+        facts["failed attempts"] = document.failed_attempts.text
+    # "none" would be false after a refused connection, whose retry is not counted.
+    if document.rescued is not None and document.rescued.total:
+        facts["retried"] = document.rescued.text
     if document.subscriptions is not None:
         facts["subscriptions"] = document.subscriptions.text
     if document.cluster is not None:

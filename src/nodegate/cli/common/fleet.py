@@ -207,7 +207,7 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         "version": node.version,
         "requests": number(node.requests),
         "errors": number(node.errors),
-        "rescued": node.rescued and node.rescued.text,
+        "retried": node.rescued.text if node.rescued and node.rescued.total else None,
         "sessions": number(node.sessions),
     }
     if (registrations := node.validator_registrations) is not None:

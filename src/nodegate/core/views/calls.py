@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 
 from pydantic import Field
 
+from nodegate.common.model import ServerTraffic
 from nodegate.common.model.call_stats import CallOutcome, MethodStats, RetryReason
 from nodegate.common.model.node_errors import UnmatchedErrors
 from nodegate.common.redaction import without_secrets
 from nodegate.core.views.formats import iso
-from nodegate.core.views.models import MethodErrors, RescuesView, View
+from nodegate.core.views.models import FailedAttempts, MethodErrors, RescuesView, View
 
 
 class UnmatchedErrorRow(View):
@@ -44,6 +46,15 @@ def unmatched_errors_document(errors: UnmatchedErrors, node_ids: Collection[str]
         if error.node_id in node_ids
     )
     return UnmatchedErrorsDocument(errors=tuple(rows))
+
+
+def failed_attempts(traffic: Mapping[tuple[str, str], ServerTraffic], *, limit: int = 3) -> FailedAttempts:
+    """Sum each node's errors over its lanes. HAProxy runs no rule for a refused connection, so the guard cannot count those."""
+    counts = Counter[str]()
+    for (_, node_id), counters in traffic.items():
+        if counters.errors:
+            counts[node_id] += counters.errors
+    return FailedAttempts(total=counts.total(), nodes=dict(counts.most_common(limit)))
 
 
 def rescues_view(counts: Mapping[RetryReason, int]) -> RescuesView:

@@ -80,6 +80,27 @@ def readable(text: str | None) -> str | None:
     return text.encode("utf-8", "replace").decode("utf-8")
 
 
+RETRY_CAUSES = {
+    "failed": "a node gave no response",
+    "broken": "a response broke off",
+    "invalid": "an invalid response",
+    "internal": "an internal error",
+    "missing": "a node lacked data",
+    "pruned": "a node had pruned the data",
+    "unsupported": "a node lacked the method",
+    "refused": "a provider's refusal",
+    "behind": "a node lagged",
+    "older": "a possibly stale response",
+    "elsewhere": "a status in retry_statuses",
+}
+"""By `RetryReason`."""
+
+
+def retry_cause(reason: str) -> str:
+    """Words that follow "after". A bare reason, as in "4 missing", would seem to describe the calls."""
+    return RETRY_CAUSES.get(reason, reason)
+
+
 def owner_text(owner: str, *, on_probation: bool, suspended: bool) -> str:
     if suspended:
         return f"{owner} (suspended)"

@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from nodegate.common.model import BlockParameter, ChangeKind, Intent, Ownership, ServerState, Source, Status
 from nodegate.common.model.validators import RegistrationState
 from nodegate.common.settings import ProviderSettings, Scalar
-from nodegate.core.views.formats import money, plural
+from nodegate.core.views.formats import money, plural, retry_cause
 
 
 class View(BaseModel):
@@ -223,15 +223,32 @@ class MethodErrors(View):
 
 
 class RescuesView(View):
-    """Requests that succeeded after an attempt was discarded, since nodegate started. A batch counts once."""
+    """Requests that succeeded after an attempt was discarded, since nodegate started. A batch counts once.
+    Retries after a refused connection are not included."""
 
     total: int
     reasons: Mapping[str, int] = Field(description="by the first discarded attempt, most frequent first")
 
     @property
     def text(self) -> str:
-        reasons = ", ".join(f"{count:,} {reason}" for reason, count in self.reasons.items())
-        return f"{plural(self.total, 'call')} ({reasons})" if self.total else "none"
+        if not self.total:
+            return "none"
+        causes = ", ".join(f"{count:,} after {retry_cause(reason)}" for reason, count in self.reasons.items())
+        return f"{plural(self.total, 'call')} succeeded on a retry ({causes})"
+
+
+class FailedAttempts(View):
+    """Attempts that failed at nodes, retried or not, from HAProxy's counters. Only these include refused connections."""
+
+    total: int
+    nodes: Mapping[str, int] = Field(description="the nodes with the most, in that order")
+
+    @property
+    def text(self) -> str:
+        parts = [f"{count:,} at {node}" for node, count in self.nodes.items()]
+        if others := self.total - sum(self.nodes.values()):
+            parts.append(f"{others:,} at other nodes")
+        return ", ".join(parts) or "none"
 
 
 class ValidatorRegistrations(View):
@@ -452,8 +469,8 @@ class StatusDocument(View):
     sources: tuple[SourceView, ...] = Field((), description="service discovery sources besides the registry")
     haproxy: HaproxyView
     pools: tuple[PoolRow, ...]
-    changes: int = Field(description="changes in the latest plan")
-    withheld: int = Field(description="changes in the latest plan blocked by safety checks")
+    changes: int = Field(description="changes in the latest reconciliation")
+    withheld: int = Field(description="pending changes blocked by safety checks")
     faults: tuple[str, ...]
     missing_guarantees: tuple[str, ...] = Field(
         (), description="consistency guarantees that are off, and why"
@@ -462,6 +479,7 @@ class StatusDocument(View):
         (), description="advice that does not affect the state, such as a changed file"
     )
     rescued: RescuesView | None = None
+    failed_attempts: FailedAttempts | None = None
     endpoints: Mapping[str, str] = Field({}, description="each pool's URL, with the host on which it listens")
     memberships: tuple[MembershipRow, ...] = ()
     cluster: ClusterView | None = Field(None, description="null without a cluster")

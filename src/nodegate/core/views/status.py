@@ -10,7 +10,7 @@ from pydantic import Field
 from nodegate.common.addresses import host_port, is_loopback, split_host_port
 from nodegate.common.model import Instant, Node, PoolView, Snapshot, Status, by_pool
 from nodegate.common.settings import Settings, routes_of
-from nodegate.core.views.calls import rescues_view
+from nodegate.core.views.calls import failed_attempts, rescues_view
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.formats import age, iso, milliseconds, plural, readable, span
 from nodegate.core.views.models import (
@@ -57,6 +57,7 @@ def status_document(
         withheld=len(snapshot.plan.withheld),
         faults=tuple(readable(text) for text in faults),
         rescued=rescues_view(snapshot.rescues.total),
+        failed_attempts=None if snapshot.running is None else failed_attempts(snapshot.running.traffic),
         cluster=cluster_view(cluster),
         missing_guarantees=missing_guarantees,
         subscriptions=subscriptions,

@@ -17,6 +17,8 @@ from nodegate.cli.nodes import parse_options
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Intent, Provider, Seconds, ServerState, ServerTraffic, Source, Status, Usage
 from nodegate.common.model.call_stats import Rescues, RetryReason
+from nodegate.core.views.calls import failed_attempts
+from nodegate.core.views.formats import RETRY_CAUSES
 from nodegate.core.views.models import NodeDetail
 from support import until_sync
 from support.daemon.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
@@ -251,10 +253,33 @@ def test_rescued_calls_are_shown_for_the_gateway_its_pools_and_a_node(daemon: Da
     by_pool = {"main": {RetryReason.FAILED: 1, RetryReason.BEHIND: 1200}, "old": {RetryReason.FAILED: 2}}
     daemon.facts = {"rescues": Rescues(by_pool=by_pool, by_node={"a": {RetryReason.FAILED: 1}})}
     daemon.add(an_iri("a"), a_verdict("a"), a_server("a"))
-    assert "1,203 calls (1,200 behind, 3 failed)" in command("status").out
+    shown = " ".join(command("status").out.split())
+    assert (
+        "1,203 calls succeeded on a retry (1,200 after a node lagged, 3 after a node gave no response)"
+        in shown
+    )
     [pool] = json.loads(command("status", "--json").out)["pools"]
     assert pool["rescued"] == {"total": 1201, "reasons": {"behind": 1200, "failed": 1}}
-    assert "1 call (1 failed)" in command("nodes", "show", "a").out
+    assert (
+        "1 call succeeded on a retry (1 after a node gave no response)" in command("nodes", "show", "a").out
+    )
+
+
+def test_failed_attempts_are_summed_over_lanes_and_name_the_worst_nodes():
+    errors = {
+        ("pool_main", "a"): 1,
+        ("pool_main", "b"): 2,
+        ("pool_main:heavy", "b"): 3,
+        ("pool_main", "c"): 0,
+    }
+    traffic = {key: ServerTraffic(requests=9, errors=count, sessions=0) for key, count in errors.items()}
+    assert failed_attempts(traffic).text == "5 at b, 1 at a"
+    assert failed_attempts(traffic, limit=1).text == "5 at b, 1 at other nodes"
+    assert failed_attempts({}).text == "none"
+
+
+def test_every_reason_for_a_retry_has_words():
+    assert set(RETRY_CAUSES) == set(RetryReason)
 
 
 def test_an_add_that_times_out_reports_the_nodes_status(daemon: DaemonDouble, command: Command):

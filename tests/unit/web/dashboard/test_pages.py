@@ -158,7 +158,8 @@ def test_the_overview_lists_the_most_urgent_nodes_of_a_large_pool_and_links_to_t
     assert rows == [["bad", "down"], *([f"n{number:03}", "unknown"] for number in range(7))]
     assert page["links"]["Show all 123 nodes of main"] == "/ui/nodes?nodes=main"
     assert page["texts"][page["texts"].index("Cache hit rate") :][1:3] == ["75%", "3 calls saved"]
-    assert page["texts"][page["texts"].index("Rescued calls") :][1:3] == ["1,201", "top reason: behind"]
+    tile = page["texts"][page["texts"].index("Successful retries") :]
+    assert tile[1:3] == ["1,201", "mostly after a node lagged"]
 
 
 def test_the_overview_limits_pools_and_problems_and_begins_with_the_worst(pages: Pages) -> None:
@@ -171,6 +172,10 @@ def test_the_overview_limits_pools_and_problems_and_begins_with_the_worst(pages:
     count = whole["texts"].count("warning") + 1
     assert page["texts"].count("warning") + 1 == 4 < count
     assert page["links"][f"Show all {count} problems"] == "/ui/?problems=all"
+
+
+def test_a_nodes_list_of_errors_says_which_errors_it_has(pages: Pages) -> None:
+    assert "Latest HTTP errors sent to clients" in pages["viewer /nodes/bad"]["texts"]
 
 
 def test_no_page_lists_an_alert_beside_its_event(pages: Pages) -> None:

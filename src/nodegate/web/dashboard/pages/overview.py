@@ -9,7 +9,7 @@ from nicegui import ui
 from nicegui.element import Element
 
 from nodegate.common.model import Instant
-from nodegate.core.views.formats import iso, plural
+from nodegate.core.views.formats import iso, plural, retry_cause
 from nodegate.core.views.models import StatusDocument
 from nodegate.monitoring import history as past
 from nodegate.monitoring.alerting.condition import Fault
@@ -189,15 +189,17 @@ def _figures(frame: Frame) -> None:
 
 
 def _rescued_figure(frame: Frame) -> None:
-    tile, figure, caption = _tile("Rescued calls", "/#rescued", "")
+    tile, figure, caption = _tile("Successful retries", "/#rescued", "")
     with tile:
-        sparkline(frame, past.RESCUED, "Rescued calls")
+        sparkline(frame, past.RESCUED, "Successful retries")
 
     def show(data: LiveData) -> None:
         if (rescued := data.status.rescued) is not None:
             figure.set_text(f"{rescued.total:,}")
             reason = next(iter(rescued.reasons), None)
-            caption.set_text(f"top reason: {reason}" if reason else "since the start")
+            caption.set_text(
+                f"mostly after {retry_cause(reason)}" if reason else "without refused connections"
+            )
 
     frame.on_update(show)
 
@@ -256,7 +258,7 @@ def _charts(frame: Frame) -> None:
         draw("Refused requests per second, by rule", lambda since: _breakdown(chosen(), past.REFUSALS, since))
         draw("Nodes by status", lambda since: nodes)
     rescued = draw(
-        "Rescued calls per second, by reason", lambda since: _breakdown(chosen(), past.RESCUED, since)
+        "Successful retries per second, by reason", lambda since: _breakdown(chosen(), past.RESCUED, since)
     )
     with rescued:
         ui.link_target("rescued")
