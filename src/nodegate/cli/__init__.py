@@ -84,7 +84,7 @@ COMMAND_GROUPS = {
     "Tools for node hosts": {
         "check": "Check one node's health, for Nagios or Consul.",
         "provision": "Set up and harden Debian or Ubuntu hosts.",
-        "doctor": "Audit the security of hosts, locally or over SSH.",
+        "doctor": "Check the security of hosts, locally or over SSH.",
         "capture": "Analyse the API traffic that reaches a node.",
         "sockets": "Count a node's connections and file descriptors.",
         "neighbours": "Manage the peers of an IRI or HORNET node.",

@@ -49,12 +49,10 @@ def support(
     unit: Annotated[
         str | None, Option(help="The node's systemd unit, such as iri.service (default: detected).")
     ] = None,
-    with_doctor: Annotated[
-        bool, Option("--doctor/--no-doctor", help="Include an audit of this host.")
-    ] = True,
+    with_doctor: Annotated[bool, Option("--doctor/--no-doctor", help="Include a check of this host.")] = True,
     options: JsonOptions,
 ) -> None:
-    """Write a bundle for a bug report: versions, settings, status, logs and a host audit.
+    """Write a bundle for a bug report: versions, settings, status, logs and a host check.
 
     Secrets are removed, but the addresses of clients and nodes are not. Review the bundle before you send it.
     """

@@ -201,7 +201,7 @@ def test_hosts_that_cannot_be_audited_are_named_and_the_others_go_on(pair: Pair)
 def test_a_host_that_refuses_sudo_is_reported_as_not_audited(pair: Pair) -> None:
     done = pair.doctor("--sudo", f"ops@{pair.other.address}")
     assert done.returncode == 4
-    assert "not audited" in done.stdout
+    assert "not checked" in done.stdout
     assert "sudo refused" in done.stdout
 
 

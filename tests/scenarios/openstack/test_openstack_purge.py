@@ -157,7 +157,7 @@ def test_exactly_what_was_reviewed_goes_even_after_an_interruption(tenant: Tenan
     with cloud_of(tenant.rc) as connection:
         assert connection.network.get_network(newcomer.id).name == "newcomer"
     unknown = tenant.purge("--apply", "0123456789abcdef", state=tmp_path)
-    assert (unknown.returncode, "no plan '0123456789abcdef' was made here" in unknown.stderr) == (6, True)
+    assert (unknown.returncode, "no dry run '0123456789abcdef' was made here" in unknown.stderr) == (6, True)
 
 
 def test_a_resource_that_cannot_be_deleted_is_reported_with_the_reason(

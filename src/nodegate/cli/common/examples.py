@@ -209,10 +209,10 @@ $ nodegate provision fleet.toml --pin
 # Show what would change on the hosts
 $ nodegate provision fleet.toml --check --diff
 
-# Audit this machine, with advice for each finding
+# Check this machine, with advice for each finding
 $ nodegate doctor --fix-hints
 
-# Audit two hosts over SSH
+# Check two hosts over SSH
 $ nodegate doctor --sudo ops@node1 ops@node2
 
 # Watch a node's API port for a minute

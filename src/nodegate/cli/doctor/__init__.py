@@ -1,4 +1,4 @@
-"""`nodegate doctor`: audits hosts against the hardening rules."""
+"""`nodegate doctor`: checks hosts against the hardening rules."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def doctor(
     rules: Annotated[bool, Option("--rules", help="List the rules and exit.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Audit the security and configuration of hosts, without changing them.
+    """Check the security and configuration of hosts, without changing them.
 
     Exit codes: 0 no findings, 1 warnings, 2 critical findings, 3 a check was inconclusive, 4 a host was
     unreachable.

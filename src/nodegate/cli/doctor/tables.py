@@ -42,7 +42,7 @@ def print_audits(audits: Sequence[Audit], *, hints: bool, everything: bool) -> N
             title.append(f"  {audit.system}", style="dim")
         screen.print(title)
         if audit.error is not None:
-            screen.print(Text(f"not audited: {audit.error}", style="bold red"))
+            screen.print(Text(f"not checked: {audit.error}", style="bold red"))
             continue
         _print_results(screen, audit, hints=hints, everything=everything)
         found = counts(audit)
@@ -86,7 +86,7 @@ def progress(hosts: Sequence[str]) -> Iterator[ProgressCallback]:
         return
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task("audit", total=len(hosts))
+        task = bar.add_task("host check", total=len(hosts))
 
         def report(host: str, state: str) -> None:
             bar.update(task, description=f"{host} {state}", advance=0 if state == "asked" else 1)

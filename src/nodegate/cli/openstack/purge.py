@@ -55,7 +55,7 @@ def purge(
         Option(metavar="NAME|ID", help="Project to clean up (default: the project of the credentials)."),
     ] = None,
     dry_run: Annotated[
-        bool, Option("--dry-run", help="Show the plan and its digest, without deleting anything.")
+        bool, Option("--dry-run", help="Only list what would be deleted, with a digest.")
     ] = False,
     yes: Annotated[bool, Option("--yes", help="Skip the confirmation.")] = False,
     keep: Annotated[
@@ -81,7 +81,7 @@ def purge(
     ] = None,
     parallel: Annotated[int, Option(min=1, max=64, help="Number of concurrent deletions.")] = 8,
     apply: Annotated[
-        str | None, Option(metavar="DIGEST", help="Run exactly the plan that --dry-run showed.")
+        str | None, Option(metavar="DIGEST", help="Delete exactly what --dry-run listed.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -135,7 +135,7 @@ def _load_plan(connection: Connection, digest: str) -> PurgePlan:
     """Load the plan saved by --dry-run, without the resources that no longer exist."""
     path = _plans_dir() / f"{digest}.json"
     if not re.fullmatch(r"[0-9a-f]{1,64}", digest) or not path.exists():
-        raise NotFound(f"no plan {digest!r} was made here (looked for {path}); make one with --dry-run")
+        raise NotFound(f"no dry run {digest!r} was made here (looked for {path}); make one with --dry-run")
     reviewed = from_json(path.read_text())
     return without_gone(reviewed, resources_of(connection, reviewed.project_id))
 

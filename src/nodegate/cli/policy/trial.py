@@ -213,7 +213,7 @@ def _body(text: str) -> bytes:
 
 
 def _budget(policy: Policy, cost: int, key: str | None, trusted: bool) -> dict[str, Any]:
-    """The share of the client's budget that one such request uses; empty for trusted clients."""
+    """The share of the client's budget that one such request uses; empty for exempt clients."""
     limits = policy.budget_of(key)
     windows = {"10s": limits.per_10s, "1m": limits.per_1m}
     return {
@@ -252,7 +252,7 @@ def _facts(document: dict[str, Any]) -> dict[str, object]:
         if client["counted_as"] != client["address"]:
             counted = f", counted as {client['counted_as']}"
         if client["trusted"]:
-            counted += ", trusted"
+            counted += ", exempt"
         facts["client"] = client["address"] + counted
     if client["key"] is not None:
         facts["key"] = client["key"]

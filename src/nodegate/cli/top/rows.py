@@ -308,7 +308,7 @@ CLIENTS = Pane(
     rows=lambda data: data.clients,
     key=client_key,
     search_text=lambda row: f"{client_key(row)} {'banned' if row.banned_until else ''}",
-    empty="no clients are tracked: no recent requests, all are trusted, or no pool has a policy",
+    empty="no clients are tracked: no recent requests, all are exempt, or no pool has a policy",
     columns=(
         _text_column("CLIENT", "client"),
         _text_column("KIND", "kind"),

@@ -46,7 +46,7 @@ class PortalSettings(Section):
     path: PathPrefix = ""
     """Path, such as `/join`, under which the gateway's client addresses also serve the page. If empty, they do not."""
     trusted_proxies: tuple[Network, ...] = ("127.0.0.0/8", "::1/128")
-    """Networks of the proxies whose `X-Forwarded-For` header is trusted. The gateway's own HAProxy connects from the
+    """Networks of the proxies whose `X-Forwarded-For` header is accepted. The gateway's own HAProxy connects from the
     loopback address."""
     title: str = Field("Node registration", min_length=1, max_length=60)
     """Title of the pages and emails, such as the name of your fleet."""
@@ -193,8 +193,8 @@ class GatewaySettings(Section):
     """Networks of the [proxies in front of the gateway](guides/behind-a-proxy.md). For their requests, the client's
     address is read from `client_header`."""
     client_header: str = Field("X-Forwarded-For", pattern=r"^[A-Za-z0-9-]+$")
-    """Header in which trusted proxies send the client's address, such as `CF-Connecting-IP` or `X-Real-IP`. A list
-    of addresses is read from the right, skipping at most four trusted proxies."""
+    """Header in which listed proxies send the client's address, such as `CF-Connecting-IP` or `X-Real-IP`. A list
+    of addresses is read from the right, skipping at most four listed proxies."""
     proxy_protocol: tuple[Network, ...] = ()
     """Networks of the load balancers that begin each connection with a PROXY protocol header (version 1 or 2)."""
     key_required: bool = False
@@ -330,7 +330,7 @@ class DashboardSettings(Section):
     """URL at which operators reach the dashboard, such as `https://gateway.example.org`, for the links in alerts. If
     unset, links point to `gateway.admin` over HTTP."""
     trusted_proxies: tuple[Network, ...] = ("127.0.0.0/8", "::1/128")
-    """Networks of the proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted."""
+    """Networks of the proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are accepted."""
     session_idle: float = Field(3600.0, ge=10, le=604_800)
     """Seconds without a click after which a session expires. This also applies to a page that is left open, such as
     a wall display."""

@@ -130,7 +130,7 @@ CLOSED_METHOD_RULES = frozenset({"method-denied", "method-unknown"})
 CLIENT_RULES = frozenset(
     {"banned", "budget-10s", "budget-1m", "concurrent", "network-denied", "network-not-allowed", "rate"}
 )
-"""Rules from which trusted clients are exempt."""
+"""Rules that do not apply to exempt clients."""
 
 
 def remedy(policy: Policy, rule: str, *, method: str | None, client: str) -> Mapping[str, Any] | None:

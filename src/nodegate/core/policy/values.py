@@ -702,7 +702,7 @@ class ClientRules(Section):
     trusted: tuple[Network, ...] = ()
     """Networks that are exempt from rate limits, budgets and bans. Their requests are still validated."""
     trusted_proxies: tuple[Network, ...] = ()
-    """Networks whose `X-Forwarded-For` header is trusted. It is read from the right, for at most four hops.
+    """Networks whose `X-Forwarded-For` header is accepted. It is read from the right, for at most four hops.
     [`gateway.trusted_proxies`](reference/settings.md#gateway) does the same for all pools."""
     local: tuple[Network, ...] = PRIVATE_NETWORKS
     """Networks that may call `restricted` methods without an API key, unless the request comes from a browser or

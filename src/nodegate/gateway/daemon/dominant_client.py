@@ -86,7 +86,7 @@ class DominantClient:
             "externalTrafficPolicy Local); if it is one client of your own, in the policy's client.trusted"
         )
         if is_within(self._address, gateway.trusted_proxies):
-            remedy = f"It is a trusted proxy, but sends no address in {gateway.client_header}: check gateway.client_header"
+            remedy = f"It is a listed proxy, but sends no address in {gateway.client_header}: check gateway.client_header"
         return (
             f"nearly all requests come from {self._address}, so they share one client's limits; "
             f"it is not banned automatically{effect}. {remedy}",

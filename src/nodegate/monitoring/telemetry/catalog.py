@@ -56,10 +56,11 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
         "nodegate_node_faults_total": _counter(
             "Requests that failed at this node and then succeeded at another.", "node", "method"),
         "nodegate_rescued_total": _counter(
-            "Requests that succeeded after an attempt was discarded, by the reason of the first such attempt.",
+            "Requests that succeeded after an attempt was discarded, by the reason of the first such attempt. "
+            "Retries after a refused connection are not counted.",
             "pool", "reason"),
         "nodegate_node_rescued_total": _counter(
-            "Rescued requests whose first discarded attempt was at this node.", "node", "reason"),
+            "Requests that succeeded after a retry, and whose first attempt was at this node.", "node", "reason"),
         "nodegate_probes_total": _counter("Probes by outcome: `ok`, or the type of failure.", "kind", "outcome"),
         "nodegate_probe_duration_seconds": _histogram(
             "Duration of probes, from the first request to the last byte.", "kind"),
@@ -113,7 +114,7 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
     },
     "Reconciliation": {
         "nodegate_pass_duration_seconds": _histogram(
-            "Duration of reconciliations (passes), which evaluate health, plan changes and apply them."),
+            "Duration of reconciliations (passes), which evaluate health, compute changes and apply them."),
         "nodegate_pass_age_seconds": _gauge("Time since the last reconciliation."),
         "nodegate_changes_total": _counter("Changes that were sent to HAProxy, by type.", "change"),
         "nodegate_changes_refused_total": _counter("Changes that HAProxy rejected."),

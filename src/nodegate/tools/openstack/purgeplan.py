@@ -232,7 +232,7 @@ def from_json(text: str) -> PurgePlan:
         )
         return PurgePlan(project_id=data["project_id"], project=data["project"], layers=layers)
     except (ValueError, KeyError, TypeError) as error:
-        raise Malformed(f"not a plan: {error}") from error
+        raise Malformed(f"not a saved dry run: {error}") from error
 
 
 def _resource(data: Mapping[str, str], project_id: str) -> Resource:

@@ -154,7 +154,7 @@ def _with_kinds(clients: tuple[ClientCount, ...], open_: Open, recent: Recent) -
 
 
 def _untracked(kind: str, client: str) -> ClientCount:
-    """A client that HAProxy does not track: it is trusted, or has long only received notifications."""
+    """A client that HAProxy does not track: it is exempt, or has long only received notifications."""
     return ClientCount(
         kind=kind,
         client=client,
@@ -176,7 +176,7 @@ async def list_bans(context: Context) -> BansDocument:
 
 @router.post("/bans", summary="Ban a client", status_code=201, responses=_responses(403, 422, 503))
 async def ban(context: Context, response: Response, new: NewBan) -> BanRow:
-    """Refuse all requests from an address for a while, with or without an API key. Trusted networks are exempt from bans."""
+    """Refuse all requests from an address for a while, with or without an API key. Exempt clients cannot be banned."""
     with acting(current_actor(), new.reason):
         found = await context.bans.ban(_parsed(client_network, new.client), new.seconds)
     log_intent(f"{found.client} is banned for {new.seconds:g} s", client=found.client, reason=new.reason)

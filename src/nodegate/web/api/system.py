@@ -55,7 +55,7 @@ open_router = APIRouter(tags=["health"])
 """Routes that need no token."""
 
 
-@router.get("/api/v1/plan", tags=["gateway"], summary="Planned and withheld changes")
+@router.get("/api/v1/plan", tags=["gateway"], summary="Pending and withheld changes")
 async def plan(context: Context) -> PlanDocument:
     """The changes from HAProxy's running state to the desired one, in order and with reasons; the changes that
     safety checks withhold, by rule; and those that HAProxy refused."""

@@ -39,9 +39,7 @@ SILENCE_DURATIONS = {
     604_800: "1 week",
 }
 """Silence durations, in seconds."""
-BAN_EFFECT = (
-    "All its requests are refused at once. Trusted networks are exempt; an IPv6 client is banned by its /64."
-)
+BAN_EFFECT = "All its requests are refused at once. Exempt clients cannot be banned; an IPv6 client is banned by its /64."
 
 
 _DECLARED_IN = {

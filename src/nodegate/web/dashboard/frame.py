@@ -78,7 +78,7 @@ PAGES = (  # each is built by the module of `pages` that its path names
     ("/keys", "API keys"),
     ("/policy", "Policy"),
     ("/cache", "Cache"),
-    ("/plan", "Plan"),
+    ("/plan", "Changes"),
     ("/events", "Events"),
     ("/cluster", "Cluster"),
     ("/registrations", "Registrations"),

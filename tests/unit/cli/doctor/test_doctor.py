@@ -51,7 +51,7 @@ def test_failures_come_first_and_passed_rules_are_shown_only_on_request(
     assert "all is fine" in command("doctor", "--all").out
     assert "2 fail, 1 unknown, 1 pass, 1 silenced  (1.3 s)" in out
     assert "here  Debian\n" in out
-    assert "not audited: no way there" in out
+    assert "not checked: no way there" in out
 
 
 def test_hints_are_given_for_what_is_broken(asked: list[Any], command: Command):

@@ -135,7 +135,7 @@ def test_a_reviewed_plan_comes_back_and_takes_nothing_new_along() -> None:
     "text", ["", "{}", '{"project_id": "p", "project": "x", "layers": [[{"kind": "moon"}]]}']
 )
 def test_a_damaged_plan_is_refused(text: str) -> None:
-    with pytest.raises(Malformed, match="not a plan"):
+    with pytest.raises(Malformed, match="not a saved dry run"):
         from_json(text)
 
 

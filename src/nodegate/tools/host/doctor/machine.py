@@ -69,11 +69,11 @@ def time_service(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 
 def time_synchronized(facts: HostFacts, expect: Expect) -> CheckResult:
-    """Check the kernel's status, and the offset from the auditing machine's clock."""
+    """Check the kernel's status, and the offset from the checking machine's clock."""
     ahead = facts.maybe("clock_ahead") or 0.0
     if abs(ahead) > expect.wanted.clock_difference:
         direction = "ahead of" if ahead > 0 else "behind"
-        return bad(f"{abs(ahead):.0f} s {direction} the auditing machine's clock")
+        return bad(f"{abs(ahead):.0f} s {direction} the checking machine's clock")
     container = facts.get("identity")["container"]
     if container:
         state = facts.maybe("time_synchronized")

@@ -221,7 +221,7 @@ async def _vip_holders(known: Mapping[str, Values]) -> dict[str, list[str]]:
         members += bool(state)
         shared.update({address: [] for address in (state or {}).get("addresses") or ()})
     if members < 2:
-        raise Unavailable("audit all gateways together to see which holds the virtual IP")
+        raise Unavailable("check all gateways together to see which holds the virtual IP")
     for name, values in known.items():
         held = {item["address"] for item in values.get("addresses", {}).get("value") or ()}
         for address, hosts in shared.items():

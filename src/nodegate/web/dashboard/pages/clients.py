@@ -116,7 +116,7 @@ async def build(frame: Frame) -> None:
             sort=("refused", True),
             act=ban,
             search_text=lambda row: f"{row.client} {row.kind} {_rule(row)} {_use(row).reason or ''}",
-            empty="No clients to show: there were no recent requests, all clients are trusted, or no pool has a policy.",
+            empty="No clients to show: there were no recent requests, all clients are exempt, or no pool has a policy.",
         )
         chosen = clients.choice("by", BY, "Top clients by", again)
         seen = note()

@@ -13,7 +13,7 @@ WITHHELD = (
     Column("what", "Change", "reasons", text=lambda item: item.change.what),
     Column("rule", "Rule", "code"),
     Column("why", "Blocked because", "reasons"),
-    Column("wanted", "Planned because", "reasons", text=lambda item: item.change.why),
+    Column("wanted", "Needed because", "reasons", text=lambda item: item.change.why),
 )
 REFUSED = (Column("text", "Message from HAProxy", "reasons", text=str),)
 

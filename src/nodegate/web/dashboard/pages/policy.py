@@ -288,7 +288,7 @@ def _show_decision(document: dict[str, Any]) -> None:
             "Cost": f"{document['cost']} units" if "cost" in document else "",
             "Timeout": f"{document['timeout']:g} s" if "timeout" in document else "",
             "Outcome": str(document.get("outcome", "")),
-            "Counted as": (client["counted_as"] or "") + (", trusted" if client["trusted"] else ""),
+            "Counted as": (client["counted_as"] or "") + (", exempt" if client["trusted"] else ""),
         }
     )
 

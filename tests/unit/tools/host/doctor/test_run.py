@@ -62,7 +62,7 @@ async def test_the_address_holder_is_unknown_when_only_one_gateway_is_audited(
 ) -> None:
     ((state, text),) = await holders(monkeypatch, known)
     assert state is State.UNKNOWN
-    assert "audit all gateways together" in text
+    assert "check all gateways together" in text
 
 
 def test_a_hosts_own_address_is_one_that_others_can_use() -> None:
