@@ -1,4 +1,4 @@
-"""The addresses of a private key are one client for sticky sessions, monotonic reads and read-your-writes."""
+"""The addresses of a secret API key are one client for sticky sessions, monotonic reads and read-your-writes."""
 
 from __future__ import annotations
 

@@ -19,9 +19,9 @@ from support.shell import HostShell
 
 pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(1800)]
 
-NODES = {"192.0.2.1:8545": "127.0.0.1:8545", "192.0.2.2:8545": "127.0.0.1:8546"}
-"""The README's nodes, and those of the test."""
-README = Page.read("../README.md").replace(NODES)
+NODES = ("127.0.0.1:8545", "127.0.0.1:8546")
+"""The README's simulated nodes."""
+README = Page.read("../README.md")
 GUIDE = Page.read("guides/install.md")
 ALERTS = Page.read("guides/alerts.md")
 
@@ -39,26 +39,12 @@ async def test_following_the_readme_gives_a_gateway_and_then_services(tmp_path: 
         for start in ("sudo apt update", "pipx install uv", "uv tool install"):
             await shell.run(_command(README, start))
         assert host.must(f"/{HOME}/.local/share/uv/tools/nodegate/bin/python", *LIST_UNCOMPILED) == ""
-        up = _command(README, "nodegate up")
+        assert " 0 failed" in await shell.run(_command(README, "nodegate demo"))
         curl = _command(README, "curl")
         lab = f"/{HOME}/.local/bin/nodegate"
-        host.must(
-            "systemd-run",
-            "--quiet",
-            lab,
-            "lab",
-            "nodes",
-            "--kind",
-            "evm",
-            "--count",
-            "2",
-            "--base-port",
-            "8545",
-        )
-        until_sync(
-            lambda: host.inside("curl", "--silent", "127.0.0.1:8546").returncode == 0, what="the nodes answer"
-        )
-
+        # As a service, because the guide's gateway needs these nodes too.
+        host.must("systemd-run", "--quiet", lab, *_command(README, "nodegate lab").split()[1:-1])
+        up = _command(README, "nodegate up").removesuffix(" &")
         await shell.run(f"{{ {up}; }} > up.log 2>&1 &")
         _answers(host, curl)
         await shell.run("nodegate down")
@@ -68,7 +54,7 @@ async def test_following_the_readme_gives_a_gateway_and_then_services(tmp_path: 
             await shell.run(_command(GUIDE, start))
         init = _command(GUIDE, "nodegate init")
         services = _command(GUIDE, 'sudo "$(command -v nodegate)" install')
-        urls = " ".join(f"http://{address}" for address in NODES.values())
+        urls = " ".join(f"http://{address}" for address in NODES)
         await HostShell(host, stdin=f"{urls}\n\n\n").run(init)
         assert "2   2         0     0        0        2" in await shell.run(services), "status"
         _answers(host, curl)

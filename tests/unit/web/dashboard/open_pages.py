@@ -242,6 +242,7 @@ async def main(directory: Path, paths: list[str]) -> None:
         context.history.add_point("height/main", 1_234_567 + second, Instant(T0 + second - 120))
         context.history.add_snapshot(daemon.snapshot, Instant(T0 + second - 120))
     site.PRELOADED_PAGES = ()
+    files.PRELOAD = "unused"  # these pages stand for a viewer's, which get updates
     dashboard = Dashboard(context)
     app = await dashboard.load()
     hub = dashboard._hub

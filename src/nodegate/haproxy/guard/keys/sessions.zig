@@ -1,5 +1,5 @@
 //! Sessions: whose requests are consistent with each other. A session has one sticky node, one floor and one record of
-//! writes. It is the client's address, or `key:NAME` for a private key that is used from several addresses.
+//! writes. It is the client's address, or `key:NAME` for a secret key that is used from several addresses.
 //!
 //! A key with one address keeps that as its session, so it stays consistent with the address's other requests. A
 //! *crowded* key has so many addresses that it must be built into an app, and one node could not serve all its users.
@@ -24,7 +24,7 @@ const max_address_bytes = 45;
 
 const Spread = enum(u8) { one, several, crowded };
 
-/// The addresses of one private key.
+/// The addresses of one secret key.
 pub const Addresses = struct {
     spread: Spread = .one,
     first: [max_address_bytes]u8 = @splat(0),
