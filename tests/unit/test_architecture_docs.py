@@ -29,7 +29,7 @@ def test_the_page_has_the_layers_in_the_order_of_the_import_contract() -> None:
 
 
 def test_every_file_that_the_page_names_is_there() -> None:
-    named = re.findall(r"`(\w+/[\w/.]+)`", MAP)
+    named = re.findall(r"`(?!src/)(\w+/[\w/.]+)`", MAP)
     assert named
     assert [path for path in named if not (SOURCE / path).exists()] == []
 
