@@ -95,7 +95,8 @@ const Response = struct {
     fn isPrunedResult(self: *const Response) bool {
         const texts = (self.policy orelse return false).pruned_results orelse return false;
         const body = classify.decompressed(self.body.?, .start);
-        for (texts) |text| if (classify.contains(body[0..@min(body.len, enough_bytes)], text)) return true;
+        const inspected = body[0..@min(body.len, contract.inspected_bytes)];
+        for (texts) |text| if (classify.contains(inspected, text)) return true;
         return false;
     }
 
@@ -269,8 +270,6 @@ pub fn countTimeout(pool: []const u8, server: []const u8, decision: []const u8) 
 /// HAProxy's SMP_F_MAY_CHANGE. A condition on a missing sample with this flag is evaluated again when more data
 /// arrives.
 pub const may_change = 1 << 1;
-/// More than this is not awaited: the buffer may be full before HAProxy says so.
-pub const enough_bytes = contract.inspected_bytes;
 
 threadlocal var method_buffer: [128]u8 = undefined;
 
@@ -322,7 +321,9 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
         .body = if (is_rpc) sample.bytes() else null,
     };
     var reading = response.read();
-    if (reading.needs_more and sample.flags & may_change != 0 and response.body.?.len < enough_bytes) return 0;
+    const may_grow = reading.needs_more and sample.flags & may_change != 0;
+    // No more is awaited: the buffer may be full before HAProxy says so.
+    if (may_grow and response.body.?.len < contract.inspected_bytes) return 0;
     if (response.has_batched_null) {
         // The request takes the decision's buffer.
         method = method_buffer[0..@min(method.len, method_buffer.len)];

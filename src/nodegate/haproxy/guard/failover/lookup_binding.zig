@@ -117,7 +117,7 @@ const ResponseReader = struct {
     fn run(pointer: *anyopaque) callconv(.c) void {
         const self: *ResponseReader = @ptrCast(@alignCast(pointer));
         const is_whole_read = lookups.needsMore(self.context, &request, classify.decompressed(self.body, .start));
-        self.needs_more = is_whole_read and self.is_partial and self.body.len < failover.enough_bytes;
+        self.needs_more = is_whole_read and self.is_partial and self.body.len < contract.inspected_bytes;
         if (self.needs_more) return;
         const body = classify.decompressed(self.body, if (is_whole_read) .all else .start);
         if (request.shape != .write) {

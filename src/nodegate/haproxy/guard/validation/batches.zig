@@ -36,6 +36,7 @@ pub const Groups = struct {
         if (group.calls >= max_part_calls or is_at_split or is_too_dear) group.* = self.begin(group.nodes);
         group.calls += 1;
         group.cost += call.cost;
+        verify(group.calls <= max_part_calls);
         verify(group.calls == 1 or group.cost <= policy.cost); // a group is a valid batch
         if (call.method.idem) return group.number;
         // A later read must not join a group that runs before this write.
