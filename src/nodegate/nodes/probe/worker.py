@@ -177,17 +177,17 @@ class Prober:
 
     def probe_soon(self, node_id: str) -> None:
         """Probe the node at once, or right after its probe in flight."""
-        self._urgent.add(node_id)
-        self._schedule.soon(node_id, self._clock.now())
-        self._wake.set()
+        self._probe_at(node_id, self._clock.now())
 
     def recheck(self, failure: Observation) -> None:
         """In a large fleet, probe a node that still serves despite this `failure` again shortly after it."""
         if self._is_large() and failure.node_id not in self._tasks:
-            at = Instant(max(self._clock.now(), failure.at + RECHECK_DELAY))
-            self._urgent.add(failure.node_id)
-            self._schedule.soon(failure.node_id, at)
-            self._wake.set()
+            self._probe_at(failure.node_id, Instant(max(self._clock.now(), failure.at + RECHECK_DELAY)))
+
+    def _probe_at(self, node_id: str, at: Instant) -> None:
+        self._urgent.add(node_id)
+        self._schedule.soon(node_id, at)
+        self._wake.set()
 
     def set_throttled(self, node_ids: Iterable[str]) -> None:
         """Pause probes of these nodes, which their providers throttle, and probe those whose cooldown has ended."""

@@ -107,8 +107,7 @@ async def _outages_since(since: Instant, context: GatewayContext) -> list[Outage
         found = await context.alerting.events(query, Seconds(0.0))
     except Unavailable:
         return []
-    inventory = context.snapshot().inventory
-    nodes = {f"node/{node.id}": node for node in (inventory.nodes if inventory else ())}
+    nodes = {f"node/{node.id}": node for node in context.snapshot().nodes}
     return [
         Outage(node.id, node.pool, parse_instant(event.at), event.text)
         for event in found.events
