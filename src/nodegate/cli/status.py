@@ -77,8 +77,7 @@ def _show(document: StatusDocument) -> None:
     }
     if document.failed_attempts is not None:
         facts["failed attempts"] = document.failed_attempts.text
-    # "none" would be false after a refused connection, whose retry is not counted.
-    if document.rescued is not None and document.rescued.total:
+    if document.rescued is not None and document.rescued.text:
         facts["retried"] = document.rescued.text
     if document.subscriptions is not None:
         facts["subscriptions"] = document.subscriptions.text

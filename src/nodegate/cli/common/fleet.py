@@ -207,7 +207,7 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         "version": node.version,
         "requests": number(node.requests),
         "errors": number(node.errors),
-        "retried": node.rescued.text if node.rescued and node.rescued.total else None,
+        "retried": node.rescued.text if node.rescued else None,
         "sessions": number(node.sessions),
     }
     if (registrations := node.validator_registrations) is not None:

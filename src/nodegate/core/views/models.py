@@ -230,9 +230,10 @@ class RescuesView(View):
     reasons: Mapping[str, int] = Field(description="by the first discarded attempt, most frequent first")
 
     @property
-    def text(self) -> str:
+    def text(self) -> str | None:
+        """None without any, because "none" would be false after a refused connection."""
         if not self.total:
-            return "none"
+            return None
         causes = ", ".join(f"{count:,} after {retry_cause(reason)}" for reason, count in self.reasons.items())
         return f"{plural(self.total, 'call')} succeeded on a retry ({causes})"
 

@@ -157,7 +157,7 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Status since": zone.date(detail.since),
         "Height": number(detail.height) + (f", {age}" if age else ""),
         "Lag": number(detail.lag),
-        "Retried elsewhere": detail.rescued.text if detail.rescued and detail.rescued.total else "-",
+        "Retried elsewhere": (detail.rescued.text if detail.rescued else None) or "-",
         "Peers": number(detail.peers),
         "Software": detail.software_version or "-",
         "Chain": (None if observed is None else named_chain(observed.chain, observed.chain_name)) or "-",
