@@ -84,7 +84,7 @@ BENCHMARKS = {
     "cluster": Benchmark(module="cluster", title="Consul: change propagation, and 5,000 services"),
     "address": Benchmark(module="address", title="virtual IP failover between two gateways"),
     "capture": Benchmark(module="capture", title="analyse complete and lossy captures; scan 4,000 sockets"),
-    "doctor": Benchmark(module="doctor", title="audit Debian hosts over SSH"),
+    "doctor": Benchmark(module="doctor", title="check Debian hosts over SSH"),
     "probing": Benchmark(
         module="probing", title="probe 100 to 10,000 nodes every 10 s, add some and kill some"
     ),
