@@ -6,7 +6,7 @@ single-node rules; `evaluate_health` adds the pool rules and the hysteresis (ris
 Clients' responses replace no probe, because they show neither a node's chain nor its sync flag.
 """
 
-from nodegate.core.health.evaluation import evaluate_health, restore_since
+from nodegate.core.health.evaluation import evaluate_health, restore_since, with_latest_since
 from nodegate.core.health.formats import parse_version
 from nodegate.core.health.rules import Finding, assess, criteria_of, format_reasons
 
@@ -18,4 +18,5 @@ __all__ = [
     "format_reasons",
     "parse_version",
     "restore_since",
+    "with_latest_since",
 ]

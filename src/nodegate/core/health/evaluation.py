@@ -230,6 +230,20 @@ def restore_since(fleet_health: FleetHealth, saved: Mapping[str, tuple[Status, I
     return replace(fleet_health, nodes=health_by_node)
 
 
+def with_latest_since(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> ReconcileFacts:
+    """Keep `since` from going back behind that of `before`, the previous reconciliation's result.
+
+    When an ejection or another rule's finding ends, the status from probes applies again, with its older `since`."""
+    changed = {}
+    for name, health in facts.health.nodes.items():
+        last = before.get(name)
+        # An unknown status may give way to one that `restore_since` has dated back.
+        if last is not None and health.since < last.since and last.status is not Status.UNKNOWN:
+            since = last.since if last.status is health.status else facts.now
+            changed[name] = replace(health, since=since)
+    return facts.with_health(changed)
+
+
 def _since(old: NodeHealth | None, status: Status, at: Instant) -> Instant:
     if old is not None and old.status is status:
         return old.since

@@ -32,7 +32,7 @@ from nodegate.common.model.validators import NodeRegistrations
 from nodegate.common.pace import IDLE_INTERVAL
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health import evaluate_health, restore_since
+from nodegate.core.health import evaluate_health, restore_since, with_latest_since
 from nodegate.core.health.activity import Activity
 from nodegate.core.health.audit_doubts import AuditDoubts, with_audit_doubts
 from nodegate.core.health.memory import with_memory_rules
@@ -265,6 +265,7 @@ class Reconciler:
             self._publish()
             return
         facts = with_ejections(self._evaluate(before.inventory, before.health), self.ejections())
+        facts = with_latest_since(facts, before.health.nodes)
         await self.chains.save()  # before a node of a newly elected chain serves
         known = replace(before, at=facts.now, observations=facts.observations, health=facts.health)
         try:

@@ -34,6 +34,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.routes import Route
 from nodegate.common.settings import CacheSettings, Settings
+from nodegate.core.health.outliers import after_test
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.pools import MAX_NODES_UNTIL_RELOAD, MAX_NODES_WITH_LANES, pools_of
@@ -403,6 +404,24 @@ async def test_after_a_restart_nodes_keep_their_previous_status_until_they_are_p
     bed.observe("a", "192.0.2.1", Reading(height=5, claimed_tip=5, peers=3))
     await bed.control.reconcile()
     assert bed.control.snapshot.ready
+
+
+async def test_a_node_that_returns_from_an_ejection_is_up_since_its_return() -> None:
+    bed = Bed()
+    await bed.declare(node("a"))
+    bed.observe("a", "192.0.2.1", Reading(height=5, claimed_tip=5, peers=3))
+    await bed.control.reconcile()
+    ejection = after_test(None, ["getBalances"], "it fails", bed.clock.now())
+    bed.control.ejections = lambda: {"a": ejection}
+    await bed.control.reconcile()
+    assert bed.control.snapshot.health.nodes["a"].status is Status.DOWN
+
+    bed.control.ejections = dict
+    await bed.control.reconcile()
+    returned_at = bed.control.snapshot.at
+    await bed.control.reconcile()
+    health = bed.control.snapshot.health.nodes["a"]
+    assert (health.status, health.since) == (Status.UP, returned_at)
 
 
 async def test_haproxys_config_follows_the_installed_kinds() -> None:
