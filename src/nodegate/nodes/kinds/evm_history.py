@@ -43,6 +43,11 @@ _PRUNED_DEPTH = "lost_state"
 UNSETTLED = "unsettled"
 """Learned options, the last two in blocks from the head; never part of a node's record."""
 
+_RETRIES_LEFT = "past_retries"
+"""Learned option: how many more probes ask where the node's blocks begin, because those calls have failed."""
+
+MAX_RETRIES = 4
+
 FIRST_INDEXED = "first_indexed"
 """Learned option: the oldest block in the node's indexes of transactions and logs."""
 
@@ -77,7 +82,9 @@ _TRANSIENT_ERRORS: Final = ACCOUNT_LIMITS | {
 
 def is_known(options: Mapping[str, Scalar]) -> bool:
     """Return True if these options, learned ones included, make history probing unnecessary."""
-    return _PROBED in options or options.keys() >= OPTIONS.keys() - {FIRST_RECEIPT}
+    if _PROBED in options:
+        return not options.get(_RETRIES_LEFT)
+    return options.keys() >= OPTIONS.keys() - {FIRST_RECEIPT}
 
 
 def probe_history(
@@ -89,8 +96,20 @@ def probe_history(
     if not calls:
         return {}
     replies = yield from _send(calls, batches=batches)
+    if failed := _failed_starts(replies):
+        replies |= yield from _send(failed, batches=False)
     false_zeros = yield from _false_zeros(height, replies, batches=batches)
-    return _learned(options, height, replies, false_zeros)
+    retries_left = 0
+    if _failed_starts(replies):
+        retries_left = int(options[_RETRIES_LEFT]) - 1 if _PROBED in options else MAX_RETRIES
+    return _learned(options, height, replies, false_zeros) | {_RETRIES_LEFT: retries_left}
+
+
+def _failed_starts(replies: Mapping[Call, Reply]) -> list[Call]:
+    """The calls for where the node's blocks begin that may succeed later. Until then the node counts as complete, and its
+    "not found" for an old transaction would reach clients."""
+    sent = (call for call in (_CAPABILITIES, _EARLIEST) if call in replies)
+    return [call for call in sent if not is_conclusive(replies[call]) or _is_internal_error(replies[call])]
 
 
 def _send(calls: Sequence[Call], *, batches: bool) -> Conversation[dict[Call, Reply]]:
@@ -232,6 +251,8 @@ def count(options: Mapping[str, Scalar], name: str) -> int | None:
 def _calls(options: Mapping[str, Scalar], height: int) -> tuple[Call, ...]:
     if height <= PROBE_DEPTHS[0]:
         return ()
+    if _PROBED in options:
+        return (_CAPABILITIES,) if FIRST_BLOCK in options else (_CAPABILITIES, _EARLIEST)
     calls = [_CAPABILITIES, _FINALIZED]
     if ARCHIVE not in options:
         calls += (_LATEST_STATE, *_old_states(height).values())
@@ -257,6 +278,10 @@ def is_conclusive(reply: Reply) -> bool:
 def is_unsupported(reply: Reply) -> bool:
     """Return True if the node responded that it does not serve the method."""
     return _class_of(reply) is ErrorClass.UNSUPPORTED
+
+
+def _is_internal_error(reply: Reply) -> bool:
+    return _class_of(reply) is ErrorClass.INTERNAL
 
 
 def _class_of(reply: Reply) -> ErrorClass | None:

@@ -49,7 +49,7 @@ def probed(
     while questions := evm.ask(node, answers):
         asked += [question for question in questions if question.optional]
         answers += tuple(refused(question) or replied(question, past) for question in questions)
-    learned = {**evm.learned(node, answers), **options}
+    learned = {**options, **evm.learned(node, answers)}
     return evm.read(node, answers), Node(id="n", url=node.url, kind="evm", options=learned), asked
 
 
@@ -100,6 +100,44 @@ def test_a_rate_limited_nodes_history_stays_unknown(code: int) -> None:
     busy = {"code": code, "message": "slow down"}
     reading, _, _ = probed(with_state_since(HEAD, busy, {"error": busy}))
     assert (reading.pruned, reading.features) == (None, None)
+
+
+def failing_earliest(times: int, failure: Mapping[str, Any]) -> Callable[[Question], Answer | None]:
+    """A pruned node whose first calls for the earliest block get this error."""
+    failed: list[Question] = []
+
+    def respond(question: Question) -> Answer | None:
+        calls = json.loads(question.body)
+        is_batch = isinstance(calls, list)
+        ids = [call["id"] for call in (calls if is_batch else [calls]) if "earliest" in call["params"]]
+        if not ids or len(failed) == times:
+            return None
+        failed.append(question)
+        body = json.loads(replied(question, with_state_since(0, {})).body)
+        error = {"jsonrpc": "2.0", "id": ids[0], "error": failure}
+        body = [error if each["id"] in ids else each for each in body] if is_batch else error
+        return Answer(status=200, body=json.dumps(body).encode(), duration=Seconds(0.01))
+
+    return respond
+
+
+@pytest.mark.parametrize(
+    "failure", [{"code": -32603, "message": "internal error"}, {"code": 429, "message": "slow down"}]
+)
+@pytest.mark.parametrize(
+    ("times", "first_blocks"), [(1, [FIRST]), (2, [None, FIRST]), (5, [None, None, FIRST]), (99, [None] * 5)]
+)
+def test_a_failed_call_for_the_earliest_block_is_repeated_a_few_times(
+    failure: Mapping[str, Any], times: int, first_blocks: list[int | None]
+) -> None:
+    respond = failing_earliest(times, failure)
+    options: Mapping[str, Scalar] = {}
+    for first_block in first_blocks:
+        assert not evm_history.is_known(options)
+        reading, node, _ = probed(with_state_since(0, {}), respond, **options)
+        assert reading.first_block == first_block
+        options = node.options
+    assert evm_history.is_known(options)
 
 
 def test_capabilities_that_the_operator_declares_are_not_probed() -> None:
