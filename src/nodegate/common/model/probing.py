@@ -132,7 +132,7 @@ class Reading:
 class Observation:
     """The result of one probe. `at` is its end, `duration` its total time, `latency` the first response's round trip
     (None without a response), `address` the IP address probed. `hangs`: client requests get no response either.
-    `calls` counts the calls that this gateway made for it."""
+    `calls` counts the calls that this gateway made for it. After a failure, `earlier_reading` is the node's last reading."""
 
     node_id: str
     at: Instant
@@ -142,6 +142,12 @@ class Observation:
     address: str | None = None
     hangs: bool = False
     calls: int = 0
+    earlier_reading: Reading | None = None
+
+    @property
+    def last_reading(self) -> Reading | None:
+        """For what a failed probe does not change, such as the history that a node lacks."""
+        return self.outcome if isinstance(self.outcome, Reading) else self.earlier_reading
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -65,12 +65,13 @@ def nodes_with_history(
     present = {name for backend, name in facts.running.servers if backend == lane}
     serving = [node for node in nodes if _is_meant_to_serve(node)]
     able = _honouring(serving, facts) if feature == OLD_STATE else serving
-    observations = {node.id: facts.observations.get(node.id) for node in able}
-    pruned = {node.id: _pruned_height(feature, node, facts) for node in able}
-    known = _confirmed({name: upto for name, upto in pruned.items() if upto is not None}, able, facts)
-    lost = {name for name in pruned.keys() - known.keys() if name in present}
+    responding = {node.id: node for node in able if _responds(node, facts)}
+    known = _confirmed(
+        {name: _pruned_height(feature, node, facts) for name, node in responding.items()}, able, facts
+    )
+    lost = {node.id for node in able if node.id not in responding and node.id in present}
     intact = _without_gaps(_least(known), _with_gaps(feature, able, facts), facts)
-    unindexed = {name: _unindexed_height(feature, observations[name]) for name in intact}
+    unindexed = {name: _unindexed_height(feature, responding[name], facts) for name in intact}
     best = _least(_confirmed(unindexed, able, facts))
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
@@ -158,9 +159,8 @@ def _retention(
     feature = HISTORY_FEATURES[lane]
     pool = nodes[0].pool
     able = _honouring(nodes, facts) if feature == OLD_STATE else nodes
-    # The history of a node that does not respond is unknown.
-    pruned = _confirmed({node.id: _pruned_height(feature, node, facts) or 0 for node in able}, able, facts)
-    unindexed = [_unindexed_height(feature, facts.observations.get(node.id)) for node in able]
+    pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in able}, able, facts)
+    unindexed = [_unindexed_height(feature, node, facts) for node in able]
     in_all = max((upto + 1 for upto in (*pruned.values(), *unindexed) if upto), default=0)
     if feature == OLD_STATE:  # how much state a node has is only known roughly
         in_all = max(0, head - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
@@ -211,25 +211,35 @@ def _is_meant_to_serve(node: Node) -> bool:
     return node.intent is Intent.SERVE and node.weight > 0 and not node.transactions_only
 
 
-def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int | None:
-    """The height up to which a node certainly lacks this history: 0 if it may have all, None if it does not respond."""
+def _responds(node: Node, facts: ReconcileFacts) -> bool:
     observation = facts.observations.get(node.id)
-    if observation is None or not isinstance(observation.outcome, Reading):
-        return None
+    return observation is not None and isinstance(observation.outcome, Reading)
+
+
+def _last_reading(node: Node, facts: ReconcileFacts) -> Reading | None:
+    """A node may serve on after a failed probe, and still lacks what it lacked before."""
+    observation = facts.observations.get(node.id)
+    return observation.last_reading if observation else None
+
+
+def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
+    """The height up to which a node certainly lacks this history; 0 if it may have all."""
+    if (reading := _last_reading(node, facts)) is None:
+        return 0
     if feature == OLD_STATE:
-        return observation.outcome.pruned or 0
-    first = observation.outcome.first_block or 0
+        return reading.pruned or 0
+    first = reading.first_block or 0
     if feature != OLD_BLOCKS:
-        first = max(first, observation.outcome.first_receipt or 0, _first_log(node, facts))
+        first = max(first, reading.first_receipt or 0, _first_log(node, facts))
     return max(0, first - 1)
 
 
-def _unindexed_height(feature: str, observation: Observation | None) -> int:
+def _unindexed_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
     """The height up to which a node has not indexed transactions and logs. It still serves old receipts by block and
     searches old logs, so a longer index makes it the better node, but a short one refuses nothing."""
-    if feature != OLD_RECEIPTS or observation is None or not isinstance(observation.outcome, Reading):
+    if feature != OLD_RECEIPTS or (reading := _last_reading(node, facts)) is None:
         return 0
-    return max(0, (observation.outcome.first_indexed or 0) - 1)
+    return max(0, (reading.first_indexed or 0) - 1)
 
 
 def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[str]]:

@@ -248,14 +248,14 @@ HEIGHTS_INTERVAL = 3.0
 
 
 def _is_urgent(before: Heights | None, after: Heights) -> bool:
-    """True if the persistent cache has become usable, or if some node now lacks blocks that all had, beyond those that it
-    prunes as the head moves. It would return wrong results for them."""
+    """True if the persistent cache has become usable, or if some node now lacks blocks or receipts that all had, beyond
+    those that it prunes as the head moves. It would return wrong results for them."""
     if before is None:
         return False
     if before.cacheable is None and after.cacheable is not None:
         return True
     new_blocks = max(0, (after.head or 0) - (before.head or 0))
-    return after.blocks.old > before.blocks.old + new_blocks
+    return max(after.blocks.old - before.blocks.old, after.receipts.old - before.receipts.old) > new_blocks
 
 
 class MapChanges:

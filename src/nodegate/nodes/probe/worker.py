@@ -204,7 +204,7 @@ class Prober:
         """Add an observation that was made elsewhere, unless a newer one is known."""
         known = self._observations.get(observation.node_id)
         if observation.node_id in self._subjects and (known is None or known.at < observation.at):
-            self._observations[observation.node_id] = observation
+            self._keep(observation)
             if self._on_observation is not None:
                 self._on_observation(observation)
 
@@ -347,10 +347,16 @@ class Prober:
         if current is None or probe_config_changed(subject.node, current.node):
             return
         if not _is_inconclusive(observation, self._observations):
-            self._observations[observation.node_id] = observation
+            self._keep(observation)
         self.record_own(current.node, observation)
         if self._on_observation is not None:
             self._on_observation(observation)
+
+    def _keep(self, observation: Observation) -> None:
+        known = self._observations.get(observation.node_id)
+        if observation.last_reading is None and known is not None and known.last_reading is not None:
+            observation = replace(observation, earlier_reading=known.last_reading)
+        self._observations[observation.node_id] = observation
 
     def _finish(self, node_id: str, ok: bool | None, again_in: Seconds | None) -> None:
         was_full = len(self._tasks) >= self._settings.concurrency

@@ -155,6 +155,26 @@ def test_old_blocks_come_from_nodes_that_have_them() -> None:
     assert heights == Heights(head=HEAD, blocks=Retention(5000, 5000), receipts=Retention(5000, 5000))
 
 
+@pytest.mark.parametrize(
+    ("other", "members", "retention"), [(0, {"b"}, Retention(5000)), (5000, set(), Retention(5000, 5000))]
+)
+def test_a_node_whose_probe_has_failed_still_lacks_what_it_had_pruned(
+    other: int, members: set[str], retention: Retention
+) -> None:
+    nodes = [Node(id=name, url="http://192.0.2.1", kind="evm") for name in ("a", "b")]
+    failed = Observation(node_id="a", at=Instant(0.0), duration=Seconds(0.0), outcome=LOST)
+    seen = {
+        "a": replace(failed, earlier_reading=Reading(first_block=5000)),
+        "b": replace(failed, node_id="b", outcome=Reading(first_block=other)),
+    }
+    server = Server(backend="", name="", address="", port=1, weight=1, state=ServerState.READY)
+    lanes = ("pool_main:blocks", "pool_main:receipts")
+    running = Routing(config_hash="s", servers={(lane, name): server for lane in lanes for name in members})
+    assert with_past(OLD_RECEIPTS, nodes, seen, "pool_main:receipts", running) == members
+    heights = guard_heights(nodes, seen, running)["main"]
+    assert heights == Heights(head=HEAD, blocks=retention, receipts=retention)
+
+
 def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
     nodes = [Node(id=name, url="http://192.0.2.1", kind="evm") for name in ("a", "b")]
     readings = {"a": Reading(first_receipt=5000, unsettled=60), "b": Reading(first_block=0, unsettled=70)}

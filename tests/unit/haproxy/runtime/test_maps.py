@@ -91,3 +91,6 @@ async def test_a_new_gap_in_the_history_is_sent_at_once_but_continuous_pruning_i
     assert haproxy.said == []
     await changes.set_heights({"main": Heights(head=501, blocks=Retention(old=400))}, 7)
     assert haproxy.heard("nodegate") == ["nodegate heights main 501|0|0|400|0|0|0|-1|-1"]
+    without_receipts = Heights(head=501, blocks=Retention(old=400), receipts=Retention(old=450))
+    await changes.set_heights({"main": without_receipts}, 7)
+    assert haproxy.heard("nodegate") == ["nodegate heights main 501|0|0|400|0|450|0|-1|-1"]

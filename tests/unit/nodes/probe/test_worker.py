@@ -531,6 +531,20 @@ async def test_nodes_in_cooldown_or_owned_by_other_gateways_are_not_probed(serve
     assert set(recorded) == set(servers)
 
 
+def test_a_nodes_last_reading_outlasts_any_number_of_failed_probes() -> None:
+    prober = Prober(QUICK, CLOCK)
+    prober.update(an_inventory(a_node("http://127.0.0.1:1")))
+    lost = Failure(kind=FailureKind.TIMEOUT, text="no response")
+    first_blocks = []
+    for at, outcome in enumerate((lost, Reading(first_block=7), lost, lost, Reading(first_block=9))):
+        prober.add_observation(
+            Observation(node_id="n", at=Instant(at), duration=Seconds(0.1), outcome=outcome)
+        )
+        reading = prober.observations["n"].last_reading
+        first_blocks.append(reading and reading.first_block)
+    assert first_blocks == [None, 7, 7, 7, 9]
+
+
 def test_only_the_newest_shared_observation_of_a_known_node_counts() -> None:
     reported: list[Observation] = []
     prober = Prober(QUICK, CLOCK, reported.append)
