@@ -27,6 +27,8 @@ from nodegate.tools.lab.remote import LabProcess
 STREAMS, CALLS = 1000, 2000
 """Concurrent streams, and calls per second."""
 STREAMS_PER_CONNECTION = 40
+OPENED_PER_SECOND = 200
+"""Streams. A thousand at once would reach the simulated nodes faster than they accept connections."""
 BURSTS_PER_SECOND = 50
 MEASURED_SECONDS = 8.0
 SEQUENTIAL_CALLS = 300
@@ -105,6 +107,7 @@ class Clients:
             self._tasks.append(
                 asyncio.create_task(self._follow(self._channels[index // STREAMS_PER_CONNECTION]))
             )
+            await asyncio.sleep(1 / OPENED_PER_SECOND)
         await until(self._all_begun, what="all streams have begun", timeout=60)
         return self
 
