@@ -180,10 +180,10 @@ def real(folder: Path) -> Iterator[Network]:
         network = Network(lambda name, content_type, body: _post(urls[name], content_type, body))
 
         def all_serve() -> bool:
+            """A node that has just started responds with an error until it has a checkpoint."""
             with suppress(OSError):
-                return all(
-                    int(network.result(name, "iota_getLatestCheckpointSequenceNumber")) > 5 for name in NODES
-                )
+                heads = (network.call(name, "iota_getLatestCheckpointSequenceNumber") for name in NODES)
+                return all(int(head.get("result", 0)) > 5 for head in heads)
             return False
 
         until_sync(all_serve, within=120, every=1)
