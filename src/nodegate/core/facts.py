@@ -15,6 +15,7 @@ from nodegate.common.model import (
     NodeHealth,
     Observation,
     ProviderState,
+    Reading,
     Routing,
     Seconds,
 )
@@ -65,6 +66,16 @@ class ReconcileFacts:
             return self
         previous = self.health
         return replace(self, health=replace(previous, nodes={**previous.nodes, **health_by_node}))
+
+    def reading_of(self, node_id: str) -> Reading | None:
+        """None unless the node's latest probe has succeeded."""
+        observation = self.observations.get(node_id)
+        return observation.reading if observation else None
+
+    def last_reading_of(self, node_id: str) -> Reading | None:
+        """A node may serve on after a failed probe, and still lacks what it lacked before."""
+        observation = self.observations.get(node_id)
+        return observation.last_reading if observation else None
 
     def trust_of(self, pool: str) -> Trust:
         """Call this after the pool's health has been evaluated."""

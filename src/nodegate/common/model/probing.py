@@ -145,9 +145,14 @@ class Observation:
     earlier_reading: Reading | None = None
 
     @property
+    def reading(self) -> Reading | None:
+        """None if the probe failed."""
+        return self.outcome if isinstance(self.outcome, Reading) else None
+
+    @property
     def last_reading(self) -> Reading | None:
         """For what a failed probe does not change, such as the history that a node lacks."""
-        return self.outcome if isinstance(self.outcome, Reading) else self.earlier_reading
+        return self.reading or self.earlier_reading
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -127,7 +127,7 @@ def _is_first(old: NodeHealth | None, observation: Observation, quorum: Quorum) 
         return True
     if old.failures or old.lag is not None or old.height is None or quorum.view.height is None:
         return False
-    return old.status.is_healthy and isinstance(observation.outcome, Reading)
+    return old.status.is_healthy and observation.reading is not None
 
 
 def _after_failure(

@@ -18,7 +18,6 @@ from nodegate.common.model import (
     Heights,
     Intent,
     Node,
-    Observation,
     Reading,
     Retention,
     Routing,
@@ -65,7 +64,7 @@ def nodes_with_history(
     present = {name for backend, name in facts.running.servers if backend == lane}
     serving = [node for node in nodes if _is_meant_to_serve(node)]
     able = _honouring(serving, facts) if feature == OLD_STATE else serving
-    responding = {node.id: node for node in able if _responds(node, facts)}
+    responding = {node.id: node for node in able if facts.reading_of(node.id)}
     known = _confirmed(
         {name: _pruned_height(feature, node, facts) for name, node in responding.items()}, able, facts
     )
@@ -141,7 +140,7 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
             state=past[ARCHIVE_LANE],
             blocks=past[BLOCKS_LANE],
             receipts=past[RECEIPTS_LANE],
-            final=_finalized_height(heads[pool], [facts.observations.get(node.id) for node in pool_nodes]),
+            final=_finalized_height(heads[pool], [facts.reading_of(node.id) for node in pool_nodes]),
         )
     for pool, readings in readings_of_pools(facts, lanes, outcome).items():
         if pool in heads and pool not in known:
@@ -196,12 +195,9 @@ def _extra_lead(pool: str, facts: ReconcileFacts) -> int:
     return max(0, lead - MAX_LEAD_BLOCKS)
 
 
-def _finalized_height(head: int, observations: Iterable[Observation | None]) -> int | None:
+def _finalized_height(head: int, readings: Iterable[Reading | None]) -> int | None:
     """The latest block that is final on all nodes that report finality; None if none does."""
-    outcomes = [each.outcome for each in observations if each is not None]
-    unsettled = [
-        each.unsettled for each in outcomes if isinstance(each, Reading) and each.unsettled is not None
-    ]
+    unsettled = [each.unsettled for each in readings if each is not None and each.unsettled is not None]
     if not unsettled:
         return None
     return max(0, head - max(unsettled))
@@ -211,20 +207,9 @@ def _is_meant_to_serve(node: Node) -> bool:
     return node.intent is Intent.SERVE and node.weight > 0 and not node.transactions_only
 
 
-def _responds(node: Node, facts: ReconcileFacts) -> bool:
-    observation = facts.observations.get(node.id)
-    return observation is not None and isinstance(observation.outcome, Reading)
-
-
-def _last_reading(node: Node, facts: ReconcileFacts) -> Reading | None:
-    """A node may serve on after a failed probe, and still lacks what it lacked before."""
-    observation = facts.observations.get(node.id)
-    return observation.last_reading if observation else None
-
-
 def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
     """The height up to which a node certainly lacks this history; 0 if it may have all."""
-    if (reading := _last_reading(node, facts)) is None:
+    if (reading := facts.last_reading_of(node.id)) is None:
         return 0
     if feature == OLD_STATE:
         return reading.pruned or 0
@@ -237,7 +222,7 @@ def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
 def _unindexed_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
     """The height up to which a node has not indexed transactions and logs. It still serves old receipts by block and
     searches old logs, so a longer index makes it the better node, but a short one refuses nothing."""
-    if feature != OLD_RECEIPTS or (reading := _last_reading(node, facts)) is None:
+    if feature != OLD_RECEIPTS or (reading := facts.last_reading_of(node.id)) is None:
         return 0
     return max(0, (reading.first_indexed or 0) - 1)
 
@@ -300,16 +285,16 @@ def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) ->
     lost: set[str] = set()
     has_unread = False
     for node in nodes:
-        observation = facts.observations.get(node.id)
+        reading = facts.reading_of(node.id)
         server = facts.running.servers.get((backend_name(node.pool), node.id))
         is_up = server is not None and server.is_up
-        if observation is None or not isinstance(observation.outcome, Reading):
+        if reading is None:
             lost.add(node.id)
             has_unread = has_unread or (is_up and node.id not in members)
-        elif observation.outcome.pruned is not None and is_up:
-            begins[node.id] = observation.outcome.pruned
-            objects[node.id] = observation.outcome.first_object or 0
-        elif observation.outcome.pruned is not None and _is_meant_to_serve(node):
+        elif reading.pruned is not None and is_up:
+            begins[node.id] = reading.pruned
+            objects[node.id] = reading.first_object or 0
+        elif reading.pruned is not None and _is_meant_to_serve(node):
             lost.add(node.id)  # HAProxy may bring it back without the daemon
     lost = (lost & members) - third_parties
     trusted = {name: first for name, first in begins.items() if name not in third_parties}
@@ -330,13 +315,11 @@ def _has_feature(node: Node, config: LaneConfig, lane: str, facts: ReconcileFact
         return True
     if config.feature == ARCHIVE_FEATURE and facts.consensus_of(node.pool).ignores_block(node.id):
         return False
-    observation = facts.observations.get(node.id)
-    if observation is None or not isinstance(observation.outcome, Reading):
+    if (reading := facts.reading_of(node.id)) is None:
         return (lane, node.id) in facts.running.servers
-    features = observation.outcome.features
-    if features is None:
+    if reading.features is None:
         return not config.feature_only
-    return config.feature in features
+    return config.feature in reading.features
 
 
 PEER_ID = "peer_id"

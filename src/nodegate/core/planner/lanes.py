@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from nodegate.common.addresses import url_host_port
 from nodegate.common.memo import memoised
-from nodegate.common.model import ChangeKind, Node, Plan, Reading, Routing, Server, ServerState
+from nodegate.common.model import ChangeKind, Node, Plan, Routing, Server, ServerState
 from nodegate.common.model.lanes import (
     BACKEND_PREFIX,
     ISSUER_LANE,
@@ -91,14 +91,10 @@ def _with_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
 
 def websocket_endpoint(node: Node, facts: ReconcileFacts) -> tuple[str, int] | None:
     """The IP address and port of a separate WebSocket endpoint that the node's last probe verified."""
-    observation = facts.observations.get(node.id)
-    if (
-        observation is None
-        or not isinstance(observation.outcome, Reading)
-        or not observation.outcome.websocket
-    ):
+    reading = facts.reading_of(node.id)
+    if reading is None or not reading.websocket:
         return None
-    return url_host_port(f"//{observation.outcome.websocket}")
+    return url_host_port(f"//{reading.websocket}")
 
 
 def websocket_port(node: Node, facts: ReconcileFacts) -> int | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nodegate.common.model import Instant, Node, Observation, Reading, Routing, Server, ServerState
+from nodegate.common.model import Instant, Node, Observation, Routing, Server, ServerState
 from nodegate.common.model.consensus import Check
 from nodegate.common.model.lanes import ONCE_LANE, Lanes, backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
@@ -54,10 +54,7 @@ def _has_proven_fork(node: Node, facts: ReconcileFacts) -> bool:
 
 
 def _probed_head(observation: Observation | None) -> ProbedHead | None:
-    if observation is None or not isinstance(observation.outcome, Reading):
-        return None
-    reading = observation.outcome
-    if reading.height is None:
+    if observation is None or (reading := observation.reading) is None or reading.height is None:
         return None
     started = Instant(observation.at - observation.duration)
     return ProbedHead(height=reading.height, hash=next(iter(reading.hashes), ""), started=started)

@@ -313,9 +313,9 @@ _EMPTY_READING = Reading()
 
 
 def _reading(observation: Observation | None) -> Reading:
-    """The node's last reading; empty if the probe failed."""
-    if observation is not None and isinstance(observation.outcome, Reading):
-        return observation.outcome
+    """The reading of the node's latest probe; empty if that failed."""
+    if observation is not None and observation.reading is not None:
+        return observation.reading
     return _EMPTY_READING
 
 

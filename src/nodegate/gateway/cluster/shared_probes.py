@@ -68,7 +68,7 @@ class SharedProbes:
 
     def record_own(self, node: Node, observation: Observation) -> None:
         """Record a local probe, and share it if this gateway owns the node."""
-        ok = isinstance(observation.outcome, Reading)
+        ok = observation.reading is not None
         self._own[node.id] = _LocalProbe(ok=ok, at=observation.at)
         if is_shareable(node) and self._owns(node):
             self.newest += 1

@@ -23,7 +23,6 @@ from nodegate.common.model import (
     Node,
     PoolView,
     Question,
-    Reading,
     Routing,
     Seconds,
     Snapshot,
@@ -249,10 +248,10 @@ class Outliers:
     def _heads(self, node: Node) -> tuple[int, int]:
         """The node's head and the network's, according to the node's last probe; 0 if they are unknown."""
         observation = self.snapshot().observations.get(node.id)
-        if observation is None or not isinstance(observation.outcome, Reading):
+        if observation is None or (reading := observation.reading) is None:
             return 0, 0
-        height = observation.outcome.height or 0
-        return height, observation.outcome.claimed_tip or height
+        height = reading.height or 0
+        return height, reading.claimed_tip or height
 
     def _witnesses(self, suspect: Node, trust: Trust) -> Sequence[Node]:
         """Other healthy nodes of the pool, those without a provider first. Third parties come last, one per owner."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from nodegate.common.model import BlockParameter, Consensus, Intent, Node, Reading, Snapshot
+from nodegate.common.model import BlockParameter, Consensus, Intent, Node, Snapshot
 from nodegate.common.model.inventory import by_pool
 from nodegate.common.model.suspensions import Lie
 from nodegate.common.model.trust import is_on_probation, owner_of
@@ -105,8 +105,8 @@ def _coverage(node: Node, consensus: Consensus, snapshot: Snapshot) -> Coverage:
     if height is not None and consensus.finalized and node.id in consensus.verified:
         last_final = min(height, consensus.finalized.height)
     pruned = None
-    if (observation := snapshot.observations.get(node.id)) and isinstance(observation.outcome, Reading):
-        pruned = observation.outcome.pruned
+    if (observation := snapshot.observations.get(node.id)) and observation.reading:
+        pruned = observation.reading.pruned
     return Coverage(
         height=height,
         last_final=last_final,

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Answer, Intent, Node, Question, Reading, Snapshot, by_pool
+from nodegate.common.model import Answer, Intent, Node, Question, Snapshot, by_pool
 from nodegate.common.model.validators import (
     VALIDATORS_FEATURE,
     NodeRegistrations,
@@ -137,7 +137,7 @@ class Replay:
             return NodeRegistrations(state=RegistrationState.CURRENT, detail="no validator has registered")
         observation = snapshot.observations.get(node.id)
         health = snapshot.health.nodes.get(node.id)
-        responds = observation is not None and isinstance(observation.outcome, Reading)
+        responds = observation is not None and observation.reading is not None
         # On another chain, the same indices are other people's validators.
         if not responds or health is None or "chain" in health.rules or node.intent is Intent.REMOVE:
             self._forget(node.id)

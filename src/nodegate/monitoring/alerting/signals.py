@@ -99,10 +99,8 @@ def _nodes(snapshot: Snapshot, now: Instant, wanted: Set[str]) -> Iterator[Signa
             )
         # The values of a node that does not respond, or is not probed, are stale.
         is_known = health.status.is_healthy and health.rests_until is None
-        outcome = None
-        if node.id in snapshot.observations:
-            outcome = snapshot.observations[node.id].outcome
-        reading = outcome if isinstance(outcome, Reading) else None
+        observation = snapshot.observations.get(node.id)
+        reading = observation.reading if observation else None
         state = _NodeState(node, health, reading, snapshot.usage.get(node.id, Usage()), now)
         for name, measure in measures:
             if (is_known or name not in MEASURED) and (found := measure(state)) is not None:

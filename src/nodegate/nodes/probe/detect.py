@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Answer, Failure, FailureKind, Node, Observation, Question, Reading, Seconds
+from nodegate.common.model import Answer, Failure, FailureKind, Node, Observation, Question, Seconds
 from nodegate.common.ports import Clock
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import adapter_of
@@ -65,7 +65,7 @@ async def detect(nodes: Sequence[Node], settings: ProbeSettings, clock: Clock) -
             cancelled = [task for task in probes if task.cancel()]
             await asyncio.gather(*cancelled, return_exceptions=True)
         for node, observation in results:
-            if isinstance(observation.outcome, Reading) and observation.outcome.expected:
+            if observation.reading and observation.reading.expected:
                 page = (await exchanger.send(Target.of(node), Question(method="GET"), deadline)).outcome
                 if not isinstance(page, Answer) or not is_page(page.body):
                     return node, observation

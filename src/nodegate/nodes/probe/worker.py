@@ -321,10 +321,10 @@ class Prober:
         if node.pool not in self.idle_pools or self.shares_probes or now >= subject.brief_until:
             return None
         last = self._observations.get(node.id)
-        if last is None or not isinstance(last.outcome, Reading) or last.outcome.syncing:
+        if last is None or last.reading is None or last.reading.syncing:
             return None
         # A provider's probes are short already.
-        return last.outcome if conventions_of(node.kind).brief_probe and node.paid_plan is None else None
+        return last.reading if conventions_of(node.kind).brief_probe and node.paid_plan is None else None
 
     async def _probe_briefly(
         self, subject: Subject, adapter: Adapter, exchanger: Exchanger, known: Reading
@@ -334,10 +334,10 @@ class Prober:
         found = await probe_once(
             adapter, node, self._settings, self._clock, exchanger=exchanger, target=subject.target
         )
-        if not isinstance(found.outcome, Reading):
+        if found.reading is None:
             return found
         reading = replace(
-            found.outcome, syncing=known.syncing, peers=known.peers, app=known.app, version=known.version
+            found.reading, syncing=known.syncing, peers=known.peers, app=known.app, version=known.version
         )
         return replace(found, outcome=reading)
 
