@@ -32,11 +32,10 @@ def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> 
         server = routing.servers.get((backend_name(node.pool), node.id))
         if node.pool not in pools or server is None or node.intent is not Intent.SERVE:
             continue
-        observation = facts.observations.get(node.id)
         least_pruned = backend_name(node.pool, HISTORY_LANE)
-        # After a failed probe or a restart of the daemon, only that lane still tells the nodes apart.
-        if observation is not None and isinstance(observation.outcome, Reading):
-            pools[node.pool][node.id] = observation.outcome
+        # After a restart of the daemon, only that lane tells the nodes apart until they are probed.
+        if (reading := facts.last_reading_of(node.id)) is not None:
+            pools[node.pool][node.id] = reading
         elif (least_pruned, node.id) in routing.servers:
             pools[node.pool][node.id] = _COMPLETE
         elif server.is_up and least_pruned in backends:

@@ -7,7 +7,20 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.model import FleetHealth, Heights, Node, PoolView, Reading, Retention, Routing
+from nodegate.common.model import (
+    Failure,
+    FailureKind,
+    FleetHealth,
+    Heights,
+    Instant,
+    Node,
+    Observation,
+    PoolView,
+    Reading,
+    Retention,
+    Routing,
+    Seconds,
+)
 from nodegate.common.model.holdings import LAST_RANK
 from nodegate.common.model.lanes import LaneConfig
 from nodegate.core.planner.features import heights_of_pools
@@ -86,3 +99,22 @@ def test_a_restarted_daemon_tells_the_nodes_apart_before_it_has_probed_them() ->
     holdings = holdings_of_pools(facts, lanes, routing)["main"]
     assert holdings["archive"].exceeds(holdings["pruned"])
     assert heights_of_pools(facts, lanes, routing)["main"].blocks == Retention(old=9000)
+
+
+def test_a_failed_probe_does_not_change_what_a_node_is_known_to_lack() -> None:
+    readings = {"archive": node(0), "restored": node(0, indexed=4000), "pruned": node(5000, indexed=5000)}
+    servers = [*map(a_server, readings), a_server("archive", backend="pool_main:history")]
+    routing = Routing(config_hash="s", servers={(each.backend, each.name): each for each in servers})
+    nodes = [Node(id=name, url="http://192.0.2.1", kind="rebased") for name in readings]
+    lost = Failure(kind=FailureKind.TIMEOUT, text="no response")
+    failed = {
+        name: Observation(
+            node_id=name, at=Instant(0), duration=Seconds(0), outcome=lost, earlier_reading=each
+        )
+        for name, each in readings.items()
+    }
+    health = FleetHealth(pools={"main": PoolView(pool="main", height=9000)})
+    facts = facts_of(nodes, routing, health=health, observations=failed)
+    lanes = {"main": {"read": LaneConfig(concurrency=None, queue_timeout=None, partial=("page",))}}
+    assert holdings_of_pools(facts, lanes, routing)["main"] == compare(readings, ())
+    assert heights_of_pools(facts, lanes, routing)["main"].blocks == Retention(old=5000)
