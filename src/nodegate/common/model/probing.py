@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from nodegate.common.model.node_errors import CodedError
@@ -96,7 +96,8 @@ class Reading:
     transactions and logs start at `first_indexed`, old versions of objects (IOTA) at `first_object`. A node that takes
     `transactions_only` reports nothing but, perhaps, its chain. `hashes` are those of the block at `height` and of
     its parent, if the probe has them anyway. With `may_have_more`, further probes will narrow down where its history begins.
-    `kept_blocks` is its number of blocks when `first_block` was found, if that is some probes ago.
+    `kept_blocks` is its number of blocks when `first_block` was found, if that is some probes ago. With `history_failed`,
+    calls for where its history begins have failed, so a missing start does not mean that the node has everything.
     """
 
     height: int | None = None
@@ -126,6 +127,7 @@ class Reading:
     hashes: tuple[str, ...] = ()
     may_have_more: bool = False
     kept_blocks: int | None = None
+    history_failed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,6 +155,22 @@ class Observation:
     def last_reading(self) -> Reading | None:
         """For what a failed probe does not change, such as the history that a node lacks."""
         return self.reading or self.earlier_reading
+
+    def after(self, earlier: Observation | None) -> Observation:
+        """This observation, with what its failed calls would otherwise erase from the `earlier` one."""
+        if earlier is None or (known := earlier.last_reading) is None:
+            return self
+        if (reading := self.reading) is None:
+            return replace(self, earlier_reading=known)
+        if not reading.history_failed:
+            return self
+        completed = replace(
+            reading,
+            first_block=known.first_block if reading.first_block is None else reading.first_block,
+            first_receipt=known.first_receipt if reading.first_receipt is None else reading.first_receipt,
+            first_indexed=known.first_indexed if reading.first_indexed is None else reading.first_indexed,
+        )
+        return replace(self, outcome=completed)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -172,6 +172,7 @@ class Evm(KindAdapter):
             first_block=evm_history.first(history, evm_history.FIRST_BLOCK, height),
             first_receipt=evm_history.first(history, evm_history.FIRST_RECEIPT, height),
             first_indexed=evm_history.first(history, evm_history.FIRST_INDEXED, height),
+            history_failed=evm_history.has_failed({**options, **learned}),
             websocket=str(history.get(websocket.ENDPOINT, "")) or None,
             unsettled=evm_history.count(history, evm_history.UNSETTLED),
         )

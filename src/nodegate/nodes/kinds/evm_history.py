@@ -38,13 +38,13 @@ PROBE_DEPTHS: Final = (200, 1_000, 11_000, 110_000)
 """Depths in blocks at which state is probed: slightly more than geth (128), Besu (512), reth (10,064) and Erigon
 (100,000) retain by default. Younger chains have no old state."""
 
-_PROBED = "asked_past"
 _PRUNED_DEPTH = "lost_state"
 UNSETTLED = "unsettled"
-"""Learned options, the last two in blocks from the head; never part of a node's record."""
+"""Learned options, in blocks from the head; never part of a node's record."""
 
-_RETRIES_LEFT = "past_retries"
-"""Learned option: how many more probes ask where the node's blocks begin, because those calls have failed."""
+_FAILURES = "history_failures"
+"""Learned option: in how many probes in a row the calls for where the node's blocks begin have failed. Absent until
+its history has been probed."""
 
 MAX_RETRIES = 4
 
@@ -82,9 +82,14 @@ _TRANSIENT_ERRORS: Final = ACCOUNT_LIMITS | {
 
 def is_known(options: Mapping[str, Scalar]) -> bool:
     """Return True if these options, learned ones included, make history probing unnecessary."""
-    if _PROBED in options:
-        return not options.get(_RETRIES_LEFT)
+    if (failures := count(options, _FAILURES)) is not None:
+        return failures == 0 or failures > MAX_RETRIES
     return options.keys() >= OPTIONS.keys() - {FIRST_RECEIPT}
+
+
+def has_failed(options: Mapping[str, Scalar]) -> bool:
+    """Return True if the latest calls for where the node's blocks begin have failed."""
+    return bool(options.get(_FAILURES))
 
 
 def probe_history(
@@ -99,14 +104,12 @@ def probe_history(
     if failed := _failed_starts(replies):
         replies |= yield from _send(failed, batches=False)
     false_zeros = yield from _false_zeros(height, replies, batches=batches)
-    retries_left = 0
-    if _failed_starts(replies):
-        retries_left = int(options[_RETRIES_LEFT]) - 1 if _PROBED in options else MAX_RETRIES
-    return _learned(options, height, replies, false_zeros) | {_RETRIES_LEFT: retries_left}
+    failures = int(options.get(_FAILURES, 0)) + 1 if _failed_starts(replies) else 0
+    return _learned(options, height, replies, false_zeros) | {_FAILURES: failures}
 
 
 def _failed_starts(replies: Mapping[Call, Reply]) -> list[Call]:
-    """The calls for where the node's blocks begin that may succeed later. Until then the node counts as complete, and its
+    """The calls for where the node's blocks begin that may succeed later. Until then a new node counts as complete, and its
     "not found" for an old transaction would reach clients."""
     sent = (call for call in (_CAPABILITIES, _EARLIEST) if call in replies)
     return [call for call in sent if not is_conclusive(replies[call]) or _is_internal_error(replies[call])]
@@ -147,7 +150,7 @@ def _false_zeros(height: int, replies: Mapping[Call, Reply], *, batches: bool) -
 def _learned(
     options: Mapping[str, Scalar], height: int, replies: Mapping[Call, Reply], false_zeros: Collection[int]
 ) -> dict[str, Scalar]:
-    found: dict[str, Scalar] = {_PROBED: True}
+    found: dict[str, Scalar] = {}
     for name, call in _TRACES.items():
         if call in replies and is_conclusive(replies[call]):
             found[name] = not is_unsupported(replies[call])
@@ -251,7 +254,7 @@ def count(options: Mapping[str, Scalar], name: str) -> int | None:
 def _calls(options: Mapping[str, Scalar], height: int) -> tuple[Call, ...]:
     if height <= PROBE_DEPTHS[0]:
         return ()
-    if _PROBED in options:
+    if _FAILURES in options:
         return (_CAPABILITIES,) if FIRST_BLOCK in options else (_CAPABILITIES, _EARLIEST)
     calls = [_CAPABILITIES, _FINALIZED]
     if ARCHIVE not in options:

@@ -353,10 +353,8 @@ class Prober:
             self._on_observation(observation)
 
     def _keep(self, observation: Observation) -> None:
-        known = self._observations.get(observation.node_id)
-        if observation.last_reading is None and known is not None and known.last_reading is not None:
-            observation = replace(observation, earlier_reading=known.last_reading)
-        self._observations[observation.node_id] = observation
+        node_id = observation.node_id
+        self._observations[node_id] = observation.after(self._observations.get(node_id))
 
     def _finish(self, node_id: str, ok: bool | None, again_in: Seconds | None) -> None:
         was_full = len(self._tasks) >= self._settings.concurrency

@@ -135,7 +135,7 @@ def test_a_failed_call_for_the_earliest_block_is_repeated_a_few_times(
     for first_block in first_blocks:
         assert not evm_history.is_known(options)
         reading, node, _ = probed(with_state_since(0, {}), respond, **options)
-        assert reading.first_block == first_block
+        assert (reading.first_block, reading.history_failed) == (first_block, first_block is None)
         options = node.options
     assert evm_history.is_known(options)
 

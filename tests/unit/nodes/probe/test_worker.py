@@ -545,6 +545,26 @@ def test_a_nodes_last_reading_outlasts_any_number_of_failed_probes() -> None:
     assert first_blocks == [None, 7, 7, 7, 9]
 
 
+def test_where_a_nodes_history_begins_stays_known_while_the_calls_for_it_fail() -> None:
+    prober = Prober(QUICK, CLOCK)
+    prober.update(an_inventory(a_node("http://127.0.0.1:1")))
+    outcomes = (
+        Reading(first_block=7, first_receipt=8, first_indexed=9),
+        Reading(history_failed=True),
+        Failure(kind=FailureKind.TIMEOUT, text="no response"),
+        Reading(first_block=0, history_failed=True),
+        Reading(first_block=0),
+    )
+    starts = []
+    for at, outcome in enumerate(outcomes):
+        prober.add_observation(
+            Observation(node_id="n", at=Instant(at), duration=Seconds(0.1), outcome=outcome)
+        )
+        reading = prober.observations["n"].last_reading
+        starts.append((reading.first_block, reading.first_receipt, reading.first_indexed))
+    assert starts == [(7, 8, 9), (7, 8, 9), (7, 8, 9), (0, 8, 9), (0, None, None)]
+
+
 def test_only_the_newest_shared_observation_of_a_known_node_counts() -> None:
     reported: list[Observation] = []
     prober = Prober(QUICK, CLOCK, reported.append)
