@@ -78,21 +78,20 @@ class CacheWriter:
         self._saver.schedule()
 
     async def _save(self) -> None:
-        """Write the pending data or, if there is none, update the mtime."""
+        """Write the pending data, if any. The mtime is the time of the last read, however late the write is."""
         assert self._path is not None
         make = self._make
         self._make = None
         self._confirmed = self._read_at
-        if make is None:
-            with suppress(OSError):
-                os.utime(self._path, (self._confirmed, self._confirmed))
-            return
-        self._on_disk = True
-        try:
-            await asyncio.to_thread(write_cache, self._path, make())
-        except Unavailable:
-            self._on_disk = False
-            raise
+        if make is not None:
+            self._on_disk = True
+            try:
+                await asyncio.to_thread(write_cache, self._path, make())
+            except Unavailable:
+                self._on_disk = False
+                raise
+        with suppress(OSError):
+            os.utime(self._path, (self._confirmed, self._confirmed))
 
 
 def write_cache(path: Path, cached: CachedInventory) -> None:

@@ -167,6 +167,16 @@ async def test_a_keeper_writes_what_is_new_and_only_that(tmp_path: Path) -> None
     assert file.stat().st_mtime == clock.at
 
 
+async def test_a_late_write_does_not_make_the_inventory_younger(tmp_path: Path) -> None:
+    clock = Clock()
+    clock.at = MEMORY.read_at
+    keeper = CacheWriter(tmp_path / "inventory.json", clock)
+    keeper.update(lambda: MEMORY, unchanged=False)
+    clock.at += 2
+    await keeper.finish()
+    assert keeper.load() == MEMORY
+
+
 async def test_a_disk_that_takes_nothing_stops_nothing_and_is_tried_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
