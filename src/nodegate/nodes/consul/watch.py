@@ -133,7 +133,9 @@ class CatalogWatch:
             done = {path: task for path, task in self._waiting.items() if task.done()}
             for path in done:
                 del self._waiting[path]
-            await self._update({path: task.result() for path, task in done.items()})
+            # This retrieves every error. Both queries fail when Consul dies, and asyncio would log the second one.
+            replies = await asyncio.gather(*done.values())
+            await self._update(dict(zip(done, replies, strict=True)))
             current = self.catalog
             if current is not None and current.instances != before.instances:
                 return current
