@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice
 from nodegate.haproxy.contract.headers import SERVER
-from nodegate.haproxy.contract.referrals import Action, Cause, Instruction
+from nodegate.haproxy.contract.referrals import Action, Cause, Flag, Instruction
 from nodegate.relay.jsonrpc import encode_call, is_error, json_field, to_bytes
 from nodegate.relay.routing import (
     blocks,
@@ -101,7 +101,12 @@ async def _after_lookup(case: Case) -> Instruction | None:
 
 async def _ask_highest(case: Case) -> Instruction | None:
     server = "" if case.referral.is_usable else await heads.highest(case, case.referral.server)
-    return await steps.take(case, Step(RetryReason.BEHIND, Advice(server))) if server else None
+    if not server:
+        return None
+    can_serve = server == case.referral.server or case.members[server].has(Flag.LEAST_PRUNED)
+    if can_serve and history.unable_servers(case):  # one of those may be higher still
+        return await history.ask_after_catching_up(case, server)
+    return await steps.take(case, Step(RetryReason.BEHIND, Advice(server)))
 
 
 async def _after_range(case: Case) -> Instruction | None:

@@ -119,32 +119,47 @@ async def find_old_item(case: Case) -> Instruction | None:
 
 async def await_history(case: Case) -> Instruction | None:
     """Ask a least-pruned node again once it has caught up with the nodes that cannot serve the call. None unless its
-    "not found" is in doubt for that reason."""
+    response is in doubt for that reason."""
     referral = case.referral
-    is_pruned = referral.fault == RetryReason.PRUNED
-    unable = [each.server for each in case.attempts if each.reason is RetryReason.PRUNED]
-    if is_pruned:
-        member = _lacking_member(case)
-        unable.append(referral.server)
-    else:
-        is_first = bool(unable) and case.attempts[-1].server != referral.server and not _lacking_member(case)
-        is_member = case.responder.has(Flag.LEAST_PRUNED)
-        member = referral.server if is_first and is_member and referral.alternatives else ""
-    if not member or not referral.lookups:
+    if not referral.lookups:
         return None
-    newest = max([(await case.ask(server)).height or 0 for server in unable])
+    if referral.fault == RetryReason.PRUNED:
+        member = _member_discarded_as(case, RetryReason.BEHIND, RetryReason.OLDER)
+        return await ask_after_catching_up(case, member) if member else None
+    if not unable_servers(case) or not case.responder.has(Flag.LEAST_PRUNED):
+        return None
+    is_first_miss = case.attempts[-1].server != referral.server and not _lacking_member(case)
+    may_be_behind = referral.alternatives or referral.needs_heads
+    return await ask_after_catching_up(case, referral.server) if is_first_miss and may_be_behind else None
+
+
+def unable_servers(case: Case) -> list[str]:
+    """Those that lack the data or the index for the call. They may still have shown its block to a client."""
+    servers = [each.server for each in case.attempts if each.reason is RetryReason.PRUNED]
+    if case.referral.fault == RetryReason.PRUNED:
+        servers.append(case.referral.server)
+    return servers
+
+
+async def ask_after_catching_up(case: Case, server: str) -> Instruction:
+    """Send the call to `server` once it is as high as the `unable_servers` are now; refuse it if that takes too long."""
+    newest = max([(await case.ask(each)).height or 0 for each in unable_servers(case)])
     refusal = gaps.NOT_CAUGHT_UP.format(newest)
+    reason = RetryReason.PRUNED if case.referral.fault == RetryReason.PRUNED else RetryReason.BEHIND
     for delay in case.delays(MAX_WAIT):
         await case.pause(delay)
-        if (height := (await case.ask(member)).height) is None:
+        if (height := (await case.ask(server)).height) is None:
             break
         if height >= newest:
-            reason = RetryReason.PRUNED if is_pruned else RetryReason.BEHIND
-            return await steps.take(case, Step(reason, Advice(member), refusal))
+            return await steps.take(case, Step(reason, Advice(server), refusal))
     return steps.refuse(refusal)
 
 
 def _lacking_member(case: Case) -> str:
     """A least-pruned node that has not found the item."""
-    lacking = (case.members.get(each.server) for each in case.attempts if each.reason is RetryReason.BEHIND)
-    return next((node.server for node in lacking if node and node.has(Flag.LEAST_PRUNED)), "")
+    return _member_discarded_as(case, RetryReason.BEHIND)
+
+
+def _member_discarded_as(case: Case, *reasons: RetryReason) -> str:
+    nodes = (case.members.get(each.server) for each in case.attempts if each.reason in reasons)
+    return next((node.server for node in nodes if node and node.has(Flag.LEAST_PRUNED)), "")

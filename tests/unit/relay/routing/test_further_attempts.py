@@ -10,7 +10,8 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.haproxy.contract.attempts import parse_advice
 from nodegate.haproxy.contract.referrals import Action, Cause
-from nodegate.relay.routing import faults, history
+from nodegate.relay.routing import faults, gaps, history
+from nodegate.relay.routing.case import MAX_WAIT
 from support.dataplane.lane_double import HEAD, LaneDouble, SimulatedNode
 
 LARGE = b'{"result":"%b"}' % bytes(100_000)
@@ -218,3 +219,49 @@ async def test_a_least_pruned_node_that_is_behind_is_asked_again_once_it_has_cau
     lane.nodes[1].imports_at = 0
     instruction = await lane.refer(Cause.FAULT, server="n1", fault="pruned", tried="n0=behind", lookups=b"x")
     assert (instruction.action, bool(instruction.refusal)) == (action, action is Action.REPEAT)
+
+
+MISS = {"grades": "0", "needs_heads": True, "may_be_old": True, "lookups": b"x"}
+
+
+def lane_with_late_archive(size: int, imports_at: float) -> LaneDouble:
+    """Only `n0` has an index of transactions, and `n1` is a block ahead of it."""
+    lane = lane_of(size)
+    lane.node("n0").is_least_pruned = True
+    lane.node("n0").imports_at = imports_at
+    lane.node("n1").imports_at = 0
+    return lane
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("imports_at", [1.0, 9.0])
+async def test_a_not_found_waits_for_the_block_of_a_node_that_cannot_serve_the_call(
+    size: int, imports_at: float
+) -> None:
+    lane = lane_with_late_archive(size, imports_at)
+    for node in lane.nodes[2:]:
+        node.hangs = True  # so `n0` is the highest of those that have not failed the call
+    instruction = await lane.refer(Cause.LOOKUP, server="n0", tried="n1=pruned", **MISS)
+    if imports_at < MAX_WAIT:
+        assert (instruction.action, lane.executed) == (Action.RESPOND, ["n0"])
+        assert lane.time >= imports_at
+    else:
+        assert (instruction.refusal, lane.executed) == (gaps.NOT_CAUGHT_UP.format(HEAD + 1), [])
+
+
+async def test_another_least_pruned_node_gets_the_call_only_once_it_has_that_block() -> None:
+    lane = lane_with_late_archive(3, imports_at=9.0)
+    lane.node("n2").is_least_pruned = True
+    lane.node("n2").imports_at = 1.0
+    instruction = await lane.refer(Cause.LOOKUP, server="n0", tried="n1=pruned", **MISS)
+    assert (instruction.action, instruction.steered_to) == (Action.RETRY, "n2")
+    assert lane.time >= 1.0
+
+
+async def test_a_least_pruned_node_whose_response_was_too_old_is_asked_again() -> None:
+    lane = lane_with_late_archive(3, imports_at=1.0)
+    instruction = await lane.refer(
+        Cause.FAULT, server="n1", fault="pruned", tried="n2=pruned n0=older", lookups=b"x"
+    )
+    assert (instruction.action, instruction.steered_to) == (Action.RETRY, "n0")
+    assert lane.time >= 1.0
