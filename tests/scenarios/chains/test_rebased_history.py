@@ -301,7 +301,7 @@ async def test_what_a_dead_node_has_shown_is_found_once_another_one_has_it(is_ej
         async with Gateway(nodes, trusted=True) as gateway:
             await gateway.until_serving(*ids(nodes))
             async with clients_of(gateway, [first]) as (client,):
-                # A node that became late before the present checkpoint is that old would go back, as in a rewind.
+                # While the newest checkpoint is younger than the delay, the fault would rewind the nodes.
                 chain = first.simulated.chain
                 await until(lambda: chain.height(Instant(lab.now() - 3)) == chain.height(lab.now()))
                 for node in nodes[1:]:

@@ -33,7 +33,7 @@ def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> 
         if node.pool not in pools or server is None or node.intent is not Intent.SERVE:
             continue
         least_pruned = backend_name(node.pool, HISTORY_LANE)
-        # After a restart of the daemon, only that lane tells the nodes apart until they are probed.
+        # After a restart of the daemon, only that lane distinguishes the nodes until they are probed.
         if (reading := facts.last_reading_of(node.id)) is not None:
             pools[node.pool][node.id] = reading
         elif (least_pruned, node.id) in routing.servers:
