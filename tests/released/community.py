@@ -56,6 +56,7 @@ class Community:
             async with RawTestServer(liar.handle, port=LIAR_PORT):
                 await self._suspend(liar)
             await self._join()
+            await self._rotate_key()
         for number, (name, fields) in enumerate(STATED.items()):
             node = {"id": name, "kind": KIND, "url": f"http://{NOBODY}{number}", **fields}
             await self.pool.api("POST", "/api/v1/nodes", node)
@@ -80,6 +81,16 @@ class Community:
             await send_form(browser, link, link)
         said = await joining
         assert said.code == 0, said
+
+    async def _rotate_key(self) -> None:
+        (membership,) = (await self.member.status())["memberships"]
+        said = await self.member.cli("keys", "rotate", membership["key"])
+        assert said.code == 0, said
+
+    async def exports(self) -> dict[str, str]:
+        """The pool's node list, by format."""
+        forms = ("json", "toml", "plain")
+        return {form: (await self.pool.cli("nodes", "export", "--format", form)).out for form in forms}
 
     async def remembered(self) -> dict[str, Any]:
         """What both gateways know, as their APIs report it."""

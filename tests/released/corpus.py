@@ -79,8 +79,30 @@ _REQUESTS = {
         _rpc("eth_subscribe", "logs", {"address": "0x" + "ab" * 20}),
         _rpc("eth_subscribe", "newPendingTransactions", True),
         _rpc("eth_call", {"to": "0x" + "ab" * 20}, {"blockHash": "0x" + "11" * 32}, {}),
+        _rpc("own_status"),
+        _rpc("own_search"),
+        _rpc("own_submit", "AA=="),
     ],
 }
+
+_OWN_METHODS = """
+[methods.own_status]
+idempotent = true
+small = true
+
+[methods.own_search]
+idempotent = true
+history = true
+partial = { texts = ["not kept"], index_texts = ["no index"], current = true }
+
+[methods.own_submit]
+class = "write"
+batch = false
+resend = true
+transaction_hash = "cometbft"
+transaction_result = { hash = "{hash}" }
+args.0.type = "string"
+"""
 
 _DOCUMENTS = {
     "beacon": {
@@ -93,6 +115,7 @@ _DOCUMENTS = {
         "trace timeout": 'methods.debug_traceCall.args."2.timeout".max = 300',
         "unlimited trace timeout": 'methods.debug_traceCall.args."2.timeout".unset = ["max"]',
         "unlisted allowed": 'default = "allow"',
+        "own methods": _OWN_METHODS,
     },
 }
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from nodegate import __version__
 from nodegate.gateway.api_keys.shared_usage import SYNC_INTERVAL
-from released import customers, life, transient, verdicts
+from released import customers, filters, life, transient, verdicts
 from released.community import community
 from released.json_types import json_types
 from released.surface import surface
@@ -83,11 +83,12 @@ async def renew(folder: Path) -> None:
 
 
 async def record_community(folder: Path) -> None:
-    """Write the files that `test_community.py` reads."""
+    """Write the files that `test_community.py` and `test_node_lists.py` read."""
     async with community(on_fixed_ports=True) as both:
         await both.start()
         await both.fill()
         (folder / "community.json").write_text(life.as_text(await both.remembered()), "utf-8")
+        (folder / "node-lists.json").write_text(life.as_text(await both.exports()), "utf-8")
         for name, gateway in both.gateways.items():
             await gateway.interrupt()
             (folder / f"community-{name}.tar.xz").write_bytes(packed(gateway.state))
@@ -101,6 +102,9 @@ async def record_transient(folder: Path) -> None:
         await gateway.interrupt()
         (folder / "transient.tar.xz").write_bytes(packed(gateway.state))
     (folder / "transient.json").write_text(life.as_text(recorded), "utf-8")
+
+    async with quick_lab() as lab, Gateway(await lab.start(1, "evm")) as gateway:
+        (folder / "filters.json").write_text(life.as_text(await filters.fill(gateway)), "utf-8")
 
     async with CacheRig() as rig:
         await transient.add_nodes(rig)
