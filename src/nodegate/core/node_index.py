@@ -49,6 +49,11 @@ class NodeIndex:
         return {pool: Trust.of(nodes) for pool, nodes in self.pools.items()}
 
     @cached_property
+    def trusted_nodes(self) -> Mapping[str, Sequence[Node]]:
+        """By pool, the nodes that are no third party's, whatever their intent."""
+        return by_pool(node for node in self._nodes if not node.is_third_party)
+
+    @cached_property
     def providers(self) -> Sequence[Node]:
         """The nodes that are a provider's, or have limits like one."""
         return [node for node in self._nodes if node.provider is not None or node.is_provider]

@@ -103,9 +103,14 @@ class Topology:
     """The pools whose nodes get their own names as Host header."""
     basic_auth_pools: frozenset[str]
     """The pools whose policy says that all nodes need a password."""
+    with_trusted_backends: frozenset[str] = frozenset()
+    """The pools whose lanes each have a second backend, with only their trusted nodes."""
 
 
 BACKEND_PREFIX = "pool_"
+
+TRUSTED_SUFFIX = "::trusted"
+"""Ends the name of a lane's second backend, which has only its trusted nodes (`haproxy.config.backend.credentials`)."""
 
 
 @lru_cache(maxsize=16_384)
@@ -118,8 +123,8 @@ def backend_name(pool: str, lane: str = MAIN_LANE) -> str:
 
 @lru_cache(maxsize=16_384)
 def pool_and_lane(backend: str) -> tuple[str, str]:
-    """The inverse of `backend_name`."""
-    pool, colon, lane = backend.removeprefix(BACKEND_PREFIX).partition(":")
+    """The inverse of `backend_name`. Both backends of a lane have the same result."""
+    pool, colon, lane = backend.removeprefix(BACKEND_PREFIX).removesuffix(TRUSTED_SUFFIX).partition(":")
     if colon:
         return pool, lane
     return pool, MAIN_LANE

@@ -5,12 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
-from pydantic import Field, model_validator
+from pydantic import AfterValidator, Field, model_validator
 
 from nodegate.common.settings.checks import HostName, Kind, PathPrefix, PolicyChoice, Section
 
 CommandArgument = Annotated[str, Field(min_length=1, pattern=r"^[^\x00]*$")]
 Command = Annotated[tuple[CommandArgument, ...], Field(min_length=1)]
+HeaderName = Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}$"), AfterValidator(str.lower)]
 
 
 class ScalingSettings(Section):
@@ -95,6 +96,10 @@ class PoolSettings(Section):
     probation_share: float = Field(0.25, gt=0, le=1)
     """Largest fraction of the pool's weight that third parties on [probation](concepts/trust.md#probation) have
     together."""
+    credential_headers: tuple[HeaderName, ...] = Field((), max_length=16)
+    """Request headers, besides `Authorization`, in which clients send [credentials for your
+    nodes](concepts/trust.md#request-headers), such as `["Cookie"]`. A request with one bypasses the caches, and goes to
+    trusted nodes while one serves. A third party never gets these headers."""
     tier_min_healthy: int = Field(1, ge=1)
     """Minimum number of healthy nodes in the preferred [tiers](guides/fallback-provider.md#failover-tiers). With
     fewer, the next tier serves too."""

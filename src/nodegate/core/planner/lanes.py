@@ -13,6 +13,7 @@ from nodegate.common.model.lanes import (
     BACKEND_PREFIX,
     ISSUER_LANE,
     MAIN_LANE,
+    TRUSTED_SUFFIX,
     UPGRADE_LANE,
     Lanes,
     backend_name,
@@ -49,14 +50,20 @@ SOLE_BACKUP_WEIGHT = 100
 """Weight of a waiting backup node in a lane that no preferred tier supports."""
 
 
-def with_lanes(plan: Plan, facts: ReconcileFacts, lanes: Lanes, eligible: Mapping[str, Set[str]]) -> Plan:
+def with_lanes(
+    plan: Plan,
+    facts: ReconcileFacts,
+    lanes: Lanes,
+    eligible: Mapping[str, Set[str]],
+    with_trusted_backends: Set[str] = frozenset(),
+) -> Plan:
     """Add the changes that mirror the planned main lanes to the other lanes.
 
     `eligible` has the ids of the nodes allowed in a lane, by backend; lanes not listed take any node.
-    If only backup-tier nodes support a lane, they serve it.
+    If only backup-tier nodes support a lane, they serve it. `with_trusted_backends` is as in `Topology`.
     """
     have = _by_lane(facts.running.servers)[1]
-    if not have and not any(lanes.values()):
+    if not have and not any(lanes.values()) and not with_trusted_backends:
         return plan
     outcome = applied(facts.main, plan.changes)
     ports = {
@@ -64,8 +71,14 @@ def with_lanes(plan: Plan, facts: ReconcileFacts, lanes: Lanes, eligible: Mappin
         for node in facts.inventory.nodes
         if (port := websocket_port(node, facts))
     }
-    outcome = _with_weights(outcome, facts)
-    want = _mirrored(outcome, have, lanes, _node_limits(facts, lanes), ports, eligible)
+    want = _mirrored(_with_weights(outcome, facts), have, lanes, _node_limits(facts, lanes), ports, eligible)
+    for pool in with_trusted_backends:
+        for lane in {MAIN_LANE, *lanes.get(pool, ())}:
+            planned = outcome.servers if lane == MAIN_LANE else want
+            for server in _trusted_servers(planned, facts, pool, lane):
+                key = (server.backend + TRUSTED_SUFFIX, server.name)
+                want[key] = _copy_to_lane(server, key[0], server.maxconn, have.get(key))
+    want |= _leaving(have, want)
     config_hash = outcome.config_hash
     more = diff(
         Routing(config_hash=config_hash, servers=have), Routing(config_hash=config_hash, servers=want)
@@ -151,14 +164,41 @@ def _mirrored(
             key = (backend, main[1])
             bounds = [each for each in (lane_limit, limits.get(main), limits.get(key)) if each is not None]
             want[key] = _copy_to_lane(server, backend, min(bounds, default=None), have.get(key))
+    return want
+
+
+def _trusted_servers(
+    planned: Mapping[Key, Server], facts: ReconcileFacts, pool: str, lane: str
+) -> list[Server]:
+    """The servers of a lane that its trusted backend has too.
+
+    Backups are left out while only third parties serve before them. Otherwise any client could reach a paid standby
+    by sending a header."""
+    backend = backend_name(pool, lane)
+    nodes = facts.index.trusted_nodes.get(pool, ())
+    trusted = [planned[backend, node.id] for node in nodes if (backend, node.id) in planned]
+    if not trusted:
+        return []
+    others = (planned[backend, name] for name in facts.index.trust[pool].owners if (backend, name) in planned)
+    if not any(map(_is_serving_primary, trusted)) and any(map(_is_serving_primary, others)):
+        return [server for server in trusted if not server.backup]
+    return trusted
+
+
+def _is_serving_primary(server: Server) -> bool:
+    return server.state is ServerState.READY and server.weight > 0 and not server.backup
+
+
+def _leaving(have: Mapping[Key, Server], want: Mapping[Key, Server]) -> dict[Key, Server]:
+    """The servers whose node or lane is gone. They stay until their requests in flight have finished."""
+    servers = {}
     for key, current in have.items():
-        # Its node or lane is gone: let the requests in flight finish first.
         if key not in want:
             if current.state is ServerState.READY:
-                want[key] = replace(current, state=ServerState.DRAIN)
+                servers[key] = replace(current, state=ServerState.DRAIN)
             elif current.sessions:
-                want[key] = current
-    return want
+                servers[key] = current
+    return servers
 
 
 def _serves_any(outcome: Routing, lane: str, names: Set[str]) -> bool:

@@ -41,5 +41,5 @@ def plan_changes(facts: ReconcileFacts, topology: Topology, settled: Settled | N
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     plan = withhold_unsafe(diff(facts.main, wanted), facts)
     lanes = topology.lanes
-    plan = with_lanes(plan, facts, lanes, eligible_nodes(lanes, facts))
+    plan = with_lanes(plan, facts, lanes, eligible_nodes(lanes, facts), topology.with_trusted_backends)
     return with_upstreams(plan, facts, topology)

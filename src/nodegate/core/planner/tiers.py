@@ -59,9 +59,9 @@ def update_overflow(before: Mapping[str, Overflow], facts: ReconcileFacts) -> di
         return {}
     lanes: dict[str, dict[str, list[Server]]] = {pool: {} for pool in tiers}
     for server in facts.running.servers.values():
-        pool, lane = pool_and_lane(server.backend)
+        pool, _ = pool_and_lane(server.backend)
         if server.node_id in tiers.get(pool, {}) and server.is_up and not server.backup and server.weight > 0:
-            lanes[pool].setdefault(lane, []).append(server)
+            lanes[pool].setdefault(server.backend, []).append(server)
     return {
         pool: _next_overflow(
             before.get(pool, Overflow()), each.values(), tiers[pool], settings.pool(pool), facts

@@ -96,6 +96,8 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
     for name in gateway.pools:
         for lane in (MAIN_LANE, *other_lanes(gateway.guarded, name)):
             yield pool_backend(gateway, name, lane)
+            if name in gateway.with_trusted_backends:
+                yield pool_backend(gateway, name, lane, is_trusted=True)
 
 
 def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:

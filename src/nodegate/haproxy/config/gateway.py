@@ -73,6 +73,13 @@ class GatewaySpec:
         return frozenset(name for name, each in self.traffic.items() if each.third_parties and each.responses)
 
     @cached_property
+    def with_trusted_backends(self) -> frozenset[str]:
+        """The pools that keep clients' credentials from their third parties. A plain HTTP service may need them on every
+        node, so its pool does that only if it has `credential_headers`."""
+        mixed = (name for name, each in self.traffic.items() if each.third_parties)
+        return self.screened.union(name for name in mixed if self.pool(name).credential_headers)
+
+    @cached_property
     def method_keys(self) -> Mapping[str, str]:
         """For each pool in `guarded.plain` that has one: the JSON field that holds the method."""
         plain = sorted(self.guarded.plain)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nodegate.common.model import Server, Traffic
-from nodegate.common.model.lanes import MAIN_LANE, Topology, backend_name
+from nodegate.common.model.lanes import MAIN_LANE, TRUSTED_SUFFIX, Topology, backend_name
 from nodegate.common.routes import PlacedRoute
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config import pools
@@ -66,14 +66,16 @@ def build_static_config(
         config_hash=hash_config(config),
         maps=map_entries(gateway),
         transports={
-            backend_name(name, lane): _transport(gateway, name)
+            backend_name(name, lane) + suffix: _transport(gateway, name)
             for name in gateway.pools
             for lane in (MAIN_LANE, *pools.other_lanes(guarded, name))
+            for suffix in (("", TRUSTED_SUFFIX) if name in gateway.with_trusted_backends else ("",))
         },
         guarded=guarded,
         services=services,
         missing_guarantees=missing_guarantees(gateway),
         named=gateway.named,
+        with_trusted_backends=gateway.with_trusted_backends,
         lanes=guarded.lanes_by_pool,
         policy_names=guarded.names,
         basic_auth_pools=frozenset(

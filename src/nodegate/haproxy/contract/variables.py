@@ -55,6 +55,9 @@ class Var(StrEnum):
     CHARGED = "txn.charged"  # the receipt for the key's calls, `charged`, or the rule of a quota
     TUNNEL = "txn.tunnel"  # the key's name and the connection of a WebSocket that goes to a node
 
+    # `backend.credentials`.
+    LANE = "txn.lane"  # the lane in the guard's decision
+
     # `relay.handover`.
     PEER = "txn.peer"  # the address of the connection that the original request came on
     CONNECTION = "txn.connection"  # the WebSocket that the call came through
@@ -79,6 +82,7 @@ class Var(StrEnum):
     OWN_NODE = "txn.own_node"  # `ID HEIGHT SERVER` of the node that load balancing chooses, in a pool with third parties
     PICK = "txn.pick"  # the node of its lane that the relay wants
     PINNED = "txn.pinned"  # that node's server
+    PINNED_THIRD_PARTY = "txn.pinned_third_party"  # present if that node is not trusted
 
     # `backend.screening`.
     INVALID = "txn.invalid"  # the server and the status of a third party's invalid response

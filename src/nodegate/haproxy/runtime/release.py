@@ -17,7 +17,7 @@ from collections import Counter, deque
 from collections.abc import Mapping, Set
 
 from nodegate.common.model import FailureKind, FleetHealth, Instant, Routing, Server, ServerState, Status
-from nodegate.common.model.lanes import Topology, backend_name, pool_and_lane
+from nodegate.common.model.lanes import TRUSTED_SUFFIX, Topology, backend_name, pool_and_lane
 from nodegate.common.settings import PoolSettings, Settings
 from nodegate.haproxy.config.backend.backends import is_never_repeated
 from nodegate.haproxy.config.backend.server_names import server_name
@@ -132,10 +132,11 @@ def _replaced(routing: Routing, fleet_health: FleetHealth, topology: Topology) -
         return frozenset()
     serving = {server.backend for server in routing.servers.values() if server.is_up and server.weight}
     serving -= {
-        backend_name(pool, name)
+        backend_name(pool, name) + suffix
         for pool, traffic in topology.traffic.items()
         for name, lane in topology.lanes.get(pool, {}).items()
         if is_never_repeated(lane, traffic)
+        for suffix in ("", TRUSTED_SUFFIX)
     }
     return frozenset(
         key

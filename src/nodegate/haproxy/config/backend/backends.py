@@ -9,12 +9,13 @@ from nodegate.common.errors import Unsafe
 from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import (
     HISTORY_FEATURES,
+    TRUSTED_SUFFIX,
     LaneConfig,
     backend_name,
 )
 from nodegate.common.redaction import COOKIE_PREFIX
 from nodegate.common.settings import GatewaySettings, PoolSettings, Settings
-from nodegate.haproxy.config.backend import error_responses, screening
+from nodegate.haproxy.config.backend import credentials, error_responses, screening
 from nodegate.haproxy.config.backend.affinity import (
     affinity_lines,
     has_affinity,
@@ -63,20 +64,23 @@ def pool_ca_bundle(settings: Settings, pool: str, paths: Paths) -> CaBundle | No
     return CaBundle(file=str(path), private=own is not None)
 
 
-def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
-    """The backend of one lane of the pool `name`."""
+def pool_backend(gateway: GatewaySpec, name: str, lane: str, *, is_trusted: bool = False) -> Backend:
+    """The backend of one lane of the pool `name`. One that `is_trusted` has no third parties, and passes credentials on."""
+    lane_rules = _LaneRules(gateway, name, lane, is_trusted=is_trusted)
     # HAProxy warns about rules that follow a `use-server`.
-    lines = sorted(_LaneRules(gateway, name, lane).lines(), key=lambda line: line[0] == "use-server")
-    return Backend(name=backend_name(name, lane), lines=tuple(lines))
+    lines = sorted(lane_rules.lines(), key=lambda line: line[0] == "use-server")
+    suffix = TRUSTED_SUFFIX if is_trusted else ""
+    return Backend(name=backend_name(name, lane) + suffix, lines=tuple(lines))
 
 
 class _LaneRules:
     """The lines of one lane's backend. Their order matters: HAProxy runs the rules of each phase as they are written."""
 
-    def __init__(self, gateway: GatewaySpec, name: str, lane: str) -> None:
+    def __init__(self, gateway: GatewaySpec, name: str, lane: str, *, is_trusted: bool) -> None:
         self.gateway = gateway
         self.name = name
         self.lane = lane
+        self.is_trusted = is_trusted
         self.pool = gateway.pool(name)
         self.policy = gateway.guarded.of(name)
         self.traffic = gateway.traffic_of(name)
@@ -115,7 +119,8 @@ class _LaneRules:
         yield from self._headers_and_cookies()
         yield from self._routing()
         yield from self._response_headers()
-        yield from sampling_lines(self.gateway, self.name, self.lane)
+        if not self.is_trusted:
+            yield from sampling_lines(self.gateway, self.name, self.lane)
         # Last, because most requests skip the rules after its first.
         if self.refers:
             yield from shedding_lines(error_responses.style_of(self.traffic), self.name, self.queue_timeout)
@@ -227,7 +232,9 @@ class _LaneRules:
             yield words("default-server", "proto", "h2")
 
     def _headers_and_cookies(self) -> Iterator[Words]:
-        yield from screening.request_lines(self.gateway, self.name, self.lane)
+        if not self.is_trusted:
+            yield from credentials.removal_lines(self.gateway, self.name, self.lane)
+            yield from screening.request_lines(self.gateway, self.name)
         if self.policy is None:
             yield from rules.sanitize_headers(forwarded=self.gateway.services is not None)
         if not self.pool.websocket:
@@ -242,6 +249,7 @@ class _LaneRules:
         """The node that a request goes to, and its path and host there."""
         if self.refers:
             yield from keeping_lines(self.gateway, self.name)
+            yield from credentials.keeping_lines(self.gateway, self.name)
         yield from _upstream(self.pool, self.traffic)
         if self.name in self.gateway.named:
             yield from _host_header_lines()

@@ -11,7 +11,6 @@ from functools import cache
 from hashlib import sha256
 from importlib import resources
 
-from nodegate.common.model.lanes import ISSUER_LANE
 from nodegate.common.model.responses import ERROR_STATUSES, ERROR_TYPES
 from nodegate.common.model.runtime_maps import SECRETS, UNSCREENED, VOLUNTEER
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -49,16 +48,16 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
     return {UNSCREENED: dict.fromkeys(sorted(nodes), "1")}
 
 
-def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """These apply to all nodes of the pool: HAProxy chooses one after the last rule, and may retry on any other."""
+def request_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
+    """Remove the headers that a third party must not get. The backend's trusted nodes lose them too: HAProxy chooses a
+    node after the last rule, and may retry on any other."""
     if pool not in gateway.screened:
         return
     if gateway.guarded.of(pool) is None:  # this sends 100 Continue, as a policy's wait for the body does
         expects = cond("req.hdr(expect)", "-m", "found")
         timeout = f"{round(gateway.settings.gateway.client_timeout * 1000)}ms"
         yield words("http-request", "wait-for-body", "time", timeout, "at-least", 1, "if", *expects)
-    # A token in the issuer's lane is for the node that it goes to.
-    kept = "sec-websocket-key|authorization" if lane == ISSUER_LANE else "sec-websocket-key"
+    kept = "sec-websocket-key|authorization"  # the module `credentials` decides about the latter
     parts = (*_CREDENTIALS, "expect")  # with Expect, a correct node would send an interim response
     # The regular expression costs several times as much as this search, and every browser sends a Referer.
     has_any = cond("req.hdr_names", "-m", "sub", *parts)

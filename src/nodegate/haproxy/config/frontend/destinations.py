@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE, MAIN_LANE, ONCE_LANE, SUBSCRIPTIONS_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.backend.backends import SAFE_METHODS
+from nodegate.haproxy.config.backend.credentials import acl_lines, lane_rules
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.firewall.refusals import refusals_name
@@ -14,7 +15,6 @@ from nodegate.haproxy.config.frontend import acme, registration
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
-    from_guard,
     guard_flag,
     if_clause,
     if_equals,
@@ -42,19 +42,20 @@ def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool
     settings = gateway.settings
     pools = gateway.pools
     pool = f"pool_{pools[0]}" if len(pools) == 1 else DYNAMIC_POOL
+    yield from acl_lines(gateway)
     if settings.gateway.acme is not None:
         yield _to(acme.BACKEND, *acme.IS_CHALLENGE)
     if registration.is_enabled(settings):
         yield _to(registration.BACKEND, *registration.matches(settings))
     if speaks_grpc and returned:
-        yield _to(f"{DYNAMIC_POOL}:{HISTORY_LANE}", *if_found(Var.GRPC), *grpc.if_admitted())
+        yield from lane_rules(gateway, DYNAMIC_POOL, HISTORY_LANE, *if_found(Var.GRPC), *grpc.if_admitted())
     elif speaks_grpc:
         yield _to(grpc.BACKEND, *if_found(Var.GRPC))
     if gateway.policies:
         yield from _by_decision(gateway, pool, returned=returned)
     if gateway.guarded.plain:
         yield from _once(gateway, pool)
-    yield _to(pool)
+    yield from lane_rules(gateway, pool, MAIN_LANE)
 
 
 def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator[Words]:
@@ -66,14 +67,14 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     for policy, here in under:
         yield _to(refusals_name(policy.name), *if_found(Var.RULE), *here)
     # The fast path for most requests.
-    yield _to(pool, *if_guard("main"))
+    yield from lane_rules(gateway, pool, MAIN_LANE, *if_guard("main"))
     for name, here in crowded:
-        yield _to(f"pool_{name}", *if_outcome(Outcome.OTHER_LANE), *here)
+        yield from lane_rules(gateway, f"pool_{name}", MAIN_LANE, *if_outcome(Outcome.OTHER_LANE), *here)
     yield from pruned.destination_lines(gateway)
     yield from history.destination_lines(gateway)
     for lane in _open_lanes(gateway):
-        yield _to(f"{pool}:{lane}", *if_lane(lane))
-    yield _to(f"{pool}:%[{from_guard('lane')}]", *if_outcome(Outcome.OTHER_LANE))
+        yield from lane_rules(gateway, pool, lane, *if_lane(lane))
+    yield from lane_rules(gateway, pool, None, *if_outcome(Outcome.OTHER_LANE))
     # Requests for the relay, and the remaining refusals.
     for policy, here in under:
         yield from _to_relay(policy, here, returned=returned)
@@ -88,10 +89,12 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
         yield _to(refusals_name(policy.name), "!", *if_outcome(Outcome.EXTRA_RULES, Outcome.UPGRADE), *here)
     # Requests that went through the rules for rate limits, keys and headers, and go to a node.
     for name, here in crowded:
-        yield _to(f"pool_{name}", *here)
-    yield _to(f"{DYNAMIC_POOL}:{UPGRADE_LANE}", *if_outcome(Outcome.UPGRADE))
-    yield _to(
-        f"{pool}:%[{from_guard('lane')}]",
+        yield from lane_rules(gateway, f"pool_{name}", MAIN_LANE, *here)
+    yield from lane_rules(gateway, DYNAMIC_POOL, UPGRADE_LANE, *if_outcome(Outcome.UPGRADE))
+    yield from lane_rules(
+        gateway,
+        pool,
+        None,
         *if_outcome(Outcome.EXTRA_RULES),
         *cond(guard_flag(DecisionField.OTHER_LANE), "-m", "str", 1),
     )
@@ -134,9 +137,9 @@ def _once(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     known = f"var({Var.POOL}),concat(/,{Var.METHOD}),map_str({map_reference(METHODS)})"
     others = [name for name in gateway.pools if name not in gateway.guarded.plain]
     for here in if_pools(others):
-        yield _to(pool, *here)
-    named = ("or", *cond(known, "-m", "found")) if gateway.method_keys else ()
-    yield words("use_backend", f"{pool}:{ONCE_LANE}", "unless", *cond("method", *SAFE_METHODS), *named)
+        yield from lane_rules(gateway, pool, MAIN_LANE, *here)
+    is_unlisted = ("!", *cond(known, "-m", "found")) if gateway.method_keys else ()
+    yield from lane_rules(gateway, pool, ONCE_LANE, "!", *cond("method", *SAFE_METHODS), *is_unlisted)
 
 
 def _to(backend: str, *when: str) -> Words:

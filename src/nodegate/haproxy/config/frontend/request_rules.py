@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nodegate.haproxy.config.backend import credentials
 from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.cluster import forwarding
 from nodegate.haproxy.config.firewall import api_keys, rules
@@ -56,6 +57,7 @@ def request_rules(
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
         yield grpc.exposed_headers_line(gateway)
+    yield from credentials.cache_lines(gateway)
     yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned, forwarded=forwarded)
     # Replaces the forwarding headers, so it must follow the last rule that reads them.
     yield from forwarding_lines(gateway)

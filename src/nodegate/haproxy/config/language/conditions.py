@@ -8,7 +8,7 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Route
 from nodegate.haproxy.contract.variables import Var
 
-POOLS_PER_LINE = 50
+POOLS_PER_LINE = 40
 """Pool names per condition: a line has at most `syntax.MAX_WORDS` words."""
 
 

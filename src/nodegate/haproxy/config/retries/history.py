@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE, LaneConfig, backend_name
+from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -47,13 +48,17 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
         backend = backend_name(pool, HISTORY_LANE)
         for config in gateway.guarded.lanes(pool).values():
             for method, lists in config.oldest_first:
-                yield words(
-                    *("use_backend", backend, "if"),
+                acl = f"oldest_first:{pool}:{method}"  # a rule has no room for a long list
+                yield words("acl", acl, "req.body", "-m", "sub", *lists)
+                yield from lane_rules(
+                    gateway,
+                    backend_name(pool),
+                    HISTORY_LANE,
                     *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
                     *if_equals(Var.POOL, pool),
                     *cond(f"nbsrv({backend})", "gt", 0),
                     *cond(from_guard(Part.METHOD), "-m", "str", method),
-                    *cond("req.body", "-m", "sub", *lists),
+                    acl,
                 )
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, RECEIPTS_LANE, backend_name
 from nodegate.haproxy.config.backend.affinity import has_affinity
+from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -44,17 +45,19 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
             continue
         traffic = gateway.traffic_of(pool)
         can_retry = has_affinity(gateway.settings.pool(pool), traffic) and not traffic.third_parties
+        acl = f"hash_lookup:{pool}"  # a rule has no room for a long list
+        yield words("acl", acl, from_guard(Part.METHOD), "-m", "str", *methods)
         is_lookup = (
             *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
             *_IS_BY_HASH,
             *if_equals(Var.POOL, pool),
-            *cond(from_guard(Part.METHOD), "-m", "str", *methods),
+            acl,
         )
         for lane in _LANES:
             if lane in gateway.guarded.lanes(pool):
                 is_down = () if can_retry else cond(f"nbsrv({backend_name(pool, lane)})", "eq", 0)
-                yield words(
-                    "use_backend", backend_name(pool, HEAVY_LANE), "if", *is_lookup, *if_lane(lane), *is_down
+                yield from lane_rules(
+                    gateway, backend_name(pool), HEAVY_LANE, *is_lookup, *if_lane(lane), *is_down
                 )
 
 

@@ -173,7 +173,10 @@ do
       return txn:set_var(Var.PICK, concat({ #first, table.unpack(first) }, " "))
     end
     for _, server in ipairs(servers.of(backend_of(pool, decision))) do
-      if server.name == named and not tried[named] then return txn:set_var(Var.PINNED, named) end
+      if server.name == named and not tried[named] then
+        if not is_trusted(txn, server.id) then txn:set_var(Var.PINNED_THIRD_PARTY, 1) end
+        return txn:set_var(Var.PINNED, named)
+      end
     end
     txn:set_var(Var.PICK, "0")
   end)
