@@ -19,6 +19,7 @@ from nodegate.nodes.kinds import adapter_of
 from support import TEST_TIMEOUT
 from support.dataplane.dataplane_support import (
     WEBSOCKET,
+    LateBody,
     Node,
     Request,
     Response,
@@ -48,10 +49,11 @@ INVALID = {
     "page": http(PAGE, headers=HTML),
     "page with 500": http(PAGE, 500, HTML),
     "image": http(PAGE, headers="Content-Type: image/svg+xml\r\n"),
-    "text": http(FALSE, headers="Content-Type: text/plain\r\n"),
-    "no type": http(FALSE),
-    "two types": http(FALSE, headers=JSON + HTML),
-    "list of types": http(FALSE, headers="Content-Type: application/json;a=b, text/html\r\n"),
+    "text": http(b"[error] no upstream", headers="Content-Type: text/plain\r\n"),
+    "no type": http(PAGE),
+    "two types": http(PAGE, headers=JSON + HTML),
+    "list of types": http(PAGE, headers="Content-Type: application/json;a=b, text/html\r\n"),
+    "compressed page": http(gzip.compress(PAGE), headers=HTML + "Content-Encoding: gzip\r\n"),
     **{
         coding: http(FALSE, headers=f"{JSON}Content-Encoding: {coding}\r\n")
         for coding in ("br", "zstd", "deflate", "x-gzip", "gzip, gzip", "identity, br")
@@ -233,6 +235,30 @@ async def test_ordinary_responses_pass_without_foreign_headers() -> None:
             assert response.headers["x-content-type-options"] == "nosniff"
 
 
+MISLABELLED = ("", "Content-Type: text/plain\r\n", "Content-Type: application/json-rpc\r\n", JSON * 2)
+
+
+async def test_json_with_another_content_type_is_served_as_json() -> None:
+    async with mixed_pool() as pool:
+
+        async def check(returned: bytes) -> None:
+            response = await pool.ask(returned, Accept_Encoding="gzip")
+            assert (response.status, response.body) == (200, returned.partition(b"\r\n\r\n")[2])
+            assert response.headers["content-type"] == "application/json"
+            assert response.headers["x-content-type-options"] == "nosniff"
+
+        for headers in (*MISLABELLED, HTML):
+            await check(http(FALSE, headers=headers))
+            await check(LateBody(http(FALSE, headers=headers)))
+        for headers in MISLABELLED:
+            await check(http(gzip.compress(FALSE), headers=headers + "Content-Encoding: gzip\r\n"))
+        await check(http(FALSE.replace(b"bad", b"ab" * 100_000)))
+        pool.volunteer.gate.clear()
+        asyncio.get_running_loop().call_later(2.5, pool.volunteer.gate.set)  # after `hedging.CHECK_DELAY`
+        await check(LateBody(http(FALSE)))
+        assert not await pool.blame()
+
+
 async def test_an_own_nodes_response_is_not_screened() -> None:
     async with mixed_pool() as pool:
         pool.own.answer = lambda _: http(PAGE, 308, HTML + FOREIGN)
@@ -320,6 +346,9 @@ async def test_a_pool_without_a_policy_is_screened() -> None:
         assert {"eth-consensus-version", "access-control-allow-origin"} <= response.headers.keys()
         assert "secret" not in str(volunteer.requests)
         assert (await get(f"/{KEY}")).status == 403
+        volunteer.answer = lambda _: LateBody(http(b"{}"))
+        response = await get()
+        assert (response.body, response.headers["content-type"]) == (b"{}", "application/json")
 
         await rig.add(server(await rig.node("own")))
         for name in ("308", "page", "no type", "br", "early hints"):
@@ -358,3 +387,19 @@ async def test_grpc_keeps_its_status_but_no_foreign_metadata() -> None:
             assert (response.headers["grpc-status"], foreign_headers(response)) == ("5", set())
     finally:
         await node.stop(None)
+
+
+async def test_a_result_with_a_client_errors_status_gets_status_200_and_an_error_keeps_its_own() -> None:
+    error = b'{"jsonrpc":"2.0","id":1,"error":{"code":-32602,"message":"invalid argument 0"}}'
+    async with mixed_pool() as pool:
+        for node, client in ((pool.volunteer, pool.client), (pool.own, pool.other)):
+            for call, returned, status in (
+                (NONCE, http(FALSE, 400, JSON), 200),
+                (NONCE, LateBody(http(FALSE, 404, JSON)), 200),
+                (NONCE, http(gzip.compress(FALSE), 400, JSON + "Content-Encoding: gzip\r\n"), 200),
+                ([NONCE], http(b"[%b]" % FALSE, 400, JSON), 200),
+                (NONCE, http(error, 400, JSON), 400),
+                (NONCE, http(b'{"message":"bad request"}', 400, JSON), 400),
+            ):
+                node.answer = lambda _, returned=returned: returned  # type: ignore[misc]
+                assert (await pool.rig.ask(encoded(call), client)).status == status, returned

@@ -51,6 +51,10 @@ class CutOff(bytes):
     """The beginning of a response, after which the node closes the connection."""
 
 
+class LateBody(bytes):
+    """A response whose body follows its headers after a moment."""
+
+
 class Trickle(bytes):
     """The beginning of a response, after which the node sends a space every `TRICKLE_INTERVAL`."""
 
@@ -101,6 +105,12 @@ class Node:
                 answer = self.answer(request)
                 if answer is None:
                     return
+                if isinstance(answer, LateBody):
+                    head, gap, body = answer.partition(b"\r\n\r\n")
+                    writer.write(head + gap)
+                    await asyncio.sleep(0.05)
+                    writer.write(body)
+                    continue
                 writer.write(_typed(answer) if self.is_typed else answer)
                 await writer.drain()
                 if isinstance(answer, CutOff):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 ERROR_STATUSES = (400, 401, 403, 404, 405, 406, 409, 410, 413, 414, 415, 422, 429, 431, 500, 501, 502, 503)
@@ -12,6 +13,8 @@ ERROR_TYPES = ("application/json", "text/plain")
 
 NO_SNIFFING = (b"x-content-type-options", b"nosniff")
 """The gateway adds this header to every response of a third party, so that browsers do not guess its type."""
+
+_JSON_START = re.compile(rb'\s*(\{\s*["}]|\[\s*[{\["\]])')
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,6 +27,7 @@ class Responses:
     headers: tuple[str, ...] = ()
     """The API's own. A name that ends in `*` is a prefix."""
 
-    def has_success(self, status: int, content_type: str) -> bool:
-        """Whether the API has such a successful response with a body."""
-        return status in self.statuses and content_type.lower() in self.content_types
+    def has_success(self, status: int, content_type: str, body: bytes) -> bool:
+        """Whether the API has such a successful response. JSON may have any content type, as in `screening.lua`."""
+        is_json = "application/json" in self.content_types and _JSON_START.match(body) is not None
+        return status in self.statuses and (is_json or content_type.lower() in self.content_types)

@@ -307,7 +307,9 @@ def _is_invalid(node: Node, response: Answer) -> bool:
     if not node.is_third_party or response.status >= HTTPStatus.BAD_REQUEST:
         return False
     responses = adapter_of(node.kind).traffic.responses
-    return responses is not None and not responses.has_success(response.status, response.content_type)
+    return responses is not None and not responses.has_success(
+        response.status, response.content_type, response.body
+    )
 
 
 def _reason(node: Node, call: Canary, failure: _Result, witness: Node) -> str:

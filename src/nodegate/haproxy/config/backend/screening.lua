@@ -8,6 +8,7 @@
 
 local SWITCHING_PROTOCOLS, NO_CONTENT, PARTIAL_CONTENT, HELD_BACK = 101, 204, 206, 425
 local BAD_GATEWAY, GATEWAY_TIMEOUT = 502, 504
+local JSON = "application/json"
 
 local function set_of(list)
   local set = {}
@@ -64,14 +65,28 @@ local function is_held_back(txn, status) return status == HELD_BACK and txn:get_
 
 local function has_type(api, status, name) return api.types[name] or (status >= 400 and api.error_types[name]) end
 
+-- Some correct nodes and proxies give their JSON another type, or none. A compressed body cannot be read here, so it counts
+-- as JSON unless it is declared as a page.
+local function is_mislabelled_json(txn, api, headers)
+  if not api.types[JSON] then return false end
+  if sole(headers["content-encoding"]) == "gzip" then
+    for _, value in pairs(headers["content-type"] or {}) do
+      if string.find(string.lower(value), "html", 1, true) or string.find(string.lower(value), "xml", 1, true) then return false end
+    end
+    return true
+  end
+  local body = txn.f:res_body() or ""
+  return (string.find(body, '^%s*{%s*["}]') or string.find(body, '^%s*%[%s*[{%["%]]')) ~= nil
+end
+
 local function is_valid(txn, api, status, headers)
   -- The relay opens its own WebSockets through the frontend `reads`.
   if status == SWITCHING_PROTOCOLS then return txn:get_var(Var.OFFERED) ~= nil or txn.f:fe_name() == "reads" end
   if not (api.statuses[tostring(status)] or is_held_back(txn, status)) then return false end
   local coding = sole(headers["content-encoding"], "identity")
   if (coding ~= "identity" and coding ~= "gzip") or sole(headers["transfer-encoding"], "chunked") ~= "chunked" then return false end
-  -- No API returns a part of a document, which no audit could check.
-  return (status ~= PARTIAL_CONTENT and has_type(api, status, media_type(headers))) or is_empty(txn, status, headers)
+  if status == PARTIAL_CONTENT then return is_empty(txn, status, headers) end -- no audit could check a part of a document
+  return has_type(api, status, media_type(headers)) or is_empty(txn, status, headers) or is_mislabelled_json(txn, api, headers)
 end
 
 local function mark_invalid(txn, status)
@@ -116,6 +131,8 @@ core.register_action("nodegate_screen", { "http-res" }, function(txn, text)
   if has_type(api, status, name) then
     local is_utf8 = string.find(sole(headers["content-type"]), "charset=utf-8", 1, true)
     http:res_set_header("content-type", is_utf8 and name .. "; charset=utf-8" or name)
+  elseif is_mislabelled_json(txn, api, headers) then
+    http:res_set_header("content-type", JSON)
   end
   http:res_set_header("x-content-type-options", "nosniff")
   http:res_set_status(status) -- replaces the node's reason phrase

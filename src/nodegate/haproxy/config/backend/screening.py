@@ -6,6 +6,7 @@ See docs/concepts/trust.md.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from functools import cache
 from hashlib import sha256
@@ -31,6 +32,9 @@ _CORS_HEADERS = tuple(
     f"access-control-{name}" for name in ("allow-origin", "allow-methods", "allow-headers", "expose-headers")
 )
 """Without a policy the gateway sets none, so browsers need the node's. None of these allows credentials."""
+
+SNIFFED_BYTES = 32
+"""How much of a body is awaited to distinguish JSON from an error page, if its content type does not."""
 
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
@@ -88,6 +92,10 @@ def inspection_lines(gateway: GatewaySpec, pool: str, lane: str, *, has_delay: b
         )
         is_held_back = (*cond("status", quotas.REFUSED), *has_limits)
         yield words(*rule, f"set-var({Var.HELD_BACK})", "srv_name", "if", *is_held_back)
+    # HAProxy suspends the rules until it can decide this condition, so the next one sees the body's beginning.
+    has_begun = cond("res.body", "-m", "len", "ge", SNIFFED_BYTES)
+    for is_mislabelled in _if_mislabelled(gateway, pool):
+        yield words(*rule, f"set-var({Var.STORED})", "int(1)", "if", *is_mislabelled, *has_begun)
     is_due = (*cond("status", "-m", "found"), *_if_third_party(gateway))
     yield words(*rule, "lua.nodegate_discard_invalid", *_arguments(gateway, pool), "if", *is_due)
     if has_referrals(gateway, pool, lane):  # the other rules would take it for the node's own 502
@@ -102,7 +110,29 @@ def response_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
         return
     is_third_party = _if_third_party(gateway)
     yield words("http-response", "deny", "deny_status", 504, "if", *cond("status", 504), *is_third_party)
+    wait = (
+        "wait-for-body",
+        "time",
+        f"{math.ceil(gateway.pool(pool).server_timeout)}s",
+        "at-least",
+        SNIFFED_BYTES,
+    )
+    for is_mislabelled in _if_mislabelled(gateway, pool):  # a slow response has not been inspected
+        yield words("http-response", *wait, "if", *is_mislabelled)
     yield words("http-response", "lua.nodegate_screen", *_arguments(gateway, pool), "if", *is_third_party)
+
+
+def _if_mislabelled(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
+    """Conditions for a third party's response whose content type is not of its API, or is repeated."""
+    responses = gateway.traffic_of(pool).responses
+    assert responses is not None
+    has_other_type = (
+        "!",
+        *cond("res.hdr(content-type),word(1,;)", "-i", "-m", "str", *responses.content_types),
+    )
+    has_several_types = cond("res.hdr_cnt(content-type)", "gt", 1)
+    for condition in (has_other_type, has_several_types):
+        yield (*cond("status", "ge", 200), *condition, *_if_third_party(gateway))
 
 
 def _if_third_party(gateway: GatewaySpec) -> Words:

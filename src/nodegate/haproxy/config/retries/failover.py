@@ -44,6 +44,10 @@ RETRIED_STATUS = 502
 NO_SUCH_NODE = 404
 """The status for a request with `PICK` whose lane lacks that node."""
 
+_CORRECT_STATUS = words(
+    "tcp-response", "content", "lua.nodegate_correct_status", "if", *cond("status", "400:499")
+)
+
 
 def lane_lines(
     gateway: GatewaySpec,
@@ -79,6 +83,7 @@ def lane_lines(
         has_tips = tips.are_exchanged(gateway, pool, lane)
         lines = [
             *_held_back_rules(gateway, pool),
+            *([_CORRECT_STATUS] if policy.style is Style.JSON_RPC else ()),
             # A tip may arrive while the node has the request.
             *(tips.merging_lines(gateway, "tcp-response", "content") if has_tips else ()),
             *_lookup_rules(referrals, pruned.review_condition(gateway, pool, lane)),

@@ -7,6 +7,7 @@
 --   ${NODEGATE_FOUND_ELSEWHERE}      a sample: absent if the native binding knows no better node for the lookup
 --   ${NODEGATE_INSPECTED}            a sample: present if the native binding has found no fault in the response
 --   lua.nodegate_review CHECK LANE   an action on a response, while HAProxy can still retry
+--   lua.nodegate_correct_status      an action on a response with a client error's status: gives a result the status 200
 --   lua.nodegate_finish LANE         an action on the last response, if it is not the first or is still in doubt
 --   lua.nodegate_confirm LANE        an action on the response to a resent transaction
 
@@ -23,12 +24,26 @@ do
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local UNAVAILABLE = "no node is known to have the newest block, try again soon"
   local REFERRED = "=" -- in txn.in_doubt
+  local REFUSALS = { [401] = true, [402] = true, [403] = true, [425] = true, [429] = true } -- these statuses have rules of their own
 
   local function has_whole_body(txn)
     local length = txn.f:res_body_len() or 0
     if length == 0 then return txn.f:res_hdr("content-length") == "0" end
     return length >= txn.f:res_body_size()
   end
+
+  -- Client libraries take status 400 for a failure without reading the body, and the checks below would skip its result.
+  local function correct_status(txn)
+    local f, status = txn.f, txn.f:status()
+    if status // 100 ~= 4 or REFUSALS[status] or guard.form(txn:get_var(Var.POOL)) ~= "jsonrpc" then return end
+    for _ = 1, BODY_POLLS do
+      if guard.has_result(f:res_body() or "") then return txn.http:res_set_status(200) end
+      if has_whole_body(txn) then return end
+      core.msleep(BODY_POLL_MS)
+    end
+  end
+
+  core.register_action("nodegate_correct_status", { "tcp-res" }, correct_status)
 
   -- ---- Each check returns the fields of a referral if it doubts the response.
 
@@ -182,6 +197,7 @@ do
     local doubt = txn:get_var(Var.IN_DOUBT)
     local is_uninspected = doubt == txn.f:srv_name()
     if doubt ~= REFERRED and not is_uninspected then return end
+    correct_status(txn)
     if (kept_instruction(txn) or {}).action == "defer" then txn:set_priv(nil) end
     for _, name in ipairs({ "lookup", "fault", "history", "range", "older" }) do
       if review(txn, lane, name, false, name == "fault" and not is_uninspected) then return end

@@ -364,6 +364,22 @@ fn luaClassify(lua: *Lua) callconv(.c) c_int {
     return pushed;
 }
 
+/// has_result(BODY): see `classify.hasResult`. False after a panic.
+fn luaHasResult(lua: *Lua) callconv(.c) c_int {
+    const Search = struct {
+        body: []const u8,
+        found: bool = false,
+
+        fn run(context: *anyopaque) callconv(.c) void {
+            const self: *@This() = @ptrCast(@alignCast(context));
+            self.found = classify.hasResult(self.body);
+        }
+    };
+    var search: Search = .{ .body = toString(lua, 1) };
+    _ = guard.protected(Search.run, &search);
+    return api.pushBoolean(lua, search.found);
+}
+
 /// error_class(POOL, STATUS, BODY): the class of a response's error, empty if it has none; and whether it is
 /// throttling.
 fn luaErrorClass(lua: *Lua) callconv(.c) c_int {
@@ -404,6 +420,7 @@ fn luaTakeCounts(lua: *Lua) callconv(.c) c_int {
 pub const functions = .{
     .{ "classify", luaClassify },
     .{ "error_class", luaErrorClass },
+    .{ "has_result", luaHasResult },
     .{ "count", luaCount },
     .{ "take_counts", luaTakeCounts },
 } ++ transactions.functions ++ disconnect.functions;

@@ -81,6 +81,18 @@ pub fn read(table: Table, status: i64, raw: []const u8) Reading {
     return reading;
 }
 
+/// True if the response to a call, or one of those to a batch, is a result. `raw` may be compressed.
+pub fn hasResult(raw: []const u8) bool {
+    const body = decompressed(raw, .start);
+    if (!startsWith(u8, body, "[") and !startsWith(u8, body, "{")) return false;
+    var responses: Responses = .{ .batch = body };
+    while (responses.next()) |response| {
+        const envelope = readSingle(response);
+        if (envelope.failure == null and !envelope.needs_more) return true;
+    }
+    return false;
+}
+
 fn isRefusal(status: i64) bool {
     return status >= unauthorized and status <= forbidden;
 }
