@@ -15,7 +15,7 @@ from nodegate.tools.host.doctor.gather.gateway import dominant_client
 from support import TEST_TIMEOUT, free_port, until
 from support.dataplane.dataplane_support import Client, Response, Rig, call, server
 from support.dataplane.policy_rig import VERSION, PolicyRig, rule
-from support.dataplane.rpc_nodes import NONCE, responding, rpc
+from support.dataplane.rpc_nodes import NONCE, encoded, responding, rpc
 from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
@@ -240,3 +240,20 @@ async def test_an_early_automatic_ban_of_a_proxy_on_this_host_is_lifted() -> Non
             return rule(await after(b"", port)) == "no-node"
 
         await until(is_served)
+
+
+@pytest.mark.parametrize(("proxy", "expected"), [("127.0.0.1", "https"), ("192.0.2.9", None)])
+async def test_nodes_get_the_scheme_that_a_trusted_proxy_reports(proxy: str, expected: str | None) -> None:
+    settings = {"trusted_proxies": [proxy]}
+    async with Rig({"gateway": settings}) as rig, rig.client() as client:
+        node = await rig.node("service")
+        await rig.add(server(node))
+        for scheme in ("HTTPS, http", "gopher"):
+            await client.send(headers={"X-Forwarded-For": "198.51.100.1", "X-Forwarded-Proto": scheme})
+        assert [each.headers.get("x-forwarded-proto") for each in node.requests] == [expected, None]
+    async with PolicyRig("", kind="evm", gateway=settings) as guarded:
+        node = await guarded.serve(answer=responding({"result": "0x1"}))
+        for size in (1, 100_000):  # the larger one passes through the relay
+            body = encoded(rpc("eth_call", {"data": "0x" + "ab" * size}, "latest"))
+            await guarded.ask(body, X_Forwarded_Proto="https")
+        assert [each.headers.get("x-forwarded-proto") for each in node.requests] == [expected] * 2

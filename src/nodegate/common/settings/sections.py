@@ -191,7 +191,7 @@ class GatewaySettings(Section):
     certificates: tuple[CertificateSettings, ...] = Field((), max_length=24)
     trusted_proxies: tuple[Network, ...] = ()
     """Networks of the [proxies in front of the gateway](guides/behind-a-proxy.md). For their requests, the client's
-    address is read from `client_header`."""
+    address is read from `client_header`, and nodes get their `X-Forwarded-Proto`."""
     client_header: str = Field("X-Forwarded-For", pattern=r"^[A-Za-z0-9-]+$")
     """Header in which listed proxies send the client's address, such as `CF-Connecting-IP` or `X-Real-IP`. A list
     of addresses is read from the right, skipping at most four listed proxies."""

@@ -12,6 +12,9 @@ CLIENT = "x-nodegate-client"
 PEER = "x-nodegate-peer"
 """The address of the connection that the request came on: the client's, or its proxy's."""
 
+PROTO = "x-nodegate-proto"
+"""The client's scheme, if a trusted proxy has reported it."""
+
 ID = "x-nodegate-id"
 """The id of the request that the call came with."""
 

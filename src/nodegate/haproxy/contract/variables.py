@@ -29,6 +29,7 @@ class Var(StrEnum):
     # `proxy_headers`.
     REQUEST_ID = "txn.request_id"
     TRUSTED = "txn.trusted"  # the proxy is trusted
+    REPORTED_PROTO = "txn.reported_proto"  # the scheme that one of `gateway.trusted_proxies` has reported
     PROTO = "txn.proto"  # the client's scheme, http or https
 
     # `firewall.counters`.

@@ -22,6 +22,7 @@ from nodegate.haproxy.contract.headers import (
     ID,
     LOGGED,
     PEER,
+    PROTO,
     ROUTE,
     WAITED,
 )
@@ -54,7 +55,7 @@ _TRACE_HEADERS = frozenset({"traceparent", "tracestate"})
 _INTERNAL_HEADERS = re.compile(r"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
 """Headers with which HAProxy identifies the client."""
 
-_IDENTITY_HEADERS = (CLIENT, PEER, ID, ROUTE, CONNECTION, CHARGED)
+_IDENTITY_HEADERS = (CLIENT, PEER, PROTO, ID, ROUTE, CONNECTION, CHARGED)
 
 
 def policy_of(request: Request) -> str:

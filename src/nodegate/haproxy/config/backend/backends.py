@@ -243,6 +243,16 @@ class _LaneRules:
             yield trace_line(self.gateway)
         yield from _request_id(self.options)
         yield from _forwarding(self.gateway, self.pool, self.traffic)
+        if self.options.trusted_proxies:
+            reported = f"%[var({Var.REPORTED_PROTO})]"
+            yield words(
+                "http-request",
+                "set-header",
+                "X-Forwarded-Proto",
+                reported,
+                "if",
+                *if_found(Var.REPORTED_PROTO),
+            )
         yield _protect_cookies()
 
     def _routing(self) -> Iterator[Words]:

@@ -44,6 +44,7 @@ from nodegate.haproxy.contract.headers import (
     PEER,
     POLICY_VERSION,
     PREFIX,
+    PROTO,
     ROUTE,
     SERVER,
 )
@@ -212,7 +213,7 @@ def _checks_backend(gateway: GatewaySpec) -> Backend:
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: bool) -> Backend:
     """The other gateways are backups, so only `use-server` leads to them, and a retry ignores that."""
     identity = identity_headers(gateway)
-    headers = {name: identity[name] for name in (CLIENT, PEER, ID, ROUTE)}
+    headers = {name: identity[name] for name in (CLIENT, PEER, PROTO, ID, ROUTE)}
     headers[HOME_KEY] = f"%[var({Var.HOME_KEY})]"
     version = words("http-request", "add-header", POLICY_VERSION, f"%[var({Var.SENDER_VERSION})]")
     protocol = ("proto", "h2") if policy.style is Style.GRPC else ()

@@ -83,6 +83,7 @@ def connection_rule(options: GatewaySettings) -> Words:
 
 def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Make the client that trusted proxies report the request's source address, for all later rules and the guard.
+    Also keep the scheme that they report.
 
     The header is read from right to left while the current hop is a trusted proxy. An invalid entry ends the walk."""
     options = gateway.settings.gateway
@@ -92,6 +93,8 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
     proxied = is_trusted_proxy("src")
     if gateway.policies:
         yield _mark_proxied(*proxied)
+    scheme = "req.hdr(x-forwarded-proto,1),lower"
+    yield set_var(Var.REPORTED_PROTO, scheme, *cond(scheme, "-m", "str", "http", "https"), *proxied)
     # HAProxy does not split at commas after a quote, so a client's quote would hide the entries that proxies append.
     quoted = cond(f"req.fhdr({name})", "-m", "sub", '"')
     yield words(

@@ -24,6 +24,7 @@ from nodegate.haproxy.contract.headers import (
     ID,
     PEER,
     POOLED,
+    PROTO,
     RATED,
     ROUTE,
     RULE,
@@ -47,6 +48,7 @@ _OPTIONAL_HEADERS = {
     CACHED_CALLS: Var.SPLIT,
     CHARGED: Var.CHARGED,
     CONNECTION: Var.CONNECTION,
+    PROTO: Var.REPORTED_PROTO,
     RATED: Var.RATED,
 }
 """Most requests lack their variables. To the relay, an absent header means the same as an empty one, and costs less."""
@@ -126,6 +128,7 @@ def identity_headers(gateway: GatewaySpec) -> dict[str, str]:
     return {
         CLIENT: f"%[var({gateway.client})]",
         PEER: f"%[var({Var.PEER})]",
+        PROTO: f"%[var({Var.REPORTED_PROTO})]",
         ID: "%[unique-id]",
         ROUTE: f"%[var({Var.POOL})]/0/{policy}",
         CONNECTION: f"%[var({Var.CONNECTION})]",
@@ -142,6 +145,7 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.SESS_CLIENT_NETWORK, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
         set_var(Var.PEER, f"req.hdr({PEER})"),
         peer_line(),  # a relay of an earlier release omits the header
+        set_var(Var.REPORTED_PROTO, f"req.hdr({PROTO})", *cond(f"req.hdr({PROTO})", "-m", "len", "1:")),
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
