@@ -40,6 +40,7 @@ def zig() -> str:
         f"pub const any_block = {decision.ANY_BLOCK:_};",
         f"pub const pending_block = {decision.PENDING_BLOCK:_};",
         f"pub const required_block = {decision.REQUIRED_BLOCK:_};",
+        f"pub const max_buffered_body_bytes = {limits.MAX_BUFFERED_BODY_BYTES};",
         f"pub const max_part_calls = {limits.MAX_PART_CALLS};",
         f"pub const max_whole_calls = {limits.MAX_WHOLE_CALLS};",
         f"pub const inspected_bytes = {limits.INSPECTED_BYTES};",

@@ -134,7 +134,7 @@ def validate_body(policy: Policy, body: bytes, heights: Heights) -> Calls:
         return Calls((_command(policy, value, heights),))
     refuse_large(value if isinstance(value, list) else (value,), large)
     if isinstance(value, list):
-        return batch_of(policy, value, heights)
+        return batch_of(policy, value, heights, len(body))
     return Calls((call_of(policy, value, heights),))
 
 

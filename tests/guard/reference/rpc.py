@@ -26,7 +26,7 @@ from guard.reference.strictjson import ESCAPED, LARGE, JsonFault, Opaque, Value,
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import UNLISTED, Method, Policy
 from nodegate.haproxy.contract.decision import Route
-from nodegate.haproxy.contract.limits import MAX_WHOLE_CALLS
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES, MAX_PART_CALLS, MAX_WHOLE_CALLS
 
 MAX_ID = 1024
 """Bytes of an id that is a string: it is echoed in each response."""
@@ -49,6 +49,7 @@ class Call(NamedTuple):
     lane: str | None = None
     route: Route = Route.NODE
     alone: bool = False
+    is_pending_nonce: bool = False
 
     @property
     def stays(self) -> bool:
@@ -93,6 +94,8 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
         params = []
     if not isinstance(params, list) and not (policy.body.named_params and isinstance(params, dict)):
         raise Refusal("rpc-params", method=asked)
+    if isinstance(params, dict) and params and not method.takes_names:
+        raise Refusal("rpc-params", method=asked)
     params = in_both_forms(method, params)
     with asked_for(asked):
         cost = price(name, method, params, own=None, heights=heights)
@@ -113,8 +116,9 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
             lane is not None and name in policy.hash_lookups and names_hash(method, params, heights)
         )
         alone = may_be_pruned or name in policy.variants or ends_beyond(method, params, heights)
-        alone = alone or may_have_gaps(method, params) or reads_pending_nonce(method, params, heights)
-        return Call(name, method, cost, asked, uncached, lane, route, alone)
+        alone = alone or may_have_gaps(method, params)
+        is_pending_nonce = reads_pending_nonce(method, params, heights)
+        return Call(name, method, cost, asked, uncached, lane, route, alone, is_pending_nonce)
 
 
 def _fits(name: str, policy: Policy, params: Value, heights: Heights) -> bool:
@@ -137,8 +141,8 @@ def _route(name: str, method: Method, params: Value, heights: Heights, *, notifi
     return Route.FINALITY if reads_finality(method, params, heights) else Route.NODE
 
 
-def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
-    """The calls of a batch, each validated separately. Raises Refusal if the batch as a whole is invalid."""
+def batch_of(policy: Policy, items: list[Value], heights: Heights, size: int) -> Calls:
+    """The calls of a batch of `size` bytes, each validated separately. Raises Refusal if the batch as a whole is invalid."""
     if policy.body.max_batch == 0:
         raise Refusal("batch-forbidden")
     if not items:
@@ -146,14 +150,20 @@ def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
     if len(items) > policy.body.max_batch:
         raise Refusal("batch-size", str(policy.body.max_batch))
     most = int(policy.body.split_batches)  # 0: any number
+    splits_nonces = size > MAX_BUFFERED_BODY_BYTES and len(items) <= MAX_PART_CALLS
     if len(items) == 1:
         call = call_of(policy, items[0], heights)
-        return Calls((call,), together=most != 1 and call.stays)
+        return Calls(
+            (call,), together=most != 1 and call.stays and not (splits_nonces and call.is_pending_nonce)
+        )
     validated = tuple(_validate_call(policy, item, heights) for item in items)
     # What is refused, or counted or limited by itself, goes alone.
     staying = [call for call in validated if isinstance(call, Call) and call.stays]
-    needed_nodes = {call.lane or call.method.feature for call in staying}
+    needed_nodes = {
+        call.name if call.is_pending_nonce else call.lane or call.method.feature for call in staying
+    }
     stay = len(staying) == len(validated) and len(needed_nodes) == 1
+    stay = stay and not (splits_nonces and staying[0].is_pending_nonce)
     return Calls(validated, together=stay and len(items) <= (most or MAX_WHOLE_CALLS))
 
 

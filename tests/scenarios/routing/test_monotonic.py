@@ -1299,3 +1299,30 @@ async def test_without_the_relay_a_pending_nonce_is_refused_instead_of_taken_fro
         await pool.read("eth_getBlockByNumber", "0x7", False)
         await pool.rig.stop_relay()
         assert rule(await pool.send("eth_getTransactionCount", ADDRESS, "pending")) == "block-unavailable"
+
+
+@pytest.mark.parametrize("size", [2, 50, 100, 500, 1000])
+async def test_pending_nonces_stay_in_batches_and_each_is_the_greater_one(size: int) -> None:
+    def with_nonces(chain: Chain, *nonces: str) -> Answer:
+        by_account = responding(lambda call: {"result": nonces[int(call["params"][0], 16) % 2]})
+        return lambda request: by_account(request) if b"pending" in request.body else chain.respond(request)
+
+    calls = [rpc("eth_getTransactionCount", f"0x{n:040x}", "pending", call_id=n) for n in range(size)]
+    async with two_nodes() as pool:
+
+        async def read_nonces() -> list[str]:
+            responses = (await pool.rig.ask(encoded(calls))).json
+            assert [each["id"] for each in responses] == list(range(size))
+            return [each["result"] for each in responses]
+
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await pool.read("eth_sendRawTransaction", "0x02f8")
+        pool.own_node.answer = with_nonces(pool.own, "0x7", "0x9")
+        pool.other_node.answer = with_nonces(pool.other, "0x8", "0x8")
+        assert await read_nonces() == ["0x7", "0x9"] * (size // 2)
+        assert sum(b"pending" in each.body for each in pool.own_node.requests) <= 2
+
+        pool.other.height = 7
+        await pool.probe()
+        assert await pool.read("eth_getBlockByNumber", "0x7", False) is not None
+        assert await read_nonces() == ["0x8", "0x9"] * (size // 2)

@@ -462,7 +462,10 @@ class Method(Section):
     @property
     def takes_names(self) -> bool:
         """False if arguments that are given by name would escape all of its rules."""
-        return bool(self.params) or not self.args or not all(path[0].isdigit() for path in self.args)
+        if self.params or not self.args or not all(path[0].isdigit() for path in self.args):
+            return True
+        restricts_values = any(rule != ArgRule() for rule in self.args.values())
+        return not (restricts_values or self.range or self.cost.per_item or self.cost.per_value)
 
     @property
     def held_if(self) -> tuple[str, ...] | None:

@@ -5,6 +5,7 @@ pub const no_id = "*";
 pub const any_block = 999_999_999_999_998;
 pub const pending_block = 999_999_999_999_999;
 pub const required_block = 1_000_000_000_000_000;
+pub const max_buffered_body_bytes = 8192;
 pub const max_part_calls = 100;
 pub const max_whole_calls = 1000;
 pub const inspected_bytes = 12288;

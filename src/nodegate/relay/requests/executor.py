@@ -71,7 +71,7 @@ from nodegate.relay.requests.scanner import is_array
 
 NO_ADVICE = Advice()
 
-_NO_BLOCK = "block-unavailable"
+NO_BLOCK = "block-unavailable"
 
 _NOT_FOR_PARTS = frozenset({CHARGED, FILL, TRIED, "accept-encoding"})
 
@@ -112,7 +112,7 @@ class _Outcome(NamedTuple):
         if earlier.gaps is None or earlier.gaps.reason is None:
             return True
         is_final_refusal = (
-            self.response and not self.rejection and self.response.headers.get(RULE) == _NO_BLOCK
+            self.response and not self.rejection and self.response.headers.get(RULE) == NO_BLOCK
         )
         return bool(is_final_refusal) or (self.gaps or FAILURE).improves_on(earlier.gaps)
 

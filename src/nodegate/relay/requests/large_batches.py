@@ -14,13 +14,14 @@ from http import HTTPStatus
 from msgspec.structs import replace
 
 from nodegate.common.model.node_errors import ErrorClass
-from nodegate.haproxy.contract.decision import BatchCall
+from nodegate.haproxy.contract.decision import PENDING_BLOCK, BatchCall
 from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED, RULE
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.relay.jsonrpc import OVER_BUDGET, batch_ids
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.batches import Batches, Paid
 from nodegate.relay.requests.bodies import SMALL_RESPONSE_BYTES, HttpResponse, failure, read_ahead
+from nodegate.relay.requests.executor import NO_BLOCK
 from nodegate.relay.requests.parsed import ParsedRequest
 from nodegate.relay.requests.parts import BatchWriter
 from nodegate.relay.requests.responses import MISSING_RESPONSE, Responses
@@ -73,11 +74,17 @@ class LargeBatches:
             except OverBudget:
                 response = failure(OVER_BUDGET)
             is_refused = _is_refusal(response, count)
-            if not is_refused and _is_complete(response, body) and not _ends_at_size_limit(sender, response):
+            # Two nodes' pending nonces can be compared only in short batches (`routing.nonces`).
+            reads_pending = decision.allowed.newest_block == PENDING_BLOCK
+            needs_parts = reads_pending and response.headers.get(RULE) == NO_BLOCK
+            is_served = not is_refused and not needs_parts and _is_complete(response, body)
+            if is_served and not _ends_at_size_limit(sender, response):
                 return await sender.relay(response)
             calls: Sequence[BatchCall] = await self._validator.validate_calls(sender, body)
             if response.status == HTTPStatus.TOO_MANY_REQUESTS and RULE in response.headers:
                 paid = Paid.NOTHING  # the client's budget may still cover some parts
+            elif needs_parts:
+                paid = Paid.RATE_LIMITS
             elif is_refused:
                 paid = Paid.RATE_LIMITS
                 self._remember(client)

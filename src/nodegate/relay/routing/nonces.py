@@ -3,37 +3,76 @@
 Only the client's own node is sure to know the former, and only a node with that block the latter. So the greater one counts.
 
 For example, a wallet sends the transaction with nonce 7 to node A, and gets its receipt in block 100 from node B. A has
-only block 98 and keeps no mempool, so it still returns 7 at `pending`. B returns 8, which the wallet gets."""
+only block 98 and keeps no mempool, so it still returns 7 at `pending`. B returns 8, which the wallet gets.
+
+A batch is compared call by call. The guard batches pending nonces only with each other."""
 
 from __future__ import annotations
+
+from collections import defaultdict, deque
+
+from msgspec import Raw
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import PENDING_BLOCK
 from nodegate.haproxy.contract.referrals import Instruction
 from nodegate.nodes.kinds.fields import optional_quantity
-from nodegate.relay.jsonrpc import json_field
+from nodegate.relay.jsonrpc import batch_ids, call_texts, id_key, join_batch, json_field
 from nodegate.relay.routing import floors, steps
 from nodegate.relay.routing.case import Case
 from nodegate.relay.routing.steps import Step
 
 
 def is_pending_nonce(case: Case) -> bool:
-    """False on the further trip that fetches the second nonce."""
+    """Whether the request is a pending nonce, or a batch of them. False on the further trip that fetches the second ones."""
     allowed = case.decision.allowed
-    is_pending = allowed is not None and allowed.newest_block == PENDING_BLOCK
-    return is_pending and not case.referral.referred and case.rules is not None and case.rules.is_nonce
+    if allowed is None or allowed.newest_block != PENDING_BLOCK or case.referral.referred:
+        return False
+    rules = case.gateway.result_rules(case.referral.pool, case.decision.call.method)
+    return rules is not None and rules.is_nonce
 
 
 async def take_greater(case: Case, server: str) -> Instruction:
-    """Compare the present response with that of this server, which has the client's floor."""
+    """Compare the present response with that of this server, which has the client's floor.
+
+    A batch that is too long for a referral is refused. `LargeBatches` then sends it again in parts."""
     step = Step(RetryReason.OLDER, Advice(server), floors.no_floor(case))
     case.discard(step.reason)
     response = await steps.execute(case, step.advice)
-    if response is None or (other := _nonce_in(response.body or b"")) is None:
+    compare = _greater_by_call if case.decision.is_batch else _greater
+    if response is None or (body := compare(case.text, response.body or b"")) is None:
         return steps.refuse(step.refusal)
-    own = _nonce_in(case.text)
-    return Instruction() if own is not None and own >= other else steps.deliver(case, step, response)
+    return Instruction() if body == case.text else steps.deliver(case, step, response._replace(start=body))
+
+
+def _greater(own: bytes, other: bytes) -> bytes | None:
+    """The response with the greater nonce. None if `other` has no nonce, because `own` may be too low."""
+    if (other_nonce := _nonce_in(other)) is None:
+        return None
+    own_nonce = _nonce_in(own)
+    return own if own_nonce is not None and own_nonce >= other_nonce else other
+
+
+def _greater_by_call(own: bytes, other: bytes) -> bytes | None:
+    """Like `_greater`, for the responses to a batch. A call keeps its error in `other`. None if one of them is no batch."""
+    own_ids = batch_ids(own)
+    other_ids = batch_ids(other)
+    if not own_ids or not other_ids:
+        return None
+    by_id = defaultdict[str, deque[bytes]](deque)  # a client may repeat an id
+    for call_id, text in zip(own_ids, call_texts(own), strict=True):
+        by_id[_key(call_id)].append(bytes(text))
+    merged = []
+    for call_id, text in zip(other_ids, call_texts(other), strict=True):
+        candidates = by_id[_key(call_id)]
+        merged.append(_greater(candidates.popleft() if candidates else b"", bytes(text)) or bytes(text))
+    return join_batch(merged)
+
+
+def _key(call_id: Raw) -> str:
+    """The same text for all spellings of an id. A faulty node's id may be a list, which could not be hashed."""
+    return repr(id_key(str(call_id, "utf-8")))
 
 
 def _nonce_in(response: bytes) -> int | None:

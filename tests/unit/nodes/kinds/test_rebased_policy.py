@@ -141,11 +141,28 @@ def test_rules_and_prices_apply_to_named_arguments_too() -> None:
         assert guard.validate_body(json.dumps(body).encode()).refusal.rule == "arg-value"
 
 
-def test_names_do_not_evade_an_operators_rules_for_positions() -> None:
-    text = '[methods.unsafe_pay]\nunknown_args = "allow"\nargs = { 1 = { max_items = 1 } }\n'
+@pytest.mark.parametrize(
+    ("rules", "params", "expected"),
+    [
+        ("args.1.max_items = 1", {"input_coins": [1, 2]}, "rpc-params"),
+        (
+            'args.1.type = "array"\ncost = { base = 1, per_item = { 1 = 5 } }',
+            {"input_coins": [1, 2]},
+            "rpc-params",
+        ),
+        ("args.1.max_items = 1", {}, None),
+        ("args.1.required = true", {}, "arg-missing"),
+        ("args.1 = {}", {"input_coins": [1, 2]}, None),
+    ],
+)
+def test_names_are_refused_only_if_they_evade_an_operators_rules_for_positions(
+    rules: str, params: object, expected: str | None
+) -> None:
+    text = f'[methods.unsafe_pay]\nunknown_args = "allow"\n{rules}\n'
     guard = Guard("rebased", program_parts(load_policy("rebased", parse(text, file="own.toml")).policy))
-    body = {"jsonrpc": "2.0", "id": 1, "method": "unsafe_pay", "params": {"input_coins": [1, 2]}}
-    assert guard.validate_body(json.dumps(body).encode()).refusal.rule == "rpc-params"
+    body = {"jsonrpc": "2.0", "id": 1, "method": "unsafe_pay", "params": params}
+    refusal = guard.validate_body(json.dumps(body).encode()).refusal
+    assert (refusal and refusal.rule) == expected
 
 
 def test_an_operators_feature_only_outranks_the_shipped_history() -> None:

@@ -308,7 +308,7 @@ fn optionsOf(
         if (writes.isWriter(pool, sessions.of(decision), now)) {
             options.accepts_pending = options.is_lookup and !is_pinned;
             // Another node's nonce replaces it only if that is greater.
-            options.is_checked = options.accepts_pending or (is_single and method.nonce and !is_pinned);
+            options.is_checked = options.accepts_pending or (method.nonce and !is_pinned);
             return options;
         }
     }

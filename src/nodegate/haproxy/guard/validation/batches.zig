@@ -15,10 +15,13 @@ const Error = json.Error;
 const group_width = 5;
 const max_part_calls = contract.max_part_calls;
 /// A batch seldom needs more sets of nodes than all of them, and those with old state, old blocks and old receipts.
-const max_open_groups = 4;
+/// Pending nonces are a further group.
+const max_open_groups = 5;
+/// The relay can compare two nodes' pending nonces only for a batch that HAProxy has kept whole.
+const max_nonce_batch_bytes = contract.max_buffered_body_bytes;
 
 /// Calls of a batch that are sent to a node together. They all need the same `nodes`; see `Call.nodes`.
-const Group = struct { number: i64, nodes: []const u8, calls: i64 = 0, cost: i64 = 0 };
+const Group = struct { number: i64, nodes: []const u8, calls: i64 = 0, cost: i64 = 0, bytes: usize = "[".len };
 
 /// Numbers the groups of a batch's calls. No group reaches across a call that goes alone.
 pub const Groups = struct {
@@ -26,14 +29,18 @@ pub const Groups = struct {
     open: [max_open_groups]Group = undefined,
     open_count: usize = 0,
 
-    /// The number of the next call's group.
-    fn add(self: *Groups, validator: *const Validator, call: Call) i64 {
+    /// The number of the next call's group. `length` is that of its text.
+    fn add(self: *Groups, validator: *const Validator, call: Call, length: usize) i64 {
         if (!call.isBatchable() or validator.client.hasMethodAllowlist()) return self.addAlone();
         const policy = validator.policy;
         const group = self.groupFor(call.nodes());
         const is_at_split = policy.split > 0 and group.calls >= policy.split;
         const is_too_dear = group.calls > 0 and group.cost + call.cost > validator.maxCost();
-        if (group.calls >= max_part_calls or is_at_split or is_too_dear) group.* = self.begin(group.nodes);
+        const bytes = length + ",".len;
+        const is_too_long = call.isPendingNonce() and group.bytes + bytes > max_nonce_batch_bytes;
+        const is_full = group.calls >= max_part_calls or is_at_split or is_too_dear or is_too_long;
+        if (is_full) group.* = self.begin(group.nodes);
+        group.bytes += bytes;
         group.calls += 1;
         group.cost += call.cost;
         verify(group.calls <= max_part_calls);
@@ -95,6 +102,9 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
     verify(at == items.next);
     if (split) return writeSplit(self);
     verify(totals.count == items.count); // no call reaches a node unchecked
+    // The relay tries a batch of more calls whole, and splits it only if the nonces have to be compared.
+    const is_too_long = totals.lead.?.isPendingNonce() and self.text.len > max_nonce_batch_bytes;
+    if (is_too_long and items.count <= max_part_calls) return writeSplit(self);
     try self.writeAllowed(&totals);
 }
 
@@ -138,7 +148,8 @@ fn writeCall(self: *Validator, text: []const u8, source: []const u8, value: ?*co
     if (allowed == null) self.writeRefusal();
     out.put("\n");
     var number: Output = .{ .buffer = out.buffer[mark..] };
-    number.fixed(group_width, if (allowed) |call| self.groups.add(self, call) else self.groups.addAlone());
+    const group = if (allowed) |call| self.groups.add(self, call, source.len) else self.groups.addAlone();
+    number.fixed(group_width, group);
 }
 
 fn validateCall(self: *Validator, value: *const Value) Error!Call {

@@ -86,14 +86,20 @@ pub const Call = struct {
 
     /// True if it may be sent to a node in a batch with other calls.
     pub fn isBatchable(self: Call) bool {
-        const is_pending_nonce = self.method.nonce and self.blocks.newest == blocks.pending;
-        const needs_own_checks = self.blocks.may_be_missing or self.may_have_gaps or is_pending_nonce;
+        const needs_own_checks = self.blocks.may_be_missing or self.may_have_gaps;
         return self.method.batch and self.route == .node and !needs_own_checks;
     }
 
+    /// True if the relay may have to compare its result with another node's; see relay/routing/nonces.py.
+    pub fn isPendingNonce(self: Call) bool {
+        return self.method.nonce and self.blocks.newest == blocks.pending;
+    }
+
     /// A name for the nodes that can serve it; empty if all can. Calls that differ in this are not sent together: a
-    /// node may serve only one of them, and one must not fail because the other's nodes are down.
+    /// node may serve only one of them, and one must not fail because the other's nodes are down. Pending nonces
+    /// are sent only with each other.
     pub fn nodes(self: Call) []const u8 {
+        if (self.isPendingNonce()) return self.method.name;
         return self.blocks.lane orelse self.method.feature orelse "";
     }
 };
@@ -101,6 +107,8 @@ pub const Call = struct {
 /// The combined requirements of a request's calls.
 pub const Totals = struct {
     lead: ?Call = null,
+    /// The last call that reads pending state.
+    pending: ?Call = null,
     cost: i64 = 0,
     idempotent: bool = true,
     ms: i64 = 0,
@@ -424,6 +432,9 @@ pub const Validator = struct {
         const lead = totals.lead orelse call;
         const outranks = method.rank > lead.method.rank or (method.rank == lead.method.rank and call.cost > lead.cost);
         totals.lead = if (outranks) call else lead;
+        // A decision that names a nonce method and the pending block must stand for pending nonces only.
+        if (call.blocks.newest == blocks.pending) totals.pending = call;
+        if (totals.lead.?.method.nonce) totals.lead = totals.pending orelse totals.lead;
     }
 
     pub fn writeAllowed(self: *Validator, totals: *const Totals) Error!void {
@@ -607,7 +618,10 @@ pub const Validator = struct {
         if (params) |found| switch (found.kind) {
             .null => params = null,
             .array => {},
-            .object => if (!self.policy.named or !method.takes_names) return self.refuse("rpc-params", ""),
+            .object => {
+                const would_bypass_rules = found.count > 0 and !method.takes_names;
+                if (!self.policy.named or would_bypass_rules) return self.refuse("rpc-params", "");
+            },
             else => return self.refuse("rpc-params", ""),
         };
         if (method.variant != null) method = try self.variantOf(method, params);
