@@ -16,7 +16,6 @@ from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_f
 from nodegate.cli.common.fleet import pools_listing
 from nodegate.cli.common.options import JsonOptions, State
 from nodegate.cli.common.output import Listing
-from nodegate.cli.common.pool_page import PoolPage
 from nodegate.common.errors import NodegateError
 from nodegate.common.systemfile.private import renew_token
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
@@ -24,6 +23,7 @@ from nodegate.core.views.formats import plural, span
 from nodegate.core.views.models import MembershipRow, PlanDocument, StatusDocument
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.nodes.pool_page import PoolPage
 
 EXIT_UNHEALTHY = 1
 """Exit code when the gateway is starting or impaired."""

@@ -6,13 +6,12 @@ gateway tells a key's holder the key's name, which only its operator can choose.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from hashlib import sha256
 
 from pydantic import Field, IPvAnyAddress
 
 from nodegate.common.model.api_keys import POOL_KEY_PREFIX
-from nodegate.core.views.models import MembershipRow, View
+from nodegate.core.views.models import View
 
 DEFAULT_CAPACITY = 100
 MIN_CAPACITY = 10
@@ -52,17 +51,6 @@ class PoolKeys(View):
     """The keys that `nodegate join` has made, the newest first."""
 
     keys: tuple[PoolKey, ...]
-
-
-def rotation_warning(memberships: Iterable[MembershipRow], name: str) -> str:
-    """What follows if the key `name` gets a secret that its pool does not learn; "" if it is not a pool's key."""
-    for each in memberships:
-        if each.key == name:
-            return (
-                f"A new secret takes your node out of the pool {each.page} until you join again. "
-                f"`nodegate keys rotate {name}` gives the pool the secret, and keeps the node serving."
-            )
-    return ""
 
 
 def rate_limits(capacity: int) -> dict[str, int]:

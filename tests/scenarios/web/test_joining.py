@@ -159,7 +159,11 @@ async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(mails
             assert "is on the gateway a (127.0.0.1)" in (await gateways[1].cli("registrations", "list")).err
 
             [membership] = (await volunteer.status())["memberships"]
-            await volunteer.api("POST", f"/api/v1/keys/{membership['key']}/rotate", expect=409)
+            issued = await volunteer.api("POST", f"/api/v1/keys/{membership['key']}/rotate")
+            assert issued["key"]["previous_expires_at"]
+            await until(
+                lambda: secret_of(volunteer, pool.gateway) == issued["secret"], what="the pool has it"
+            )
             secret = (await volunteer.cli(*rotate[:-1], membership["key"], "--grace", "1s")).out.strip()
             for gateway in gateways:
                 await until(lambda g=gateway: secret_of(volunteer, g) == secret, what="it has the new secret")
@@ -305,6 +309,7 @@ async def test_a_member_moves_and_leaves_from_addresses_that_the_pool_does_not_k
             [membership] = (await volunteer.status())["memberships"]
             said = await volunteer.cli("keys", "rotate", membership["key"])
             assert (said.code > 0, said.out, "would be out of the pool" in said.err) == (True, "", True)
+            await volunteer.api("POST", f"/api/v1/keys/{membership['key']}/rotate", expect=409)
             await pool.gateway.start()
 
             await move()

@@ -11,7 +11,6 @@ from typer import Argument, Option
 
 from nodegate.cli.common.options import DaemonOptions, parse_span, pools
 from nodegate.cli.common.output import note
-from nodegate.cli.common.pool_page import PoolPage
 from nodegate.cli.join.choices import matching_pool, public_url
 from nodegate.cli.join.membership import Application, withdraw
 from nodegate.common.addresses import url_host_port
@@ -19,6 +18,7 @@ from nodegate.common.errors import BadDocument, NotFound, Unavailable
 from nodegate.common.settings import checked_url
 from nodegate.common.settings.mail import checked_mailbox
 from nodegate.core.joining import DEFAULT_CAPACITY, MAX_CAPACITY, MIN_CAPACITY, Offer
+from nodegate.nodes.pool_page import PoolPage
 
 LocalPool = Annotated[
     str | None,

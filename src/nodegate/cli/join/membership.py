@@ -11,13 +11,13 @@ from dataclasses import dataclass
 
 from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.output import note
-from nodegate.cli.common.pool_page import PoolPage
 from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Instant
 from nodegate.core.joining import MAX_EARLIER_KEYS, Member, PoolKey, PoolKeys, key_name_prefix, rate_limits
 from nodegate.core.views.api_keys import IssuedKey
 from nodegate.core.views.formats import iso, span
 from nodegate.core.views.models import PoolRow
+from nodegate.nodes.pool_page import PoolPage
 
 POLL_INTERVAL = 1.0
 FIRST_CHECK_TIMEOUT = 60.0

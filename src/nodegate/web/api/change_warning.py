@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 from starlette.datastructures import MutableHeaders
@@ -16,8 +17,13 @@ SHARED_PATHS = tuple(f"/api/v1/{name}" for name in ("nodes", "policies", "bans",
 
 async def warn_of_unconfirmed(response: Response, context: GatewayContext, subject: str) -> None:
     """Name the gateways that do not confirm a change of `subject`. Every route that can restrict access calls this."""
-    if warning := await context.unconfirmed(subject):
-        response.headers[WARNING_HEADER] = warning
+    add_warning(response, await context.unconfirmed(subject))
+
+
+def add_warning(response: Response, warning: str | None) -> None:
+    """Add the warning, if there is one. It may quote another server, so it is reduced to printable ASCII."""
+    if warning:
+        response.headers.append(WARNING_HEADER, re.sub("[^ -~]", "?", warning))
 
 
 class ChangeWarning:

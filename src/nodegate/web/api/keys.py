@@ -8,25 +8,26 @@ from fastapi import APIRouter, Depends
 from pydantic import ConfigDict, Field
 from starlette.responses import Response
 
-from nodegate.common.errors import Conflict, Unavailable
+from nodegate.common.errors import Unavailable
 from nodegate.context import ApiKeys
 from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings, LimitName
-from nodegate.core.joining import PoolKeys, rotation_warning
+from nodegate.core.joining import PoolKeys
 from nodegate.core.views.api_keys import (
     IssuedKey,
     KeyRow,
     KeysDocument,
 )
 from nodegate.web.api.bodies import Body, StrictRoute
-from nodegate.web.api.change_warning import warn_of_unconfirmed
+from nodegate.web.api.change_warning import add_warning, warn_of_unconfirmed
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
+from nodegate.web.api.key_rotation import rotate
 
 _responses = documented(
     {
         403: "the key belongs to a policy, or there are too many keys",
         404: "there is no such key",
-        409: "the name is taken, the key was changed at the same time, or it is a joined pool's",
+        409: "the name is taken, the key was changed at the same time, or a joined pool cannot take its secret",
         422: "an invalid name or setting",
         503: "the store cannot be reached",
     }
@@ -61,7 +62,7 @@ class Rotation(Body):
     grace_seconds: Annotated[float, Field(strict=False)] = Field(
         0, ge=0, le=MAX_GRACE_SECONDS, description="for how long the old secret still works"
     )
-    force: bool = Field(False, description="also rotate the key of a pool that this gateway has joined")
+    force: bool = Field(False, description="rotate a joined pool's key without giving the pool the secret")
 
 
 router = APIRouter(prefix="/api/v1", tags=["API keys"], route_class=StrictRoute)
@@ -112,12 +113,14 @@ async def change_key(
 async def rotate_key(
     context: Context, response: Response, keys: Keys, name: str, rotation: Rotation | None = None
 ) -> IssuedKey:
-    """Settings and usage stay. A revoked key becomes active again, with only the new secret. The key of a pool that this
-    gateway has joined needs `force`, because only `nodegate keys rotate` gives the pool the new secret."""
+    """Settings and usage stay. A revoked key becomes active again, with only the new secret. A pool that this gateway has
+    joined gets the new secret of its key, and the old one then works for a minute by default."""
     rotation = rotation or Rotation()
-    if not rotation.force and (warning := rotation_warning(keys.memberships(), name)):
-        raise Conflict(f"{warning} To rotate it nonetheless, set `force`.")
-    issued = await keys.rotate(name, rotation.grace_seconds)
+    if rotation.force:
+        issued = await keys.rotate(name, rotation.grace_seconds)
+    else:
+        issued, warning = await rotate(keys, name, rotation.grace_seconds)
+        add_warning(response, warning)
     await warn_of_unconfirmed(response, context, f"key/{name}")
     return issued
 

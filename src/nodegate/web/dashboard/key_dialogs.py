@@ -10,9 +10,10 @@ from typing import Any
 from nicegui import ui
 from pydantic import ValidationError
 
+from nodegate.common.errors import Unavailable
 from nodegate.context import ApiKeys, GatewayContext
-from nodegate.core.joining import rotation_warning
 from nodegate.core.views.api_keys import IssuedKey, KeyRow
+from nodegate.web.api.key_rotation import rotate
 from nodegate.web.api.keys import KeyChanges, NewKey, keys_of
 from nodegate.web.dashboard.actions import ActionResult
 from nodegate.web.dashboard.dialogs import ask_confirmation, may_open_dialog, open_dialog
@@ -132,14 +133,22 @@ async def _end_secret(frame: Frame, row: KeyRow, *, replace: bool) -> None:
     """Rotate or revoke a key, after confirmation."""
     if replace:
         text = "The old secret stops working at once. `nodegate keys rotate --grace` can let it work for a while."
-        if frame.context.api_keys is not None:
-            text = rotation_warning(frame.context.api_keys.memberships(), row.name) or text
+        keys = frame.context.api_keys
+        if keys is not None and any(each.key == row.name for each in keys.memberships()):
+            text = "The pool that you have joined gets the new secret. The old one works for another minute."
         if await ask_confirmation(frame, f"Give {row.name} a new secret", text, "New secret"):
-            await _issue(frame, lambda keys: keys.rotate(row.name, 0), replaces=row.name)
+            await _issue(frame, partial(_rotate, name=row.name), replaces=row.name)
     else:
         text = "Its requests are refused at once, and its WebSockets are closed. Its usage is kept."
         if await ask_confirmation(frame, f"Revoke {row.name}", text, "Revoke"):
             await frame.run(_change, lambda keys: keys.revoke(row.name), f"{row.name} is revoked", row.name)
+
+
+async def _rotate(keys: ApiKeys, name: str) -> IssuedKey:
+    issued, problem = await rotate(keys, name, 0)
+    if problem:
+        raise Unavailable(problem)
+    return issued
 
 
 async def _change(

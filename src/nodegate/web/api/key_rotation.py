@@ -1,0 +1,30 @@
+"""Rotates an API key, for the admin API and the dashboard. A joined pool gets the new secret of its key."""
+
+from __future__ import annotations
+
+import asyncio
+
+from nodegate.common.errors import Conflict
+from nodegate.context import ApiKeys
+from nodegate.core.views.api_keys import IssuedKey
+
+
+async def rotate(keys: ApiKeys, name: str, grace: float) -> tuple[IssuedKey, str]:
+    """The new secret, and a warning if a joined pool has failed to take it.
+
+    Raises Conflict, before any change, if the pool is known to be unable to."""
+    membership = next((each for each in keys.memberships() if each.key == name), None)
+    if membership is None:
+        return await keys.rotate(name, grace), ""
+    from nodegate.nodes import key_handover  # most daemons never need its HTTP client
+
+    readiness = await asyncio.to_thread(key_handover.ask_pool, membership)
+    if readiness.obstacle:
+        raise Conflict(
+            f"{readiness.obstacle} To rotate the key nonetheless, set `force`, or run `nodegate keys rotate {name} --yes`."
+        )
+    if not readiness.takes_secret:
+        return await keys.rotate(name, grace), ""
+    grace = grace or key_handover.HANDOVER_GRACE
+    issued = await keys.rotate(name, grace)
+    return issued, await asyncio.to_thread(key_handover.hand_over, membership, issued.secret, grace)
