@@ -20,6 +20,10 @@ from nodegate.core.planner.plan import RESERVE_WEIGHT
 MAX_BLOCK_DELAY = Seconds(3.0)
 """How long after the pool a node may get a block (or one block time, if longer): propagation and import take time."""
 
+CAUGHT_UP_DELAY = Seconds(1.5)
+"""A node has caught up if the pool got the node's newest block at most this long ago. On a chain with several blocks per
+second, a node with an ordinary delay is never level with the pool."""
+
 
 def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
     """Mark the deprioritised nodes, with the reason. Nodes are compared within their tier.
@@ -103,12 +107,18 @@ def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) 
             continue
         server = _server_of(health.node_id, view.pool, facts)
         has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
-        tolerance = max(MAX_BLOCK_DELAY, view.step or 0.0) if has_weight else 0.0
-        if behind > tolerance:
+        if behind > _tolerance(view.step, has_weight=has_weight):
             late[health.node_id] = (
                 f"deprioritised: {behind:,.0f} s behind the pool, which is at {view.height:,}"
             )
     return late
+
+
+def _tolerance(block_time: Seconds | None, *, has_weight: bool) -> float:
+    """The `seconds_behind` up to which a node keeps its full weight, or gets it."""
+    if has_weight:
+        return max(MAX_BLOCK_DELAY, block_time or 0.0)
+    return 0.0 if block_time is None else max(0.0, CAUGHT_UP_DELAY - block_time)
 
 
 def _failing(healths: list[NodeHealth]) -> dict[str, str]:

@@ -125,6 +125,15 @@ def test_a_node_without_weight_gets_it_only_after_catching_up(pool: Pool, fields
     assert pool.weights()["b"] == 100
 
 
+def test_on_a_fast_chain_a_node_gets_its_weight_although_it_is_never_level(server: Build) -> None:
+    pool = Pool(server, view=replace(VIEW, step=Seconds(0.25)))
+    pool.runs("b", weight=1)
+    pool.set_health("b", height=92, observed_at=NOW)
+    assert pool.reserve == {"b"}
+    pool.set_health("b", height=97)
+    assert pool.weights()["b"] == 100
+
+
 def test_the_reason_stands_behind_those_that_there_are(pool: Pool) -> None:
     pool.set_health("b", height=99, observed_at=Instant(NOW + 4), reasons=("slow",))
     assert pool.health.nodes["b"].reasons == (
