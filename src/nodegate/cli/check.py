@@ -37,6 +37,7 @@ from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.checks import checked_node_url
 from nodegate.common.settings.nodes import options_without_key
 from nodegate.core.health import assess, format_reasons
+from nodegate.core.planner.upstream import at_verified_url
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
 from nodegate.nodes.kinds.detect import candidates, is_node, typed_node
@@ -218,7 +219,8 @@ async def _with_values(report: CheckReport, timeout: float) -> CheckReport:
     adapter = adapters().get(report.node.kind)
     if not isinstance(adapter, FileKind) or report.observation.latency is None:  # no response
         return report
-    values = await inspect_node(adapter, report.node, Target.of(report.node), ProbeSettings(timeout=timeout))
+    target = Target.of(at_verified_url(report.node, report.observation))
+    values = await inspect_node(adapter, report.node, target, ProbeSettings(timeout=timeout))
     faults = tuple(str(each.fault) for each in values if each.fault is not None and not each.optional)
     if faults and report.result is not Result.CRITICAL:
         report = replace(report, result=Result.CRITICAL, reasons=(*faults, *report.reasons))

@@ -107,8 +107,18 @@ def url_host_port(url: str) -> tuple[str, int]:
 
 @lru_cache(maxsize=65_536)  # sized for a fleet: called for every node in every reconciliation
 def url_path(url: str) -> str:
-    """The path of a validated URL, "" if it has none."""
-    return urlsplit(url).path
+    """The path of a validated URL without a final slash, "" if it has none."""
+    return urlsplit(url).path.rstrip("/")
+
+
+def without_final_slash(url: str) -> str:
+    """The URL without a slash at the end of its path. Both forms name the same node."""
+    base, mark, query = url.partition("?")
+    return base.rstrip("/") + mark + query
+
+
+def has_final_slash(url: str) -> bool:
+    return url.partition("?")[0].endswith("/")
 
 
 def with_query(path: str, query: str) -> str:

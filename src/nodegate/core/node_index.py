@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 
+from nodegate.common.addresses import has_final_slash
 from nodegate.common.memo import memoised
 from nodegate.common.model import Intent, Node, by_pool
 from nodegate.common.model.lanes import backend_name
@@ -71,6 +72,10 @@ class NodeIndex:
     @cached_property
     def with_key_faults(self) -> Sequence[Node]:
         return [node for node in self._nodes if node.secret.fault]
+
+    @cached_property
+    def with_final_slash(self) -> Sequence[Node]:
+        return [node for node in self._nodes if has_final_slash(node.url)]
 
     @cached_property
     def leaving(self) -> Sequence[Node]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from contextlib import asynccontextmanager
 
@@ -139,3 +140,77 @@ async def test_labels_filter_nodes_and_reach_the_table_and_the_metrics():
             session.get(f"http://{gateway.admin}/metrics") as response,
         ):
             assert sample in await response.text()
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "served", "route"),
+    [
+        ("evm", "/rpc/", ("/rpc/",), ""),
+        ("evm", "/rpc/", ("/rpc/", "/rpc"), ""),
+        ("evm", "/rpc/", ("/rpc",), ""),
+        ("evm", f"/{SECRET}/?chain=1", (f"/{SECRET}/",), ""),
+        ("rebased", "/rpc/", ("/rpc/",), ""),
+        ("hornet", "/node/", ("/node",), "/api/core/v2/info"),
+    ],
+    ids=["only with it", "both", "only without it", "key and query", "rebased", "REST"],
+)
+async def test_a_final_slash_is_kept_unless_the_node_responds_only_without_it(kind, given, served, route):
+    """`served` are the paths at which a proxy has the node's API. Clients' calls must use the first."""
+    method = "eth_blockNumber" if kind == "evm" else "iota_getLatestCheckpointSequenceNumber"
+    call = None if route else {"jsonrpc": "2.0", "id": 1, "method": method, "params": []}
+    paths = set()
+
+    async def proxy(request):
+        if "X-Client" in request.headers:
+            paths.add(request.path)
+        if not route and request.path not in served:
+            return web.Response(status=301, headers={"Location": served[0]})
+        url = node.url + (request.path.removeprefix(served[0]) if route else "")
+        body = await request.json() if request.can_read_body else None
+        async with session.request(request.method, url, json=body) as reply:
+            return web.json_response(text=await reply.text(), status=reply.status)
+
+    async def is_served():
+        headers = {"X-Client": "1", "Cache-Control": "no-cache"}
+        verb = "GET" if route else "POST"
+        async with session.request(verb, gateway.url + route, json=call, headers=headers) as reply:
+            return reply.status == 200
+
+    async with (
+        quick_lab() as lab,
+        ClientSession() as session,
+        listening(proxy) as address,
+        Gateway() as gateway,
+    ):
+        node = await lab.add(kind)
+        added = await gateway.cli("nodes", "add", f"http://{address}{given}", "--id", "proxied")
+        assert added.code == 0, added
+        await gateway.until_serving("proxied")
+        assert await is_served()
+        await gateway.terminate()
+        await gateway.start(ready=False)
+        while await gateway.readyz() != 200:
+            assert await is_served()
+            await asyncio.sleep(0.05)
+        assert await is_served()
+        assert paths == {served[0] + route}
+
+
+@pytest.mark.parametrize("served", ["/ws/", "/ws"])
+async def test_a_websocket_url_keeps_its_final_slash_unless_that_fails(served):
+    async def proxy(request):
+        return await endpoints.websocket(request) if request.path == served else web.Response(status=404)
+
+    async with quick_lab() as lab, ClientSession() as session, listening(proxy) as address:
+        node = await lab.add("evm")
+        endpoints = Endpoints(session, node)
+        async with Gateway(toml=QUICK + 'policy = "off"\n') as gateway:
+            options = {"websocket_url": f"ws://{address}/ws/"}
+            await gateway.api(
+                "POST", "/api/v1/nodes", {"id": "a", "kind": "evm", "url": node.url, "options": options}
+            )
+            await gateway.until_serving("a")
+            endpoints.socket_targets.clear()
+            async with session.ws_connect(gateway.url):
+                await until(lambda: endpoints.socket_targets)
+            assert {path for _, path in endpoints.socket_targets} == {served}

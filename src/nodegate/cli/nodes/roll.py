@@ -16,6 +16,7 @@ from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.common.waiting import status, until, until_drained
 from nodegate.cli.nodes import roll_rules
 from nodegate.cli.nodes.roll_rules import Selection, drain_objection, failed_ids, has_recovered, healthy_ids
+from nodegate.common.addresses import without_final_slash
 from nodegate.common.errors import BadDocument, NodegateError, Unavailable, Unsafe
 from nodegate.common.model import Intent, Status
 
@@ -203,7 +204,7 @@ def _run_command(command: str, node: NodeRow) -> None:
     fails. Ctrl-C reaches the command too, and this waits for it to exit."""
     names = {
         "NODEGATE_NODE": node.id,
-        "NODEGATE_URL": node.url,
+        "NODEGATE_URL": without_final_slash(node.url),
         "NODEGATE_HOST": urlsplit(node.url).hostname or "",
         "NODEGATE_POOL": node.pool,
         "NODEGATE_KIND": node.kind,

@@ -120,7 +120,8 @@ class Reading:
     first_object: int | None = None
     transactions_only: bool = False
     websocket: str | None = None
-    """The `IP:PORT` of the node's WebSocket endpoint, if it is not the node's URL."""
+    """The `IP:PORT` of the node's WebSocket endpoint, if it is not the node's URL. A slash follows if the endpoint
+    has responded at a path with a final slash."""
     unsettled: int | None = None
     epoch: int | None = None
     rested: Seconds | None = None
@@ -128,6 +129,8 @@ class Reading:
     may_have_more: bool = False
     kept_blocks: int | None = None
     history_failed: bool = False
+    final_slash: bool = False
+    """The path in the node's URL ends with a slash, and the node has responded at exactly that path."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -229,7 +232,7 @@ class Traffic:
     def socket_path_of(self, path: str) -> str:
         """The path at which a node accepts WebSockets if it serves the API at `path`, which may have a proxy's prefix."""
         for api, socket in ((self.api_path, self.socket_path), *self.native_paths):
-            if socket and (match := _match_end(api, path)):
+            if socket and (match := _match_end(api, path.rstrip("/"))):
                 return path[: match.start()] + socket.replace("*", "".join(match.groups()))
         return path
 

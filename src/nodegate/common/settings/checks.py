@@ -156,7 +156,8 @@ def checked_url(text: str) -> str:
 
 
 def checked_node_url(text: str) -> str:
-    """Like `checked_url`, but with an optional query, in which some providers expect the key and the network."""
+    """Like `checked_url`, but with an optional query, in which some providers expect the key and the network.
+    A path other than the root keeps its final slash, because some proxies serve a node only there."""
     if text.lower().startswith(("ws://", "wss://")):
         raise ValueError(
             f"this is a WebSocket URL; give the node's HTTP URL, such as {shown_url('http' + text[2:])} (its port may differ)"
@@ -167,9 +168,10 @@ def checked_node_url(text: str) -> str:
         raise ValueError(
             f"the query of {shown_url(text).partition('?')[0]!r} has a character that must be percent-encoded"
         )
-    if query:
-        return f"{checked_url(base)}?{query}"
-    return checked_url(base)
+    url = checked_url(base)
+    if base.endswith("/") and split_url(url).path:
+        url += "/"
+    return f"{url}?{query}" if query else url
 
 
 def checked_path(text: str) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 
-from nodegate.common.addresses import url_path
+from nodegate.common.addresses import has_final_slash, url_path, without_final_slash
 from nodegate.common.errors import Malformed
 from nodegate.common.memo import memoised
 from nodegate.common.model import Change, ChangeKind, Node, Ownership, Plan, Server, Traffic
@@ -29,7 +29,7 @@ from nodegate.core.planner.lanes import websocket_endpoint, websocket_port
 from nodegate.core.planner.methods import method_entries
 from nodegate.core.planner.plan import endpoint
 from nodegate.core.planner.quotas import terms_entries
-from nodegate.core.planner.upstream import host_header, key_forms, upstream_of
+from nodegate.core.planner.upstream import at_verified_url, host_header, key_forms, upstream_of
 
 
 def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
@@ -38,7 +38,18 @@ def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]
     server with a reason."""
     settings = facts.settings
     default_paths = {pool: _default_path(pool, settings, each) for pool, each in topology.traffic.items()}
-    return _rewritten_nodes(facts.inventory.nodes, default_paths, topology.service_pools, settings)
+    names = _rewritten_nodes(facts.inventory.nodes, default_paths, topology.service_pools, settings)
+    # A pool's default path has no final slash.
+    verified = (
+        at_verified_url(node, facts.observations.get(node.id)) for node in facts.index.with_final_slash
+    )
+    return names.union(
+        node.id
+        for node in verified
+        if has_final_slash(node.url)
+        and node.pool not in topology.service_pools
+        and _is_verifiable(node, settings)
+    )
 
 
 @memoised
@@ -59,7 +70,8 @@ def custom_header_names(
     """The names of the nodes' custom headers, for each pool with rewritten nodes. `paths` are the default paths."""
     headers: dict[str, frozenset[str]] = {}
     for node in nodes:
-        if _is_rewritten(node, settings.pool(node.pool).upstream_path or paths.get(node.pool, "")):
+        default_path = settings.pool(node.pool).upstream_path or paths.get(node.pool, "")
+        if _is_rewritten(node, default_path) or has_final_slash(node.url):
             names = frozenset(name.lower() for name in node.headers)
             headers[node.pool] = headers.get(node.pool, frozenset()) | names
     return headers
@@ -85,7 +97,9 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
     entries: dict[str, dict[str, str]] = {}
     for node in facts.inventory.nodes if servers else ():
         main = outcome.servers.get((backend_name(node.pool), node.id))
-        if main is not None and main.rewritten:
+        # After a restart of the daemon, only the running entry shows whether the node needs its final slash.
+        awaits_probe = node.id in known and has_final_slash(node.url) and facts.reading_of(node.id) is None
+        if main is not None and main.rewritten and not awaits_probe:
             with suppress(Malformed):  # keep its old entries; its probes fail with the reason
                 upstream = upstream_of(node)
                 traffic = topology.traffic.get(node.pool, Traffic())
@@ -93,7 +107,9 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
                 policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
                 secrets = key_forms(node) if _may_echo_key(node, topology) else ()
                 entries[node.id] = {
-                    node.id: _map_entry(node, main, facts, traffic),
+                    node.id: _map_entry(
+                        at_verified_url(node, facts.observations.get(node.id)), main, facts, traffic
+                    ),
                     **_websocket_entry(node, main, facts, traffic),
                     **{header_key(node.id, name): value for name, value in upstream.headers.items()},
                     **mask_entries(node.id, secrets),
@@ -144,9 +160,11 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
     """The entry that replaces the node's own for WebSockets, once a probe has verified its `websocket_url`."""
     if WEBSOCKET_URL not in node.options or (found := websocket_endpoint(node, facts)) is None:
         return {}
-    moved = replace(
-        node, url=checked_websocket_url(str(node.options[WEBSOCKET_URL])), options={WEBSOCKET_URL: ""}
-    )
+    url = checked_websocket_url(str(node.options[WEBSOCKET_URL]))
+    reading = facts.reading_of(node.id)
+    if not (reading and reading.websocket and reading.websocket.endswith("/")):
+        url = without_final_slash(url)
+    moved = replace(node, url=url, options={WEBSOCKET_URL: ""})
     server = replace(server, address=found[0], port=found[1])
     return {
         header_key(node.id, WEBSOCKET_ENTRY): _map_entry(

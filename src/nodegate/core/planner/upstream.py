@@ -18,8 +18,9 @@ from ipaddress import IPv6Address
 from itertools import count
 from urllib.parse import SplitResult, quote, quote_plus, unquote, urlsplit
 
+from nodegate.common.addresses import has_final_slash, without_final_slash
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Node, Server
+from nodegate.common.model import Node, Observation, Server
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.common.model.runtime_maps import REWRITE_HOST_SUFFIX
 from nodegate.common.redaction import MIN_KEY_CHARS, looks_secret
@@ -128,6 +129,14 @@ class Upstream:
     query: str = field(default="", repr=False)
 
 
+def at_verified_url(node: Node, observation: Observation | None) -> Node:
+    """The node with the URL at which it responds. That has a final slash only if a probe has succeeded with it."""
+    reading = observation and observation.last_reading
+    if not has_final_slash(node.url) or (reading and reading.final_slash):
+        return node
+    return replace(node, url=without_final_slash(node.url))
+
+
 def upstream_of(node: Node) -> Upstream:
     """Fill in the node's key. Raises Malformed, without revealing the key, if it is missing or cannot be sent."""
     url = urlsplit(node.url)
@@ -162,7 +171,7 @@ def key_forms(node: Node) -> tuple[str, ...]:
     header around it, because masking it would corrupt results."""
     if not (key := node.secret.value):
         return ()
-    url = urlsplit(node.url)
+    url = urlsplit(without_final_slash(node.url))
     return _key_forms(key, (url.path, *url.query.split("&"), *node.headers.values()))
 
 

@@ -249,7 +249,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "first_indexed": reading.first_indexed,
         "first_log": consensus.first_logs.get(node.id),
         "block_parameter": consensus.block_parameter.get(node.id),
-        "websocket": reading.websocket,
+        "websocket": reading.websocket and reading.websocket.rstrip("/"),
         "features": _features(reading),
         "address": health.address,
         "pinned_address": node.address,

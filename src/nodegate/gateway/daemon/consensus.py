@@ -13,6 +13,7 @@ from typing import Literal, TypeVar, cast
 
 from pydantic import BaseModel, ValidationError
 
+from nodegate.common.addresses import without_final_slash
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.memo import memoised
 from nodegate.common.model import (
@@ -458,4 +459,4 @@ def _limitations(pool: _Pool) -> Iterator[_Limitation]:
 
 def _url_digest(node: Node) -> str:
     """Identifies a node's URL without storing it: it may contain an API key."""
-    return hashlib.blake2b(node.url.encode(), digest_size=8).hexdigest()
+    return hashlib.blake2b(without_final_slash(node.url).encode(), digest_size=8).hexdigest()

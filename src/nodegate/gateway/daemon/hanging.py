@@ -31,6 +31,7 @@ from nodegate.common.offload import offload
 from nodegate.common.pace import Sleep
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
+from nodegate.core.planner.upstream import at_verified_url
 from nodegate.haproxy.protocol.silence import (
     SHOW_SERVERS,
     NodeActivity,
@@ -130,7 +131,7 @@ class HangingNodes:
     def _serving(self) -> list[_Serving]:
         snapshot = self.snapshot()
         return [
-            _Serving(node, health)
+            _Serving(at_verified_url(node, snapshot.observations.get(node.id)), health)
             for node in snapshot.nodes
             if node.intent is Intent.SERVE
             and (health := snapshot.health.nodes.get(node.id)) is not None

@@ -34,6 +34,7 @@ from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import Settings
 from nodegate.core.health.outliers import Ejection, after_test, suspects, symptoms, with_counts
+from nodegate.core.planner.upstream import at_verified_url
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.guard.library import Guard, classify_status
 from nodegate.haproxy.runtime.outcomes import Collected
@@ -229,7 +230,8 @@ class Outliers:
     async def _call(self, node: Node, policy: Policy, call: Canary, within: Seconds) -> _Result:
         health = self.snapshot().health.nodes.get(node.id)
         self.spent(node.id)
-        result = await self.send(node, health.address if health else None, call.request, within)
+        verified = at_verified_url(node, self.snapshot().observations.get(node.id))
+        result = await self.send(verified, health.address if health else None, call.request, within)
         response = result.outcome
         if isinstance(response, Failure):
             is_late = response.kind is FailureKind.TIMEOUT

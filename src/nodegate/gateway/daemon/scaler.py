@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from nodegate.common.addresses import without_final_slash
 from nodegate.common.errors import BadDocument, Conflict, NodegateError
 from nodegate.common.model import Instant, Intent, Node, NodeHealth, Snapshot, Source, Status
 from nodegate.common.redaction import subprocess_environ
@@ -308,7 +309,7 @@ class Scaler:
                 raise BadDocument([fault])
             await self.context.registry.put(node)
             self.context.wake()
-        elif other.url != node.url:
+        elif without_final_slash(other.url) != without_final_slash(node.url):
             raise Conflict(f"{node.id} is registered as {other.url}, but was started as {node.url}")
 
     async def _drain(self, facts: ScalingFacts, decision: ScalingDecision) -> None:

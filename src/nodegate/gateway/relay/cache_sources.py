@@ -8,6 +8,7 @@ from hashlib import blake2b
 
 import msgspec
 
+from nodegate.common.addresses import without_final_slash
 from nodegate.common.model import BlockParameter, Check, Consensus, Intent, Node, Reading, Status
 from nodegate.common.model.lanes import backend_name
 from nodegate.core.facts import ReconcileFacts
@@ -22,7 +23,7 @@ from nodegate.relay.cache.state import BlockRequest, HeaderRequest, PoolState, S
 
 def label_of(node: Node) -> str:
     """Identifies a node in cache entries. One that replaces it under the same id has another URL, and so another label."""
-    digest = blake2b(f"{node.pool} {node.url}".encode(), digest_size=4).hexdigest()
+    digest = blake2b(f"{node.pool} {without_final_slash(node.url)}".encode(), digest_size=4).hexdigest()
     return f"{node.id}@{digest}"
 
 

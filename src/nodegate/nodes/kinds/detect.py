@@ -153,7 +153,7 @@ def _split_address(typed: str) -> tuple[Sequence[str], str, str]:
     if host_port.count(":") > 1 and not host_port.startswith("["):
         host_port = bracketed(host_port)
     schemes = [scheme] if scheme else ["https", "http"]
-    return schemes, host_port, (slash + path).rstrip("/")
+    return schemes, host_port, slash + path if path.strip("/") else ""
 
 
 def _rank(kind: str) -> tuple[bool, str]:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import host_port, url_host_port
+from nodegate.common.addresses import has_final_slash, host_port, url_host_port, without_final_slash
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Node, Ownership, Scalar
 from nodegate.common.settings.nodes import WEBSOCKET_URL, checked_websocket_url
@@ -49,7 +49,10 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
     if ENDPOINT in node.options:
         return {}
     if WEBSOCKET_URL in node.options:
-        found = yield from _endpoint(checked_websocket_url(str(node.options[WEBSOCKET_URL])), check)
+        url = checked_websocket_url(str(node.options[WEBSOCKET_URL]))
+        if has_final_slash(url) and (found := (yield from _endpoint(url, check))):
+            return {ENDPOINT: f"{found}/"}
+        found = yield from _endpoint(without_final_slash(url), check)
         if not found:
             return {}
         return {ENDPOINT: found}

@@ -161,7 +161,7 @@ class Exchanger:
         if request.absolute:
             path = request.path.replace(KEY, target.key)
         else:
-            path = target.path + request.path
+            path = target.path_of(request.path)
         path = with_query(path, target.query)
         if request.websocket:
             return await self._over_websocket(target, address, path, request)

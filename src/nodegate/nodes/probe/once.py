@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import cast
 
+from nodegate.common.addresses import has_final_slash, without_final_slash
 from nodegate.common.errors import Malformed
 from nodegate.common.model import (
     Answer,
@@ -68,13 +70,59 @@ async def probe_once(
     learn: Learn | None = None,
 ) -> Observation:
     """Probe one node within `settings.timeout` seconds. Any node error becomes part of the observation. `learn`
-    receives the options that the adapter learned for later probes. Raises Unavailable if this machine cannot probe."""
+    receives the options that the adapter learned for later probes. Raises Unavailable if this machine cannot probe.
+
+    A path with a final slash is tried as it was given. If the server responds there, but not as a node, the path is tried
+    without the slash."""
     if exchanger is None:
         async with Exchanger(max_bytes=settings.max_bytes) as own:
             return await probe_once(adapter, node, settings, clock, exchanger=own, target=target, learn=learn)
-    began = clock.now()
     target = target or Target.of(node)
+    if has_final_slash(node.url):  # adapters take the path for a prefix
+        node = replace(node, url=without_final_slash(node.url))
     deadline = Deadline.within(settings.timeout)
+    probe = partial(
+        _probe_at,
+        adapter=adapter,
+        node=node,
+        clock=clock,
+        exchanger=exchanger,
+        deadline=deadline,
+        learn=learn,
+    )
+    first = await probe(target)
+    if not _asks_with_final_slash(adapter, node, target):
+        return first
+    if (reading := first.reading) is not None:
+        first = replace(first, outcome=replace(reading, final_slash=True))
+    is_limited = isinstance(first.outcome, Failure) and first.outcome.kind is FailureKind.LIMITED
+    if _is_expected(first) or first.latency is None or is_limited:
+        return first
+    second = await probe(replace(target, path=target.path.rstrip("/")))
+    is_better = _is_expected(second) or (second.reading is not None and reading is None)
+    return replace(second if is_better else first, calls=first.calls + second.calls)
+
+
+def _asks_with_final_slash(adapter: Adapter, node: Node, target: Target) -> bool:
+    """False for a REST API, whose routes lie below the path, so that the slash makes no difference."""
+    return target.path.endswith("/") and any(not request.path for request in adapter.ask(node, ()))
+
+
+def _is_expected(observation: Observation) -> bool:
+    return observation.reading is not None and observation.reading.expected
+
+
+async def _probe_at(
+    target: Target,
+    *,
+    adapter: Adapter,
+    node: Node,
+    clock: Clock,
+    exchanger: Exchanger,
+    deadline: Deadline,
+    learn: Learn | None,
+) -> Observation:
+    began = clock.now()
     responses: tuple[Answer, ...] = ()
     address: str | None = None
     failure: Failure | None = None

@@ -9,10 +9,10 @@ from functools import lru_cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import is_address, url_port
+from nodegate.common.addresses import has_final_slash, is_address, url_port
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.kind_names import unknown_kind_message
-from nodegate.common.model import Instant, Node, Scalar, Seconds, probe_interval
+from nodegate.common.model import Instant, Node, Observation, Scalar, Seconds, probe_interval
 from nodegate.common.model.standby import with_standby_quota
 from nodegate.common.model.usage import PROBES_PER_FULL_PROBE
 from nodegate.common.ports import Adapter
@@ -20,7 +20,7 @@ from nodegate.common.settings import Settings
 from nodegate.common.settings.nodes import KEY
 from nodegate.common.systemfile.pem import client_context
 from nodegate.common.systemfile.text import UnusableFile
-from nodegate.core.planner.upstream import host_header, upstream_of, with_key
+from nodegate.core.planner.upstream import at_verified_url, host_header, upstream_of, with_key
 from nodegate.nodes.kinds import adapters, option_faults
 
 
@@ -113,6 +113,10 @@ class Target:
             query=sent.query,
         )
 
+    def path_of(self, relative: str) -> str:
+        """The path of a request. `relative` is empty for the API's own path, and otherwise begins with a slash."""
+        return self.path.rstrip("/") + relative if relative else self.path
+
     def at(self, url: str) -> Target:
         """The same node at another of its URLs."""
         parts = urlsplit(url)
@@ -152,6 +156,12 @@ class Subject:
             interval = probe_interval(self.checked_node.provider, Seconds(0.0))
             self._learned = options
             self._until = now + max(LEARNED_OPTIONS_TTL, PROBES_PER_FULL_PROBE * interval)
+
+    def follow(self, observation: Observation) -> None:
+        """Use the path at which this probe has succeeded. After a failure, the path as it was given is tried first again."""
+        if self.fault is None and has_final_slash(self.node.url):
+            node = at_verified_url(self.node, observation) if observation.reading else self.node
+            self.target = replace(self.target, path=upstream_of(node).path)
 
     def with_learned_options(self, now: Instant) -> Node:
         """The node with its learned options; the record's own options take precedence."""

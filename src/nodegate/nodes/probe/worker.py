@@ -354,6 +354,7 @@ class Prober:
 
     def _keep(self, observation: Observation) -> None:
         node_id = observation.node_id
+        self._subjects[node_id].follow(observation)
         self._observations[node_id] = observation.after(self._observations.get(node_id))
 
     def _finish(self, node_id: str, ok: bool | None, again_in: Seconds | None) -> None:

@@ -103,7 +103,7 @@ def node_at(
     except ValueError as error:
         return {"id": make_node_id(name), "fault": str(error)}
     url = f"http://{host_port(address, found)}"
-    if path := labels.get("path", "").strip("/"):
+    if path := labels.get("path", "").lstrip("/"):
         url += f"/{path}"
     node: dict[str, object] = {"id": make_node_id(name, found), "url": url}
     node |= {key: text for key, text in labels.items() if key in _FIELDS}

@@ -10,6 +10,7 @@ from typing import Any
 from nodegate.common.model import Answer, Intent, Node, Question
 from nodegate.common.placeholders import dig
 from nodegate.context import GatewayContext
+from nodegate.core.planner.upstream import at_verified_url
 from nodegate.nodes.kinds.audits import Lookup, Marker, audits_of
 from nodegate.nodes.kinds.checks.documents import document_of
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
@@ -64,7 +65,8 @@ class Duplicates:
         """None after any error."""
         call = Call(method=lookup.method, params=lookup.params)
         request = Question(method="GET", path=lookup.path) if lookup.path else single(call)
-        target = replace(subject_of(node, self._upstreams).target, pinned=node.address)
+        verified = at_verified_url(node, self._context.snapshot().observations.get(node.id))
+        target = replace(subject_of(verified, self._upstreams).target, pinned=node.address)
         async with self._slots, Exchanger(max_bytes=self._context.settings.probe.max_bytes) as exchanger:
             response = (await exchanger.send(target, request, Deadline.within(PROBE_TIMEOUT))).outcome
         if not isinstance(response, Answer):

@@ -147,7 +147,7 @@ def _path() -> tuple[Words, ...]:
             for cut in range(MAX_PATH_SEGMENTS + 1)
         ),
         words("http-request", "set-path", f"%[{path}]", "unless", *longer),
-        words("http-request", "set-path", f"%[{path}]/%[var({Var.NEW_PATH})]", "if", *longer),
+        words("http-request", "set-path", f"%[{path},rtrim(/)]/%[var({Var.NEW_PATH})]", "if", *longer),
         words("http-request", "set-path", socket, "if", *whole, *cond("req.hdr(upgrade)", "-m", "found")),
     )
 

@@ -9,7 +9,13 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import host_port, split_host_port, url_port, with_query
+from nodegate.common.addresses import (
+    host_port,
+    split_host_port,
+    url_port,
+    with_query,
+    without_final_slash,
+)
 from nodegate.common.model import OWNER_LABEL, PROBATION_LABEL, Node, NodeHealth, Ownership, Status
 from nodegate.common.ports import Adapter
 from nodegate.common.settings import ProbeSettings, RegistrySettings, Settings
@@ -144,7 +150,9 @@ def _check(
         }
     return shared | {
         "Name": f"{node.kind} answers",
-        "HTTP": with_query(node.url.partition("?")[0] + request.path, urlsplit(node.url).query),
+        "HTTP": with_query(
+            without_final_slash(node.url).partition("?")[0] + request.path, urlsplit(node.url).query
+        ),
         "Method": request.method,
         "Header": {key: [value] for key, value in request.headers.items()},
         "Body": request.body.decode("utf-8", "replace"),

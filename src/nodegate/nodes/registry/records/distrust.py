@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterator
 from dataclasses import replace
 
+from nodegate.common.addresses import without_final_slash
 from nodegate.common.model import OWNER_LABEL, PROBATION_LABEL, Intent, Node, Ownership, Source
 from nodegate.common.model.trust import is_on_probation, owner_of
 from nodegate.core.access import stopped_by_operator
@@ -20,11 +21,11 @@ def keep_distrust(
     third_parties = [node for node in replaced if node.is_third_party]
     ids = {node.id for node in incoming}
     by_id = {node.id: node for node in third_parties}
-    by_url = {node.url: node for node in third_parties}
+    by_url = {without_final_slash(node.url): node for node in third_parties}
     for node in incoming:
         kept = node
         what = []
-        known = by_id.get(node.id) or by_url.get(node.url)
+        known = by_id.get(node.id) or by_url.get(without_final_slash(node.url))
         if known is not None and not node.is_third_party:
             kept = _with_standing(replace(node, ownership=Ownership.THIRD_PARTY), known)
             what.append("ownership")

@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 import tomlkit
 
+from nodegate.common.addresses import without_final_slash
 from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import OWNER_LABEL, Intent, Inventory, Node, Ownership, Source
@@ -73,7 +74,7 @@ def import_steps(
     Nodes are matched by id or, if the list has none, by URL. Fields that the list omits keep their values. The nodes
     of `suspended` owners are drained. Raises BadDocument with the errors of all invalid nodes, keyed by path: `nodes[3].kind`."""
     by_id = {node.id: node for node in inventory.nodes}
-    by_url = {node.url: node for node in inventory.nodes}
+    by_url = {without_final_slash(node.url): node for node in inventory.nodes}
     document = Document(file="list", data={}, lines={})
     steps: list[ImportStep] = []
     faults: list[Fault] = []
@@ -81,7 +82,7 @@ def import_steps(
         node = given.node()
         known = by_id.get(node.id)
         if known is None and given.id is None:
-            known = by_url.get(node.url)
+            known = by_url.get(without_final_slash(node.url))
         if known is None:
             faults += kind_faults(node, document, ("nodes", number))
             if node.intent is Intent.SERVE and _is_suspended(node, suspended):

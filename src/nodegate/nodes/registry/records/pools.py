@@ -48,7 +48,7 @@ def endpoint_key(node: Node) -> Hashable:
     return (
         node.pool,
         url_host_port(node.url),
-        url_path(node.url).rstrip("/"),
+        url_path(node.url),
         node.url.partition("?")[2],
         node.address,
         node.secret.value or node.key,
