@@ -7,13 +7,12 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from uuid import uuid4
 
 import pytest
 
 from cloud.client import ended, make_servers
 from support import TEST_TIMEOUT, until_sync
-from support.shared import Facts
+from support.shared import Facts, locked
 
 pytestmark = [
     pytest.mark.scenario,
@@ -33,12 +32,16 @@ OWN = "127.0.0.1\tlocalhost\n# by hand\n192.0.2.7  printer\n"
 
 
 class Undercloud:
-    """A network with servers on it, in a project of the cloud."""
+    """A network with servers on it, in a project of the cloud. All workers share it, because the servers' names are fixed."""
 
     def __init__(self, facts: Facts) -> None:
         self.rc = facts["rc"]["demo"]
-        self.network = f"ctlplane-{uuid4().hex[:6]}"
-        self.subnet = make_servers(facts, "demo", self.network, SERVERS)
+        self.network = "ctlplane-overcloud"
+        made = Path(facts["folder"]) / f"undercloud-{facts['nova_pid']}"  # a cloud that starts again is empty
+        with locked(made.with_suffix(".lock")):
+            if not made.exists():
+                made.write_text(make_servers(facts, "demo", self.network, SERVERS))
+        self.subnet = made.read_text()
 
     def hosts(
         self, *arguments: str, environment: dict[str, str] | None = None
