@@ -55,7 +55,7 @@ _TRACE_HEADERS = frozenset({"traceparent", "tracestate"})
 _INTERNAL_HEADERS = re.compile(r"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
 """Headers with which HAProxy identifies the client."""
 
-_IDENTITY_HEADERS = (CLIENT, PEER, PROTO, ID, ROUTE, CONNECTION, CHARGED)
+_IDENTITY_HEADERS = (CLIENT, PEER, ID, ROUTE, CONNECTION, CHARGED)
 
 
 def policy_of(request: Request) -> str:
@@ -92,6 +92,8 @@ def identity_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """The headers that identify a returning request's client to HAProxy."""
     own = {name: headers.get(name, "") for name in _IDENTITY_HEADERS}
     own["host"] = headers.get("host", "calls")
+    if PROTO in headers:
+        own[PROTO] = headers[PROTO]
     return own
 
 

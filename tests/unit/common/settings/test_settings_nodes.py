@@ -34,7 +34,7 @@ def test_a_key_in_a_url_stands_apart(key: str) -> None:
     if key.isalpha():
         return
     node = a_node(url=f"https://eth.example.org/v3/{key}/")
-    assert (node.url, node.key) == ("https://eth.example.org/v3/{key}", key)
+    assert (node.url, node.key) == ("https://eth.example.org/v3/{key}/", key)
     assert key not in repr(node)
     assert key not in without_secrets(f"evm=https://eth.example.org/v3/{key}: no node")
 

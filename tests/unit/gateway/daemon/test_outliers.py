@@ -325,6 +325,7 @@ async def test_a_pools_rescues_outlast_their_node_and_a_reload() -> None:
         (Ownership.THIRD_PARTY, 308, "", True),
         (Ownership.THIRD_PARTY, 200, "text/html", True),
         (Ownership.THIRD_PARTY, 200, "application/json", False),
+        (Ownership.THIRD_PARTY, 200, "text/plain", False),
         (Ownership.THIRD_PARTY, 413, "text/html", False),
         (Ownership.OWN, 200, "text/html", False),
     ],
@@ -335,6 +336,8 @@ async def test_invalid_responses_eject_a_third_party_only_if_a_canary_call_gets_
     pool = Pool()
     pool.nodes[0] = replace(pool.nodes[0], ownership=ownership)
     pool.returned["n0"] = replace(response({"result": "0x0"}, status), content_type=content_type)
+    if content_type == "text/html":
+        pool.returned["n0"] = replace(pool.returned["n0"], body=b"<html>")
     await pool.run(8, failing("n0", CallOutcome.INVALID))
     assert pool.down == ({"n0"} if is_ejected else set())
     assert pool.spent["n0"]

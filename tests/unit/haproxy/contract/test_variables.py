@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from nodegate import haproxy
@@ -67,8 +68,9 @@ def configurations() -> Iterator[str]:
             )
         )
     )
+    mixed = replace(kinds["hornet"].traffic, third_parties=True)
     rest = GuardedPools(names={"main": "hornet"}, policies=policies)
-    yield to_text(build(GatewaySpec(one, ("main",), {"main": kinds["hornet"].traffic}, PATHS, rest)))
+    yield to_text(build(GatewaySpec(one, ("main",), {"main": mixed}, PATHS, rest)))
     policies["rebased-grpc"] = compile_policy(load_policy("rebased-grpc").policy)
     calls = GuardedPools(names={"main": "rebased-grpc"}, policies=policies)
     yield to_text(

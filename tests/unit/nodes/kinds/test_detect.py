@@ -22,7 +22,7 @@ def test_a_complete_url_is_probed_as_given() -> None:
     assert places("https://node.example:444/v1/chain/evm/ws") == {
         "https://node.example:444/v1/chain/evm": own
     }
-    assert places("http://[2001:db8::1]:8545/rpc/") == {"http://[2001:db8::1]:8545/rpc": own}
+    assert places("http://[2001:db8::1]:8545/rpc/") == {"http://[2001:db8::1]:8545/rpc/": own}
 
 
 def test_omitted_url_parts_are_guessed_and_the_default_ports_come_last() -> None:
