@@ -13,6 +13,14 @@ _SEPARATOR_CATEGORIES = frozenset({"Pd", "Pc", "Cf"})
 _MIN_SIMILARITY = 0.8
 """Admits two wrong letters in `third-party`, but not `owner` for `ownership`."""
 
+_BOOLEAN_WORDS = (
+    "true/false t/f yes/no y/n on/off 1/0 1.0/0.0 +/- wahr/falsch ja/nein vrai/faux oui/non verdadero/falso sí/no "
+    "verdadeiro/falso sim/não vero/falso waar/onwaar ja/nee истина/ложь"
+)
+TRUE_WORDS = frozenset(pair.partition("/")[0] for pair in _BOOLEAN_WORDS.split())
+FALSE_WORDS = frozenset(pair.partition("/")[2] for pair in _BOOLEAN_WORDS.split())
+"""Booleans as spreadsheets write them in several languages, in lower case."""
+
 
 @lru_cache(maxsize=4096)
 def folded(text: str) -> str:
@@ -30,6 +38,12 @@ def resembles(text: str, word: str) -> bool:
     """True for the folded `word` in any spelling, and for a typo of it."""
     typed = folded(text[: 4 * len(word)])
     return abs(len(typed) - len(word)) <= 2 and SequenceMatcher(None, typed, word).ratio() >= _MIN_SIMILARITY
+
+
+def words_of(text: str) -> list[str]:
+    """The words of a text in lower case: `NotOurs (EU)` → `not`, `ours`, `eu`."""
+    spaced = re.sub(r"(?<=[a-z])(?=[A-Z0-9])", " ", unicodedata.normalize("NFKC", text))
+    return re.findall(r"[^\W_]+", spaced.casefold())
 
 
 def says_third_party(text: str) -> bool:

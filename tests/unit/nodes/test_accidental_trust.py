@@ -76,39 +76,67 @@ def test_every_spelling_is_read_alike_in_every_source(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("columns", "cells", "line", "key"),
+    ("columns", "cells", "key", "owner"),
     [
-        ("ownership", "thrid-party", 3, "ownership"),
-        ("ownership", "community", 3, "ownership"),
-        ("ownership", "Not ours", 3, "ownership"),
-        ("ownership", "community team", 3, "ownership"),
-        ("ownershp", "somebody else", 3, "ownershp"),
-        ("owner", "Third Party", 3, "owner"),
-        ("third-party", "yes", 3, "third-party"),
-        ("tags", "eu;volunteer", 3, "tags"),
-        ("", "third-party", 3, "column 2"),
-        ("ownership,Ownership", "third-party,", 1, "Ownership"),
-        ("ownership,volunteer", "third-party,ann", 3, "volunteer"),
-        ("ownership,labels", "third-party,volunteer=ann;eu", 3, "labels"),
-        ("ownership,label_volunter", "third-party,ann", 3, "labels"),
+        ("ownership", "thrid-party", "ownership", None),
+        ("ownership", "community", "ownership", None),
+        ("ownership", "Not ours", "ownership", None),
+        ("ownership", "NotOurs", "ownership", None),
+        ("ownership", "public", "ownership", None),
+        ("ownership", "volunteer (Ann)", "ownership", None),
+        ("ownership", "community team", "ownership", None),
+        ("ownership,label_volunteer", "external,no", "ownership", "no"),
+        ("ownershp", "somebody else", "ownershp", None),
+        ("owner", "Third Party", "owner", None),
+        ("third-party", "yes", "third-party", None),
+        ("volunteer", "Y", "volunteer", None),
+        ("tags", "eu;volunteer", "tags", None),
+        ("", "third-party", "column 2", None),
+        ("label_ownershp", "third-party", "labels", None),
+        ("volunteer", "ann", "volunteer", "ann"),
+        ("ownership,volunteer", "third-party,ann", "volunteer", "ann"),
+        ("ownership,labels", "third-party,volunteer=ann;eu", "labels", "ann"),
+        ("ownership,label_volunter", "third-party,ann", "labels", "ann"),
     ],
 )
-def test_what_may_mean_a_third_party_is_refused_with_its_place(
-    columns: str, cells: str, line: int, key: str
+def test_a_doubtful_row_is_untrusted_with_a_note_and_costs_no_other_row(
+    columns: str, cells: str, key: str, owner: str | None
 ) -> None:
-    with pytest.raises(BadDocument) as raised:
-        read(f"url,{columns}\nhttp://192.0.2.9:1\n{URL},{cells}\n")
-    [fault] = raised.value.faults
-    assert (fault.file, fault.line, fault.key.removeprefix("nodes[1].")) == ("nodes.csv", line, key)
+    found = read_list(f"url,{columns}\nhttp://192.0.2.9:1\n{URL},{cells}\n", "nodes.csv", kind="evm")
+    other, doubtful = discovered([document_of(each.node()) for each in found.nodes]).nodes
+    assert (other.is_third_party, is_on_probation(doubtful)) == (False, True)
+    assert doubtful.labels.get("volunteer") == owner
+    [note] = found.notes
+    assert (note.file, note.line, note.key.removeprefix("nodes[1].").strip('"')) == ("nodes.csv", 3, key)
+    if doubtful.ownership is None:
+        [advice] = trust_notes([other, doubtful], Settings().cluster)
+        assert f"{doubtful.id}; state the ownership with `nodegate nodes set" in advice
+
+
+def test_a_doubtful_row_keeps_a_nodes_labels_and_its_stated_ownership() -> None:
+    listed = read_list(f"url,ownership\n{URL},external\n", "nodes.csv", kind="evm").nodes
+    for ownership in (None, Ownership.OWN):
+        known = replace(OWN, ownership=ownership, labels={"region": "eu"})
+        inventory = Inventory(nodes=(known,), index=1, read_at=Instant(0))
+        [step] = import_steps(listed, inventory, Settings(), update=True)
+        assert (step.node.is_third_party, step.node.labels["region"]) == (ownership is None, "eu")
+
+
+def test_a_second_column_for_the_ownership_is_refused() -> None:
+    with pytest.raises(BadDocument, match=r"nodes\.csv:1: Ownership: this column appears twice"):
+        read(f"url,ownership,Ownership\n{URL},third-party,\n")
 
 
 @pytest.mark.parametrize(
     "document",
-    [{"ownership": "third-party", "nodes": [URL]}, [{"url": URL, "meta": {"ownership": "third-party"}}]],
+    [
+        {"ownership": "third-party", "nodes": [URL]},
+        {"nodegate.third_party": True, "nodes": [URL]},
+        [{"url": URL, "meta": {"ownership": "third-party"}}],
+    ],
 )
-def test_an_ownership_at_another_level_is_refused(document: object) -> None:
-    with pytest.raises(BadDocument, match="seems to mark a third party"):
-        read(json.dumps(document), "nodes.json")
+def test_an_ownership_at_another_level_makes_a_node_untrusted(document: object) -> None:
+    assert [node.is_third_party for node in read(json.dumps(document), "nodes.json")] == [True]
 
 
 def test_columns_about_the_operators_own_machines_are_still_ignored() -> None:
@@ -116,13 +144,15 @@ def test_columns_about_the_operators_own_machines_are_still_ignored() -> None:
     assert [node.effective_ownership for node in read(text)] == [Ownership.OWN]
 
 
-def test_a_workload_with_a_misplaced_ownership_is_not_used() -> None:
-    for name in ("ownership", "Nodegate.Ownership", "nodegate_ownership", "nodegate.io/ownership"):
-        assert name in pods({name: "third-party"}).faults[0]
-        assert services({name: "third-party"}) == ()
-    assert services({"nodegate-ownershp": "third-party"}) == services({}, "ownership=third-party") == ()
-    assert services({}, "third-party") == ()
-    assert len(pods({"ownership": "payments"}).nodes) == len(services({"ownership": "payments"})) == 1
+def test_a_workload_with_a_misplaced_ownership_is_untrusted() -> None:
+    nodes = [*services({}, "ownership=third-party"), *services({}, "third-party")]
+    for name in ("ownership", "Nodegate.Ownership", "nodegate_ownership"):
+        nodes += [*pods({name: "third-party"}).nodes, *services({name: "third-party"})]
+    assert [node.is_third_party for node in nodes] == [True] * 8
+    assert "nodegate.io/ownership" in pods({"nodegate.io/ownership": "third-party"}).faults[0]
+    assert all(node.is_third_party for node in services({"nodegate-ownershp": "third-party"}))
+    for labels in ({"ownership": "payments"}, {"volunteers": "3"}, {"third-party": "N"}):
+        assert [node.is_third_party for node in (*pods(labels).nodes, *services(labels))] == [False] * 2
 
 
 def test_a_second_service_does_not_make_a_pod_trusted() -> None:
@@ -138,14 +168,13 @@ def test_a_third_partys_labels_imply_the_ownership_and_status_says_so(label: str
     assert not replace(node, ownership=Ownership.OWN).is_third_party
 
 
-def test_two_spellings_of_an_owner_are_refused() -> None:
-    with pytest.raises(BadDocument, match="'Ann' would be another owner than 'ann'"):
-        read(f"url,label_volunteer\n{URL},ann\nhttp://192.0.2.2:1,Ann\n")
+def test_two_spellings_of_an_owner_are_one_owner() -> None:
+    nodes = read(f"url,label_volunteer\n{URL},ann\nhttp://192.0.2.2:1,Ann\n")
+    assert list(map(owner_of, nodes)) == ["ann", "ann"]
     listed = read_list("url,label_volunteer\nhttp://192.0.2.2:1,ann#1\n", "nodes.csv", kind="evm").nodes
-    with pytest.raises(BadDocument, match="another owner than 'Ann #1'"):
-        import_steps(
-            listed, Inventory(nodes=(REGISTERED,), index=1, read_at=Instant(0)), Settings(), update=False
-        )
+    inventory = Inventory(nodes=(REGISTERED,), index=1, read_at=Instant(0))
+    [step] = import_steps(listed, inventory, Settings(), update=False)
+    assert owner_of(step.node) == "Ann #1"
 
 
 @pytest.mark.parametrize("node", [PINNED, REGISTERED, STATED])
@@ -194,7 +223,33 @@ def test_only_a_statement_makes_a_third_party_trusted() -> None:
     assert not revise(revise(STATED, {"ownership": "own"}), {"ownership": None}).is_third_party
 
 
-@pytest.mark.parametrize("team", ["payments", "Platform Engineering", "leased"])
-def test_an_inventory_of_own_machines_may_have_a_team_under_ownership(team: str) -> None:
-    [node] = read(f"url,ownership\n{URL},{team}\n")
+TEAMS = (
+    "payments",
+    "Platform Engineering",
+    "leased",
+    "Kelsey",
+    "Notifications",
+    "Public RPC team",
+    "Counterparty",
+    "Providers",
+)
+
+
+@pytest.mark.parametrize(
+    ("column", "cell"),
+    [
+        *(("ownership", team) for team in TEAMS),
+        *(("third_party", word) for word in ("N", "FALSCH", "off", "-", "n/a", "0.0")),
+        ("volunteers", "3"),
+        ("label_volunteers", "3"),
+    ],
+)
+def test_an_inventory_of_own_machines_stays_trusted(column: str, cell: str) -> None:
+    [node] = read(f"url,{column}\n{URL},{cell}\n")
     assert (node.ownership, node.is_third_party) == (None, False)
+    assert list(trust_notes([node], Settings().cluster)) == []
+
+
+def test_a_spreadsheets_exponents_and_spaces_are_read() -> None:
+    [node] = read("host;port;weight;tier;label_site\n192.0.2.1;8.545E+03;2.0E+01;2,0;Rack\u00a07\n")
+    assert (node.url, node.weight, node.tier, node.labels) == (URL, 20, 2, {"site": "Rack 7"})

@@ -241,7 +241,7 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
         left = [f"ignored, because nodes have no such fields: {', '.join(found.ignored)}"]
     if found.unusable:
         left.append(f"ignored, because they are not complete http or https URLs: {', '.join(found.unusable)}")
-    return found.nodes, left, found.document
+    return found.nodes, [*left, *map(str, found.notes)], found.document
 
 
 def _read_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_prefix: str) -> ParsedNodes:

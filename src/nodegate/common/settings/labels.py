@@ -14,9 +14,12 @@ MAX_VALUE_CHARS = 63
 FIELD_PREFIX = "label_"
 """Marks a label among other fields: a table's column, a key of Consul's metadata, a label of a metric."""
 
+_OTHER_SPACES = re.compile(r"[\u00a0\u2000-\u200a\u202f\u205f\u3000]")
+
 
 def checked_labels(labels: Mapping[str, str]) -> dict[str, str]:
-    """Validate labels and sort them by name. Raises ValueError."""
+    """Validate labels and sort them by name. Any kind of space in a value becomes a plain one. Raises ValueError."""
+    labels = {name: _OTHER_SPACES.sub(" ", value) for name, value in labels.items()}
     if len(labels) > MAX_LABELS:
         raise ValueError(f"a node has at most {MAX_LABELS} labels")
     for name, value in labels.items():

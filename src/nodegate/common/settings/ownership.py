@@ -1,18 +1,28 @@
 """Ownership and owners as people write them. Pure.
 
-A node without a statement is trusted. So whatever may be meant as one is understood or refused, but never ignored."""
+A node without a statement is trusted. So whatever may be meant as one is never ignored: in doubt, the node is untrusted."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from nodegate.common.model import OWNER_LABEL, Node, Ownership
 from nodegate.common.redaction import without_login
-from nodegate.common.spelling import folded, resembles, says_no, says_third_party
+from nodegate.common.spelling import FALSE_WORDS, folded, resembles, says_no, says_third_party, words_of
+
+IN_DOUBT = {"ownership": Ownership.THIRD_PARTY.value}
+"""The label for a node that may be a third party's. Unlike the field, it makes `status` ask for a statement, and yields to one."""
 
 _OUTSIDERS = re.compile(
-    r"third|3rd|^3p$|party|volunt|extern|communit|partner|^other|else|untrust|strange|foreign|outside|unknown|^not|public"
+    r"""
+    ^(not|others?|3p)\b
+    | \b(third|3rd|party|parties|voluntary|extern(e|al|als|ally)?|community|communities|partners?|else)\b
+    | \b(untrusted|strangers?|foreign|outside|outsiders?|unknown)\b
+    | \bpublic\b(?!.*\bteam\b)  # a "public RPC team" is the operator's own
+    """,
+    re.VERBOSE,
 )
 _PREFIX = re.compile(r"^.*nodegate/?")
 
@@ -29,7 +39,8 @@ def parse_ownership(text: str) -> Ownership:
 
 def may_mean_outsider(text: str) -> bool:
     """False for the teams and contracts that inventories of the operator's own machines have under `ownership`."""
-    return _OUTSIDERS.search(folded(text)) is not None or _resembles_third_party(text)
+    words = words_of(text)
+    return _OUTSIDERS.search(" ".join(words)) is not None or any(map(_resembles_third_party, (text, *words)))
 
 
 def is_ownership_key(name: str) -> bool:
@@ -45,9 +56,9 @@ def suggests_third_party(name: str, value: object) -> bool:
     if isinstance(value, list):
         return any(suggests_third_party(name, each) for each in value)
     text = str(value)
-    if says_no(text):
+    if not affirms(name, text):
         return False
-    if _resembles_third_party(name):
+    if _resembles_third_party(_PREFIX.sub("", folded(name))):
         return True
     if resembles(name, "ownership"):
         return may_mean_outsider(text)
@@ -58,42 +69,60 @@ def suggests_third_party(name: str, value: object) -> bool:
     )
 
 
+def affirms(name: str, text: str) -> bool:
+    """False if a field's value is a no, or if it counts something, as in `volunteers=3`."""
+    word = text.strip().casefold()
+    is_count = folded(name).endswith("s") and word.isdecimal()
+    return not (says_no(text) or word in FALSE_WORDS or word == "n/a" or is_count)
+
+
 def _resembles_third_party(text: str) -> bool:
     return says_third_party(text) or resembles(text, "thirdparty") or resembles(text, "volunteer")
 
 
-def check_foreign_keys(pairs: Iterable[tuple[str, str]], key: str) -> None:
-    """Raise ValueError if a workload's labels, meta or tags declare a third party without the proper `key`. Other
-    programs read them too, so a team's name under `ownership` is no error."""
+def marks_third_party(pairs: Iterable[tuple[str, str]]) -> bool:
+    """True if a workload's labels, meta or tags declare a third party under another key than nodegate's. Other programs
+    read them too, so a team's name under `ownership` means nothing."""
     for name, text in pairs:
         bare = _PREFIX.sub("", folded(name)).removeprefix("label")
         is_stated = is_ownership_key(name) and _resembles_third_party(text)
-        if is_stated or (says_third_party(bare) and not says_no(text)):
-            raise ValueError(f"{name[:80]!r} seems to mark a third party's node: state whose it is in {key}")
+        if is_stated or (says_third_party(bare) and affirms(name, text)):
+            return True
+    return False
 
 
-def label_faults(nodes: Collection[Node], others: Iterable[Node] = ()) -> Iterator[tuple[Node, str]]:
+class LabelFault(NamedTuple):
+    node: Node
+    message: str
+    correction: Mapping[str, str]
+    """The labels to set, so that the node is untrusted and its owner has one vote."""
+
+
+def label_faults(nodes: Collection[Node], others: Iterable[Node] = ()) -> Iterator[LabelFault]:
     """The `nodes` whose labels would give one owner a second vote, or that seem to be a third party's but count as
-    trusted; each with a message. The spellings of `others` are taken to be right."""
+    trusted. The spellings of `others` are taken to be right."""
     spellings: dict[str, str] = {}
     for node in (*others, *nodes):
         if node.is_third_party and (owner := node.labels.get(OWNER_LABEL)):
             spellings.setdefault(folded(owner), owner)
     for node in nodes:
-        if message := _label_fault(node, spellings):
-            yield node, message
+        if fault := _label_fault(node, spellings):
+            yield fault
 
 
-def _label_fault(node: Node, spellings: Mapping[str, str]) -> str:
+def _label_fault(node: Node, spellings: dict[str, str]) -> LabelFault | None:
     if node.ownership is not None and not node.is_third_party:
-        return ""
+        return None
     if node.is_third_party and (owner := node.labels.get(OWNER_LABEL)):
-        if (known := spellings[folded(owner)]) != owner:
-            return f"{OWNER_LABEL} {owner!r} would be another owner than {known!r}: use one spelling"
-        return ""
+        if (known := spellings[folded(owner)]) == owner:
+            return None
+        message = f"{OWNER_LABEL} {owner!r} would be another owner than {known!r}: use one spelling"
+        return LabelFault(node, message, {OWNER_LABEL: known})
     for name, value in node.labels.items():
-        if resembles(name, OWNER_LABEL) and not says_no(value):
-            return f"the label for a node's owner is {OWNER_LABEL}, not {name}"
+        if resembles(name, OWNER_LABEL) and affirms(name, value):
+            message = f"the label for a node's owner is {OWNER_LABEL}, not {name}"
+            return LabelFault(node, message, {OWNER_LABEL: spellings.setdefault(folded(value), value)})
         if not node.is_third_party and is_ownership_key(name) and _resembles_third_party(value):
-            return f"the label {name} does not state whose node it is: set the field ownership"
-    return ""
+            message = f"the label {name} does not state whose node it is: set the field ownership"
+            return LabelFault(node, message, IN_DOUBT)
+    return None

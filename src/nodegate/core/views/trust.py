@@ -12,20 +12,24 @@ from nodegate.core.health.formats import listed
 
 MAX_NAMED_NODES = 10
 
+_HOW_TO_STATE = (
+    "state the ownership with `nodegate nodes set ID --ownership own`, or `third-party`; "
+    "for a node from a file or a source, set `ownership` there"
+)
+
 
 def trust_notes(nodes: Collection[Node], cluster: ClusterSettings) -> Iterator[str]:
-    for node, message in islice(label_faults(nodes), MAX_NAMED_NODES):
+    for node, message, _ in islice(label_faults(nodes), MAX_NAMED_NODES):
         yield f"node {node.id}: {message}"
     if names := [node.id for node in nodes if _is_third_party_by_labels(node)]:
         yield (
             "only their labels mark these nodes as third parties', which are not trusted: "
-            f"{listed(names, limit=MAX_NAMED_NODES)}; state their ownership"
+            f"{listed(names, limit=MAX_NAMED_NODES)}; {_HOW_TO_STATE}"
         )
     if names := [node.id for node in nodes if _is_third_party_by_address(node)]:
         yield (
             "only a pinned address marks these nodes as third parties', which are not trusted: "
-            f"{listed(names, limit=MAX_NAMED_NODES)}; "
-            "state the ownership with `nodegate nodes set ID --ownership own`, or `third-party`"
+            f"{listed(names, limit=MAX_NAMED_NODES)}; {_HOW_TO_STATE}"
         )
     if cluster.peers and cluster.peers_ca and "forward_clients" not in cluster.model_fields_set:
         yield (

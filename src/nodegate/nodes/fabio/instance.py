@@ -19,7 +19,7 @@ from nodegate.common.settings.checks import checked_node_url
 from nodegate.common.settings.fabio import FabioSettings
 from nodegate.common.settings.labels import checked_labels, pop_labels
 from nodegate.common.settings.nodes import check_key_usage, checked_headers, checked_key
-from nodegate.common.settings.ownership import check_foreign_keys, parse_ownership
+from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party, parse_ownership
 from nodegate.nodes.catalog import CRITICAL, Instance
 from nodegate.nodes.fabio import tags
 from nodegate.nodes.fabio.options import UPSTREAM
@@ -270,8 +270,8 @@ def _node(
     tier = instance.meta.get(f"{META_PREFIX}tier", "")
     provider = None
     try:
-        ownership = _ownership(instance, kind, pool)
-        labels = _labels(instance, errors, label)
+        ownership = _ownership(instance)
+        labels = checked_labels(_labels(instance, errors, label) | _doubt_labels(instance, kind, pool))
     except ValueError as error:  # without the statement, the node would be trusted as an own one
         errors.append(f"{label}: {error}")
         return None
@@ -405,20 +405,23 @@ def pop_provider(meta: dict[str, str]) -> Provider | None:
     return provider_of(found.model_dump())
 
 
-def _ownership(instance: Instance, kind: str, pool: str) -> Ownership | None:
-    """Raises ValueError, also if only a tag or another meta key marks a third party. Fabio's plain services are
-    exempt from that, because their tags are for other programs."""
+def _ownership(instance: Instance) -> Ownership | None:
+    """The stated ownership. Raises ValueError."""
     key = f"{META_PREFIX}ownership"
-    if key in instance.meta:
-        try:
-            return parse_ownership(instance.meta[key])
-        except ValueError as error:
-            raise ValueError(f"meta {key}: {error}") from error
-    if kind != "http" and f"{META_PREFIX}label_{OWNER_LABEL}" not in instance.meta:
-        pairs = (tag.partition("=") for tag in instance.tags if tag != pool)
-        tagged = ((name, text if equals else "yes") for name, equals, text in pairs)
-        check_foreign_keys((*instance.meta.items(), *tagged), f"the meta {key}")
-    return None
+    try:
+        return parse_ownership(instance.meta[key]) if key in instance.meta else None
+    except ValueError as error:
+        raise ValueError(f"meta {key}: {error}") from error
+
+
+def _doubt_labels(instance: Instance, kind: str, pool: str) -> dict[str, str]:
+    """The labels that make a node untrusted if only a tag or another meta key marks it as a third party's. Fabio's plain
+    services get none, because their tags are for other programs."""
+    if kind == "http" or not own_meta(instance).keys().isdisjoint({"ownership", f"label_{OWNER_LABEL}"}):
+        return {}
+    pairs = (tag.partition("=") for tag in instance.tags if tag != pool)
+    tagged = ((name, text if equals else "yes") for name, equals, text in pairs)
+    return IN_DOUBT if marks_third_party((*instance.meta.items(), *tagged)) else {}
 
 
 _BOUNDS = {"weight": (0, 256), "maxconn": (1, 1_000_000), "tier": (1, 9)}
@@ -450,9 +453,9 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
         if NAME.fullmatch(text) is None:
             raise ValueError(f"meta {META_PREFIX}{key}: {text!r} is not a valid name")
     meta.pop("ownership", None)
-    ownership = _ownership(instance, kind, pool)
+    ownership = _ownership(instance)
     provider = pop_provider(meta)
-    labels = checked_labels(pop_labels(meta))
+    labels = checked_labels(pop_labels(meta) | _doubt_labels(instance, kind, pool))
     headers, secret = _parse_credentials(url, meta.pop("headers", None), meta.pop("key", None))
     health = instance_health(instance, settings)
     # Consul's weights are relative and default to 1, which maps to nodegate's default weight.

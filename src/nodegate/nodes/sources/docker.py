@@ -22,8 +22,7 @@ from nodegate.nodes.sources.workload import (
     Port,
     checked_port,
     node_at,
-    own_labels,
-    ownership_fault,
+    node_labels_of,
 )
 
 RELIST_INTERVAL = 30.0
@@ -118,15 +117,13 @@ class DockerSource:
 
     def _node(self, container: Mapping[str, Any], own: OwnContainer | None) -> Mapping[str, object]:
         name = container["Names"][0].lstrip("/")
-        labels = own_labels(container.get("Labels") or {})
+        labels = node_labels_of(container.get("Labels") or {})
         try:
             address = address_of(container, labels.pop("network", self._network), own)
         except ValueError as error:
             return {"id": name, "fault": str(error)}
         ports = {Port(one["PrivatePort"]) for one in container.get("Ports") or () if one["Type"] == "tcp"}
         node = node_at(name, address, ports, labels, port=self._port, kind=self._kind)
-        if fault := ownership_fault(container.get("Labels") or {}):
-            return {**node, "fault": fault}
         if container["Id"] in self._stopping:
             return {**node, "intent": "drain"}
         return node

@@ -61,6 +61,8 @@ class FileSource:
         found = read_list(text, str(self._path), kind=self._settings.kind, pool=self._settings.pool)
         if found.ignored:
             log.warning("%s: ignored, not a field of nodes: %s", self._path, ", ".join(found.ignored))
+        for note in found.notes:
+            log.warning("%s", note)
         if found.unusable:
             log.info(
                 "%s: ignored, not complete http or https URLs: %s", self._path, ", ".join(found.unusable)

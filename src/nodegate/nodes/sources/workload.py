@@ -10,7 +10,7 @@ from nodegate.common.addresses import host_port
 from nodegate.common.model import OWNER_LABEL
 from nodegate.common.settings import SourceSettings
 from nodegate.common.settings.labels import FIELD_PREFIX, pop_labels
-from nodegate.common.settings.ownership import check_foreign_keys
+from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party
 from nodegate.nodes.kinds import adapters, conventions_of
 
 LABEL_PREFIX = "nodegate."
@@ -71,14 +71,12 @@ def own_labels(labels: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def ownership_fault(labels: Mapping[str, str]) -> str:
-    """An error message if one of a workload's labels marks a third party, but is not nodegate's; otherwise ""."""
-    if own_labels(labels).keys().isdisjoint({"ownership", FIELD_PREFIX + OWNER_LABEL}):
-        try:
-            check_foreign_keys(labels.items(), f"the label {LABEL_PREFIX}ownership")
-        except ValueError as error:
-            return str(error)
-    return ""
+def node_labels_of(labels: Mapping[str, str]) -> dict[str, str]:
+    """A workload's `own_labels`. If only another label marks it as a third party's, they make it untrusted."""
+    own = own_labels(labels)
+    if own.keys().isdisjoint({"ownership", FIELD_PREFIX + OWNER_LABEL}) and marks_third_party(labels.items()):
+        own |= {FIELD_PREFIX + name: value for name, value in IN_DOUBT.items()}
+    return own
 
 
 def node_at(

@@ -160,8 +160,8 @@ def _check_pool_conflicts(node: Node, inventory: Inventory, context: GatewayCont
 
 
 def _check_labels(node: Node, inventory: Inventory) -> None:
-    for _, message in label_faults([node], (other for other in inventory.nodes if other.id != node.id)):
-        raise BadDocument.at("node", message, key="labels")
+    for fault in label_faults([node], (other for other in inventory.nodes if other.id != node.id)):
+        raise BadDocument.at("node", fault.message, key="labels")
 
 
 def log_intent(text: str, *, log: logging.Logger = log, **fields: object) -> None:

@@ -20,7 +20,7 @@ from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import OWNER_LABEL, Intent, Inventory, Node, Ownership, Source
 from nodegate.common.model.trust import owner_of
 from nodegate.common.settings import Settings
-from nodegate.common.settings.ownership import label_faults
+from nodegate.common.settings.ownership import IN_DOUBT, label_faults
 from nodegate.nodes.registry.records.node import (
     FIELDS,
     NodeDocument,
@@ -78,7 +78,7 @@ def import_steps(
     document = Document(file="list", data={}, lines={})
     steps: list[ImportStep] = []
     faults: list[Fault] = []
-    for number, given in enumerate(nodes):
+    for number, given in enumerate(_with_corrected_labels(nodes, inventory)):
         node = given.node()
         known = by_id.get(node.id)
         if known is None and given.id is None:
@@ -95,7 +95,6 @@ def import_steps(
             faults += [_at(number, fault) for fault in error.faults]
             steps.append(ImportStep(outcome=ImportStatus.UNCHANGED, node=known))
     faults += _pool_conflicts(steps, inventory, settings)
-    faults += _label_conflicts(steps, inventory)
     if faults:
         raise BadDocument(faults)
     return tuple(steps)
@@ -118,6 +117,8 @@ def _keeping_trust(known: Node, listed: Node, *, suspended: bool) -> Node:
 def _update_step(known: Node, given: NodeDocument, *, update: bool, suspended: bool) -> ImportStep:
     """Plan the step for an existing node. Raises BadDocument."""
     before = document_of(known)
+    if given.labels == IN_DOUBT:  # the list itself has no labels, so the node keeps its own
+        given = given.model_copy(update={"labels": known.labels}).with_trust_labels(IN_DOUBT)
     listed = given.node()
     if known.is_third_party:
         listed = _keeping_trust(known, listed, suspended=suspended)
@@ -166,16 +167,15 @@ def _pool_conflicts(steps: Sequence[ImportStep], inventory: Inventory, settings:
     return faults
 
 
-def _label_conflicts(steps: Sequence[ImportStep], inventory: Inventory) -> list[Fault]:
-    numbers = {
-        step.node.id: number
-        for number, step in enumerate(steps)
-        if step.writes and (step.former is None or "labels" in step.changes)
-    }
-    others = (node for node in inventory.nodes if node.id not in numbers)
+def _with_corrected_labels(listed: Sequence[NodeDocument], inventory: Inventory) -> list[NodeDocument]:
+    """The listed nodes, with each owner spelled as at the nodes that the gateway already has."""
+    nodes = [each.node() for each in listed]
+    ids = {node.id for node in nodes}
+    others = (node for node in inventory.nodes if node.id not in ids)
+    corrections = {fault.node.id: fault.correction for fault in label_faults(nodes, others)}
     return [
-        _at(numbers[node.id], Fault(file="list", line=None, key="labels", message=message))
-        for node, message in label_faults([steps[number].node for number in numbers.values()], others)
+        each.with_trust_labels(corrections[each.node_id]) if each.node_id in corrections else each
+        for each in listed
     ]
 
 

@@ -17,6 +17,7 @@ from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.memo import Memo
 from nodegate.common.model import Intent, Node, Ownership, Provider, Source, provider_of
 from nodegate.common.settings import Name, ProviderSettings, Scalar, Settings
+from nodegate.common.settings.labels import MAX_LABELS, checked_labels
 from nodegate.common.settings.nodes import KEY, NodeSettings
 from nodegate.common.settings.ownership import parse_ownership
 from nodegate.nodes.kinds import adapters, option_faults
@@ -63,6 +64,13 @@ class NodeDocument(NodeSettings):
     def node(self, **others: Any) -> Node:
         """Build the node; `others` are fields that the document lacks, such as the version."""
         return _node(self, **others)
+
+    def with_trust_labels(self, labels: Mapping[str, str]) -> NodeDocument:
+        """A copy with these labels, which mark a third party. Without room for them, it states that ownership instead."""
+        merged = {**self.labels, **labels}
+        if len(merged) > MAX_LABELS:
+            return self.model_copy(update={"ownership": Ownership.THIRD_PARTY})
+        return self.model_copy(update={"labels": checked_labels(merged)})
 
 
 class TextNodeDocument(NodeDocument):

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from nodegate.common.spelling import folded
-from nodegate.nodes.sources.workload import Port, node_at, own_labels, ownership_fault
+from nodegate.nodes.sources.workload import Port, node_at, node_labels_of
 
 
 @dataclass(slots=True)
@@ -15,7 +15,6 @@ class _Pod:
     name: str
     address: str
     terminating: bool = False
-    fault: str = ""
     ports: set[Port] = field(default_factory=set)
     labels: dict[str, str] = field(default_factory=dict)
 
@@ -38,8 +37,7 @@ def nodes_of(
     for one in sorted(slices, key=lambda one: (one.get("addressType") == "IPv6", one["metadata"]["name"])):
         metadata = one["metadata"]
         ports = _ports(one)
-        labels = own_labels(metadata.get("labels") or {})
-        fault = ownership_fault(metadata.get("labels") or {})
+        labels = node_labels_of(metadata.get("labels") or {})
         for endpoint in one.get("endpoints") or ():
             target = endpoint.get("targetRef") or {}
             address = endpoint["addresses"][0]
@@ -52,13 +50,10 @@ def nodes_of(
             pod.labels = {**labels, **pod.labels}
             if folded(labels.get("ownership", "own")) not in {"own", "provider"}:
                 pod.labels["ownership"] = labels["ownership"]
-            pod.fault = pod.fault or fault
     nodes: dict[object, Mapping[str, object]] = {}
     # A StatefulSet's pod has the same name as its predecessor, which may still be terminating.
     for pod in sorted(pods.values(), key=lambda pod: (pod.name, not pod.terminating)):
         node = node_at(pod.name, pod.address, pod.ports, pod.labels, port=port, kind=kind)
-        if pod.fault:
-            node["fault"] = pod.fault
         if pod.terminating:
             node["intent"] = "drain"
         nodes[node["id"]] = node

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from decimal import Decimal
 
 from nodegate.common.redaction import without_login
+from nodegate.common.spelling import FALSE_WORDS, TRUE_WORDS
 from nodegate.nodes.registry.records.lists.fields import normalise_name
 
 _MARKS = frozenset("x✓✔☑✅")
-_WORDS = (
-    "true/false t/f yes/no y/n on/off 1/0 1.0/0.0 +/- wahr/falsch ja/nein vrai/faux oui/non verdadero/falso sí/no "
-    "verdadeiro/falso sim/não vero/falso waar/onwaar ja/nee истина/ложь"
-)
-_TRUE = _MARKS | {pair.partition("/")[0] for pair in _WORDS.split()}
-_FALSE = {pair.partition("/")[2] for pair in _WORDS.split()}
+_TRUE = _MARKS | TRUE_WORDS
 
 _BOOLEANS = frozenset({"disabled", "enabled", "tls_verify", "ssl", "tls"})
 _COUNTS = frozenset(
@@ -28,6 +25,8 @@ _COUNTS = frozenset(
         "max_batch",
     }
 )
+_OTHER_NUMBERS = frozenset({"weight", "tier", "port", "max_conns", "max_connections"})
+"""A cell of these that is not clearly a whole number stays as it is, for its field's own validation."""
 
 _PRICE = re.compile(r"([^\d\s.,-]*)\s*(\d(?:[\d\s.,'\u2019]*\d)?)\s*([^\d\s.,/]*)")
 _GROUPED = r"(?:\d{{1,18}}|[1-9]\d{{0,2}}(?:[{}\s'\u2019_]\d{{3}}){{1,5}})"
@@ -53,6 +52,9 @@ def parse_cells(entry: Mapping[str, object]) -> tuple[dict[str, object], dict[st
                 cells[label] = _boolean(text, marks=name != "enabled")
             elif name in _COUNTS:
                 cells[label] = _count(text)
+            elif name in _OTHER_NUMBERS:
+                with suppress(ValueError):
+                    cells[label] = _count(text)
             elif name == "price" and any(map(str.isdigit, text)):  # "free" is a comment
                 cells[label], currency = _price(text)
                 if currency and not has_currency:
@@ -68,7 +70,7 @@ def _boolean(text: str, *, marks: bool) -> bool:
         raise ValueError(
             f"{text!r} is ambiguous, since nodes with an empty cell serve too: write true or false"
         )
-    if word not in _TRUE and word not in _FALSE:
+    if word not in _TRUE and word not in FALSE_WORDS:
         raise ValueError(f"write true or false, not {without_login(text)[:80]!r}")
     return word in _TRUE
 
@@ -78,6 +80,8 @@ def _readings(text: str) -> dict[str, Decimal]:
     readings = {}
     for point, syntax in _NOTATIONS.items():
         if match := syntax.fullmatch(text):
+            if match[3] and not match[1].isdecimal():  # a number with an exponent has no grouped digits
+                continue
             number = re.sub(r"\D", "", match[1])
             if match[2]:
                 number += f".{match[2]}"

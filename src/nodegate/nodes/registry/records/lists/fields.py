@@ -13,10 +13,10 @@ from nodegate.common.addresses import bracketed
 from nodegate.common.model import OWNER_LABEL, Intent, Ownership
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NAME, ProviderSettings, provider_value
-from nodegate.common.settings.labels import parse_labels, pop_labels
+from nodegate.common.settings.labels import MAX_VALUE_CHARS, parse_labels, pop_labels
 from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL
-from nodegate.common.settings.ownership import may_mean_outsider, suggests_third_party
-from nodegate.common.spelling import folded, resembles, says_no
+from nodegate.common.settings.ownership import IN_DOUBT, affirms, suggests_third_party
+from nodegate.common.spelling import TRUE_WORDS, folded, resembles, says_no, says_third_party
 from nodegate.nodes.registry.records.node import NodeDocument
 
 BACKUP_TIER = 2
@@ -77,31 +77,31 @@ def _from_status_row(given: dict[str, object]) -> None:
         given["ownership"] = given.pop("effective_ownership")
 
 
-def trust_faults(
-    entry: Mapping[str, object], fields: Mapping[str, object], ignored: Iterable[str]
-) -> dict[str, str]:
-    """An error message for each name of `entry` whose loss would make a third party trusted, or split its owner.
-    `fields` and `ignored` are the results of `fields_of`."""
-    if folded(str(fields.get("ownership"))) in {Ownership.OWN, Ownership.PROVIDER}:
-        return {}
-    unread = {str(name): value for name, value in entry.items() if str(name) in ignored}
-    faults = {}
+def trust_labels(unread: Mapping[str, object], fields: Mapping[str, object]) -> tuple[str, Mapping[str, str]]:
+    """The name of an `unread` value that may mark a third party or name its owner, and the labels that say so instead.
+
+    Both are empty if the node's `fields`, as `fields_of` returns them, leave no doubt."""
     labels = fields.get("labels")
-    has_owner = isinstance(labels, Mapping) and OWNER_LABEL in labels
+    has_owner = isinstance(labels, Mapping) and not says_no(labels.get(OWNER_LABEL, ""))
+    if has_owner or folded(str(fields.get("ownership"))) in {Ownership.OWN, Ownership.PROVIDER}:
+        return "", {}
     for name, value in unread.items():
-        if "ownership" not in fields and not has_owner and suggests_third_party(name, value):
-            faults[name] = "seems to mark a third party, but would be ignored: state the node's `ownership`"
-        elif not has_owner and _names_owner(name, str(value)):
-            faults[name] = (
-                f"name a node's owner in label_{OWNER_LABEL}, or in labels as {OWNER_LABEL}=NAME, with pairs only"
-            )
-    return faults
+        if owner := _owner_in(name, str(value)):
+            return name, {OWNER_LABEL: owner}
+    for name, value in unread.items():
+        if "ownership" not in fields and suggests_third_party(name, value):
+            return name, IN_DOUBT
+    return "", {}
 
 
-def _names_owner(name: str, text: str) -> bool:
-    if resembles(normalise_name(name).removeprefix("labels_"), OWNER_LABEL):
-        return not says_no(text) and folded(text) not in {"yes", "true", "x", "1"}
-    return f"{OWNER_LABEL}=" in folded(text)
+def _owner_in(name: str, text: str) -> str:
+    """The owner in a column such as `volunteer`, or in a pair `volunteer=NAME` among other words; "" if there is none."""
+    if pair := re.search(rf"\b{OWNER_LABEL}\s*=([^,;]+)", text, re.IGNORECASE):
+        name, text = OWNER_LABEL, pair[1]
+    is_owners_column = resembles(normalise_name(name).removeprefix("labels_"), OWNER_LABEL)
+    if not is_owners_column or not affirms(name, text) or text.strip().lower() in {*TRUE_WORDS, "x"}:
+        return ""
+    return "".join(filter(str.isprintable, text)).strip()[:MAX_VALUE_CHARS]
 
 
 def repeated_trust_name(names: Iterable[object]) -> str | None:
@@ -205,7 +205,7 @@ def _fits(field: str, name: str, value: object, kinds: Container[str]) -> bool:
     if field == "provider":  # other lists have a name here
         return isinstance(value, Mapping)
     if field == "ownership":  # other lists have a team or a contract here
-        return may_mean_outsider(text) or folded(text) == Ownership.OWN or resembles(text, Ownership.PROVIDER)
+        return says_third_party(text) or folded(text) in {Ownership.OWN, Ownership.PROVIDER}
     if not text or name == field:
         return bool(text)
     if field == "url":
@@ -264,9 +264,10 @@ class Entry(NamedTuple):
 
 class Listing(NamedTuple):
     """The entries in order; `ignored` names what else the input contains, `unusable` the entries without an HTTP URL,
-    and `kind` is the default that the format implies."""
+    and `kind` is the default that the format implies. `shared` are the values beside the list, which concern all entries."""
 
     entries: Sequence[Entry]
     ignored: Iterable[str] = ()
     unusable: Iterable[str] = ()
     kind: str | None = None
+    shared: Sequence[tuple[str, str]] = ()

@@ -17,7 +17,7 @@ from nodegate.common.addresses import bracketed
 from nodegate.common.documents.lines import KeyPath, explain_json_error, field_spans, skip_separators, spans
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Intent
-from nodegate.common.settings.ownership import check_foreign_keys, suggests_third_party
+from nodegate.common.settings.ownership import suggests_third_party
 from nodegate.nodes.registry.records.lists.fields import (
     BACKUP_TIER,
     Entry,
@@ -113,6 +113,7 @@ def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) 
     """Extract the list from `data`. `lines` returns the items' line numbers for a key (None: a top-level list)."""
     name: str | None = None
     ignored: tuple[str, ...] = ()
+    shared: list[tuple[str, str]] = []
     if isinstance(data, dict):
         name = next((name for name in _LIST_KEYS if isinstance(data.get(name), list)), None)
         if name is None and "nodes" not in data and "url" in fields_of(data)[0]:
@@ -121,7 +122,7 @@ def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) 
             problem = "should be a list" if "nodes" in data else "is missing"
             raise BadDocument.at(file, problem, key="nodes")
         ignored = tuple(str(other) for other in data if other != name)
-        _check_wrapper(data, file)
+        shared = [(str(key), str(value)) for key, value in data.items() if isinstance(value, str | bool)]
         data = data[name]
     if not isinstance(data, list):
         raise BadDocument.at(file, 'write a list of nodes, or one object: {"nodes": [{"url": …, "kind": …}]}')
@@ -135,17 +136,7 @@ def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) 
                 key=f"nodes[{number}]",
             )
         entries.append(Entry(value, line))
-    return Listing(entries, ignored)
-
-
-def _check_wrapper(data: dict[Any, Any], file: str) -> None:
-    """Raise BadDocument for an ownership beside the list, where it applies to no node."""
-    for name, value in data.items():
-        if isinstance(value, str | bool):
-            try:
-                check_foreign_keys([(str(name), str(value))], "each node's `ownership`")
-            except ValueError as error:
-                raise BadDocument.at(file, str(error), key=str(name)) from error
+    return Listing(entries, ignored, shared=shared)
 
 
 class _Loader(_Fastest):

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Literal, get_args
+from typing import Any, Literal, NamedTuple, get_args
 from urllib.parse import unquote
 
 from pydantic import BaseModel, ConfigDict
@@ -14,7 +14,8 @@ from nodegate.common.documents import Document, KeyPath, parse, validate
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import OWNER_LABEL, Node
 from nodegate.common.redaction import shown_url
-from nodegate.common.settings.ownership import label_faults
+from nodegate.common.settings.labels import format_labels
+from nodegate.common.settings.ownership import label_faults, marks_third_party
 from nodegate.common.spelling import says_third_party
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.registry.records.lists.cells import parse_cells
@@ -24,7 +25,7 @@ from nodegate.nodes.registry.records.lists.fields import (
     fields_of,
     repeated_trust_name,
     split_by_url,
-    trust_faults,
+    trust_labels,
     url_of,
 )
 from nodegate.nodes.registry.records.lists.gateways import read_upstreams
@@ -113,12 +114,22 @@ READERS: Mapping[Form, Callable[[str, str], Listing]] = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeList:
     """The nodes of a list. `document` has their line numbers; `ignored` names input that no node field can hold,
-    and `unusable` the addresses that are not HTTP URLs."""
+    and `unusable` the addresses that are not HTTP URLs. `notes` name the entries that may be third parties', and are loaded as such."""
 
     nodes: tuple[NodeDocument, ...]
     document: Document
     ignored: tuple[str, ...] = ()
     unusable: tuple[str, ...] = ()
+    notes: tuple[Fault, ...] = ()
+
+
+class _Doubt(NamedTuple):
+    """The entry with this `number` gets the `labels`, because its `key` may mean a third party."""
+
+    number: int
+    key: str
+    message: str
+    labels: Mapping[str, str]
 
 
 class _StrictList(BaseModel):
@@ -153,11 +164,23 @@ def read_list(
     faults = _duplicates(nodes, found.document)
     for number, node in enumerate(nodes):
         faults += kind_faults(node, found.document, ("nodes", number))
-    for node, message in label_faults(nodes):
-        faults.append(found.document.fault(("nodes", nodes.index(node), "labels"), message))
     if faults:
         raise BadDocument(faults)
-    return found
+    numbers = {node.id: number for number, node in enumerate(nodes)}
+    doubts = (
+        _Doubt(numbers[node.id], "labels", message, labels) for node, message, labels in label_faults(nodes)
+    )
+    return _with_doubts(found, doubts)
+
+
+def _with_doubts(found: NodeList, doubts: Iterable[_Doubt]) -> NodeList:
+    nodes = list(found.nodes)
+    notes = list(found.notes)
+    for number, key, message, labels in doubts:
+        nodes[number] = nodes[number].with_trust_labels(labels)
+        text = f"{message}; it is loaded as untrusted, with the label {format_labels(labels)}"
+        notes.append(found.document.fault(("nodes", number, key), text))
+    return replace(found, nodes=tuple(nodes), notes=tuple(notes))
 
 
 def _read_toml(text: str, file: str, defaults: Mapping[str, str]) -> NodeList:
@@ -186,16 +209,24 @@ def _validated(listing: Listing, file: str, defaults: Mapping[str, str]) -> Node
     lines: dict[KeyPath, int] = {}
     ignored = dict.fromkeys(listing.ignored)
     unusable = list(listing.unusable)
+    doubts: list[_Doubt] = []
+    shared = [pair for pair in listing.shared if marks_third_party([pair])]
     for entry in listing.entries:
         nodes, others = split_by_url(entry.value)
         unusable += others
         for node in nodes:
             cells, errors = (node, {}) if isinstance(node, str) else parse_cells(node)
             value, more = fields_of(cells, adapters(), defaults.get("kind"))
+            unread: dict[str, object] = dict(shared)
             if not isinstance(cells, str):
-                errors |= trust_faults(cells, value, more)
+                unread |= {str(name): cell for name, cell in cells.items() if str(name) in more}
                 if (repeated := repeated_trust_name(cells)) is not None:
                     errors[repeated] = "appears twice"
+            key, labels = trust_labels(unread, value)
+            if labels:
+                doubts.append(
+                    _Doubt(len(entries), key, "may mean a third party: state the node's `ownership`", labels)
+                )
             faults += [
                 Fault(file=file, line=entry.line, key=f"nodes[{len(entries)}].{name}", message=message)
                 for name, message in errors.items()
@@ -209,12 +240,13 @@ def _validated(listing: Listing, file: str, defaults: Mapping[str, str]) -> Node
     if len(entries) > 1 and not any("kind" in entry for entry in entries):
         message = "no node in the list has a kind: set it for all, such as --kind iri"
         raise BadDocument([document.fault(("nodes", 0, "kind"), message)])
-    return NodeList(
+    found = NodeList(
         nodes=tuple(validate(_LenientList, document).nodes),
         document=document,
         ignored=tuple(ignored),
         unusable=tuple(unusable),
     )
+    return _with_doubts(found, doubts)
 
 
 def _duplicates(nodes: Sequence[Node], document: Document) -> list[Fault]:
