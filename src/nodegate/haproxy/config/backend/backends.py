@@ -157,18 +157,15 @@ class _LaneRules:
             streams=self.streams,
         )
         has_delay = any(line[:2] == ("tcp-response", "inspect-delay") for line in checks)
-        yield from screening.inspection_lines(self.gateway, self.name, self.lane, has_delay=has_delay)
-        is_hurried = bool(self.hedging.check)
         holds_back = self.refers and not self.streams and not self.traffic.grpc
-        if holds_back and not is_hurried:
-            yield deadline_line(self.gateway, self.name, is_hurried=False)
+        if holds_back:
+            yield deadline_line(self.gateway, self.name, is_hurried=bool(self.hedging.check))
+        yield from screening.inspection_lines(self.gateway, self.name, self.lane, has_delay=has_delay)
         yield from checks
         yield from screening.response_lines(self.gateway, self.name)
         yield from self.hedging.latency
         if self.is_monotonic and self.streams and not self.traffic.grpc:
             yield from monotonic.stream_lines()
-        if holds_back and is_hurried:
-            yield deadline_line(self.gateway, self.name, is_hurried=True)
         if self.refers:
             yield failover.finishing_line(self.referrals)
         if self.is_monotonic and self.traffic.grpc:
@@ -245,14 +242,8 @@ class _LaneRules:
         yield from _forwarding(self.gateway, self.pool, self.traffic)
         if self.options.trusted_proxies:
             reported = f"%[var({Var.REPORTED_PROTO})]"
-            yield words(
-                "http-request",
-                "set-header",
-                "X-Forwarded-Proto",
-                reported,
-                "if",
-                *if_found(Var.REPORTED_PROTO),
-            )
+            is_reported = if_found(Var.REPORTED_PROTO)
+            yield words("http-request", "set-header", "X-Forwarded-Proto", reported, "if", *is_reported)
         yield _protect_cookies()
 
     def _routing(self) -> Iterator[Words]:

@@ -75,7 +75,7 @@ def request_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
 
 
 def inspection_lines(gateway: GatewaySpec, pool: str, lane: str, *, has_delay: bool) -> Iterator[Words]:
-    """Have HAProxy retry after an invalid response. These must be the lane's first `tcp-response` rules. `has_delay`:
+    """Have HAProxy retry after an invalid response. These must precede the lane's other checks of a response. `has_delay`:
     its other rules set the time for which a response is awaited."""
     if pool not in gateway.screened:
         return
@@ -104,19 +104,14 @@ def inspection_lines(gateway: GatewaySpec, pool: str, lane: str, *, has_delay: b
 
 
 def response_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
-    """Refuse an invalid response that was not retried, and filter the headers of a valid one. These must be the lane's
-    first `http-response` rules."""
+    """Refuse an invalid response that was not retried, and filter the headers of a valid one. These must precede the
+    `http-response` rules that read or set headers."""
     if pool not in gateway.screened:
         return
     is_third_party = _if_third_party(gateway)
     yield words("http-response", "deny", "deny_status", 504, "if", *cond("status", 504), *is_third_party)
-    wait = (
-        "wait-for-body",
-        "time",
-        f"{math.ceil(gateway.pool(pool).server_timeout)}s",
-        "at-least",
-        SNIFFED_BYTES,
-    )
+    timeout = f"{math.ceil(gateway.pool(pool).server_timeout)}s"
+    wait = ("wait-for-body", "time", timeout, "at-least", SNIFFED_BYTES)
     for is_mislabelled in _if_mislabelled(gateway, pool):  # a slow response has not been inspected
         yield words("http-response", *wait, "if", *is_mislabelled)
     yield words("http-response", "lua.nodegate_screen", *_arguments(gateway, pool), "if", *is_third_party)
