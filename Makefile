@@ -12,7 +12,7 @@ SOURCES := scripts/build_guard.py $(wildcard $(GUARD)/*.zig $(GUARD)/*/*.zig $(G
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo setup setup-core test test-core test-changed test-extended test-consistency test-system test-all explore check docs bench dist fuzz image clean format
+.PHONY: help demo setup setup-core test test-core test-changed test-extended test-consistency test-system test-released test-all explore check docs bench dist fuzz image clean format
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -50,7 +50,9 @@ demo: .venv/.ready-run $(LIBRARY) ## five simulated nodes behind a gateway, and 
 # The hash seed decides the order of sets, and thereby some generated examples.
 SEED := 1
 WORKERS := 4
-PYTEST = PYTHONDONTWRITEBYTECODE= PYTHONHASHSEED=$(SEED) $(VENV)/pytest -n $(WORKERS) --dist worksteal --randomly-seed=$(SEED)
+TEST_ENV = PYTHONDONTWRITEBYTECODE= PYTHONHASHSEED=$(SEED)
+TEST_OPTIONS = -n $(WORKERS) --dist worksteal --randomly-seed=$(SEED)
+PYTEST = $(TEST_ENV) $(VENV)/pytest $(TEST_OPTIONS)
 # These tests have time limits, so they run one at a time.
 CONSISTENCY := --suite consistency -n 0
 
@@ -74,6 +76,9 @@ test-consistency: setup ## the consistency checker, and an upgrade under load; n
 
 test-system: .venv/.ready-system $(LIBRARY) ## whole systems: hosts, OpenStack, images, long outages, geth and CometBFT
 	@$(PYTEST) --suite system --strict-skips --durations=15 $(ARGS)
+
+test-released: setup ## the last release's own scenarios, or those of RELEASE=X.Y.Z, against today's code
+	@$(TEST_ENV) PYTHONPATH=tests $(VENV)/python -m released.scenarios $(RELEASE:%=--release=%) $(TEST_OPTIONS) $(ARGS)
 
 test-all: test test-extended test-consistency test-system ## all four suites
 

@@ -6,10 +6,10 @@ on:
   pull_request:
   workflow_call:
     inputs:
-      all:
-        description: Also run the suites that `.ci/run` leaves out
-        type: boolean
-        default: false
+      commands:
+        description: The commands to run on Debian, as a JSON list
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -53,10 +53,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: >-
-          ${{ fromJSON(inputs.all
-          && '[".ci/run", "make test-extended", "make test-consistency", "make test-system"]'
-          || '[".ci/run"]') }}
+        command: ${{ fromJSON(inputs.commands || '[".ci/run"]') }}
     # These tests need Debian's packages and root. They create network namespaces and overlay mounts, which need
     # privileges and a /tmp outside the container's own overlay.
     container:

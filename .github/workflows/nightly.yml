@@ -12,4 +12,4 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
     with:
-      all: true
+      commands: '[".ci/run", "make test-extended", "make test-consistency", "make test-system"]'

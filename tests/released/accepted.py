@@ -39,6 +39,19 @@ JSON_TYPES = {
         ),
     },
 }
+SCENARIOS: dict[str, dict[tuple[str, str], str]] = {
+    "0.6.0": {
+        ("test_frozen_relay::test_a_frozen_relay_is_replaced_and_alerted", "[200, 502] == [502, 502]"): (
+            "Wrong result: a filter's call failed with 502 when its relay was replaced. The next relay serves it."
+        ),
+        ("test_rebased::test_graphql_and_grpc_have_pools", "non-nullable field Query.checkpoints"): (
+            "Wrong result: `availableRange`, the window of consistent reads, counted as an indexer's history. "
+            "The scenario's stand-in has only that, and lacks the schema's field `checkpoints`."
+        ),
+    },
+    "0.7.0": {},
+}
+"""A release's scenarios that fail today. Each key is the beginning of `MODULE::NAME`, and a part of the failure's message."""
 
 
 def unexplained(differences: Sequence[str], patterns: Collection[str]) -> list[str]:

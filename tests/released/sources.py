@@ -20,9 +20,9 @@ def last_release() -> Path:
 
 
 def sources_of(release: Path) -> Path:
-    """The folder for PYTHONPATH, with the release's guard. Skips the test without that commit."""
+    """The folder for PYTHONPATH, with the release's guard. Its parent has the release's other files. Skips the test without that commit."""
     commit = (release / "commit").read_text().strip()
-    checkout = CACHE / f"release-{commit}"
+    checkout = CACHE / f"checkout-{commit}"
     with locked(CACHE / "release.lock"):
         if not checkout.exists():
             draft = checkout.with_suffix(".new")
@@ -36,8 +36,8 @@ def sources_of(release: Path) -> Path:
 
 
 def _export(commit: str, folder: Path) -> None:
-    archive = folder / "src.tar"
-    command = ["git", "archive", "--output", archive, commit, "src"]
+    archive = folder / "files.tar"
+    command = ["git", "archive", "--output", archive, commit]
     if subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode != 0:
         pytest.skip(f"this checkout lacks the commit {commit}: run `git fetch --unshallow`")
     unpack(archive, folder)

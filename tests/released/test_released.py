@@ -11,8 +11,8 @@ to decide, not for this test.
 the `.json` files beside them say what it knew when it was started again on them, and `keys.json` what lay in Consul. A
 change to a stored format comes with a migration, and these tests show that it works.
 
-Later releases also have the files of `test_community.py`, `test_customers.py`, `test_transient.py`, `test_verdicts.py` and
-`test_json_types.py`, and their `commit`, from which `test_upgrade.py` takes the last release's code.
+Later releases also have the files of `test_community.py`, `test_customers.py`, `test_transient.py`, `test_verdicts.py`,
+`test_node_lists.py` and `test_json_types.py`, and their `commit`, from which `test_upgrade.py` and `scenarios.py` take their code.
 
 At a release, run this in the commit that is released, and commit
 what it writes:

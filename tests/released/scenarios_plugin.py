@@ -1,0 +1,29 @@
+"""The `conftest.py` that `scenarios.py` adds to a release. It imports that release's modules, not this checkout's."""
+
+from __future__ import annotations
+
+import os
+from importlib.metadata import version
+from typing import NoReturn
+
+import pytest
+
+import nodegate
+from nodegate.haproxy.runtime.driver import HaproxyDriver
+from support.daemon import preloaded
+
+REASON = "it configures HAProxy with the release's own code"
+
+
+def _skip(*_arguments: object, **_options: object) -> NoReturn:
+    pytest.skip(REASON)
+
+
+def pytest_configure() -> None:
+    from support.plugins import skips  # pytest must be the first to import a plug-in
+
+    nodegate.__version__ = version("nodegate")  # scenarios look for it in the output of commands
+    HaproxyDriver.__init__ = _skip
+    skips.EXPECTED += (REASON,)
+    # The release's own fork server names internal modules, which may have moved.
+    preloaded.__file__ = os.environ["FORK_SERVER"]
