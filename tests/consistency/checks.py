@@ -7,14 +7,13 @@ assume the lowest version that fits, so they report nothing that one correct nod
 
 from __future__ import annotations
 
-import copy
 import heapq
 import math
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from consistency.history import Ejection, Guarantee, Harm, HealthEvent, Operation, Read, Violation
+from consistency.history import Ejection, Exemption, Guarantee, Harm, HealthEvent, Operation, Read, Violation
 from consistency.truth import FOREVER, Condition, NodeFault, Truth
 
 
@@ -92,18 +91,15 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
             heapq.heappush(in_flight, (operation.completed, index, _version(operation, own.version, truth)))
 
 
-def count_exempt(history: Sequence[Operation], truth: Truth, limits: Limits) -> int:
-    """How many further violations `check_reads` would find if failed nodes were no excuse."""
-    strict = copy.copy(truth)
-    strict.faults = []
-    strict.delayed_ejections = []
-    results = [each for each in history if each.error is None]
-    return len(list(check_reads(results, strict, limits))) - len(list(check_reads(results, truth, limits)))
+def count_exempt(check: Callable[[Truth], Iterable[Violation]], truth: Truth) -> Counter[Exemption]:
+    """For each exemption, how many further findings `check` would have without it."""
+    found = len(list(check(truth)))
+    return +Counter({each: len(list(check(truth.without(each)))) - found for each in Exemption})
 
 
 def _is_lost_state(operation: Operation, truth: Truth) -> bool:
     """True for state of a new block whose node died just then. The response names no block, and nobody can ask for it."""
-    if not operation.is_state or operation.block is None:
+    if Exemption.LOST_STATE not in truth.exemptions or not operation.is_state or operation.block is None:
         return False
     before = truth.node_versions(operation.invoked - UNOBSERVED_SECONDS)
     after = truth.node_versions(operation.completed)
@@ -117,6 +113,49 @@ def _is_lost_state(operation: Operation, truth: Truth) -> bool:
         and before[fault.node] != after[fault.node]
         for fault in truth.outages
     )
+
+
+def _is_lost_history(operation: Operation, truth: Truth) -> bool:
+    """True if all nodes that have not pruned the missing data were out of service."""
+    if Exemption.LOST_HISTORY not in truth.exemptions or operation.holders is None:
+        return False
+    return operation.holders <= _absent_nodes(operation, truth)
+
+
+def _is_unnoticed_reorg(operation: Operation, seen: _Seen, truth: Truth) -> bool:
+    """True if the response fits a branch that has only just lost, and nothing has shown the gateway that it has.
+
+    That is so if the new branch was `seen` only through state, which names no block. For another client's lookup, it is
+    also so if the old branch is higher."""
+    if seen.by is None:
+        return False
+    observed = max(truth.node_versions(operation.invoked - UNOBSERVED_SECONDS).values(), default=FOREVER)
+    for version in truth.node_versions(operation.invoked).values():
+        head = truth.heads[version]
+        has_lost = version < seen.version and not truth.is_canonical(head.id, seen.version, seen.version)
+        was_best = observed <= version or truth.is_canonical(head.id, observed, observed)
+        is_higher = head.height > truth.heads[seen.version].height
+        looks_newest = seen.by.is_state or (is_higher and seen.by.client != operation.client)
+        if has_lost and was_best and looks_newest and _fits_version(operation, version, truth):
+            return True
+    return False
+
+
+def _fits_version(operation: Operation, version: int, truth: Truth) -> bool:
+    """True if a correct node at this version gives the response."""
+    if operation.missing is not None:
+        return not truth.is_canonical(operation.missing, version, version)
+    return _version(operation, version, truth) == version
+
+
+def _older_result(
+    guarantee: Guarantee, rule: str, truth: Truth, seen: _Seen, operation: Operation
+) -> Violation:
+    """The finding for a response that is older than what was `seen`."""
+    violation = _violation(guarantee, rule, truth, seen.by, operation)
+    if _is_unnoticed_reorg(operation, seen, truth):
+        return replace(violation, guarantee=Harm.UNNOTICED_REORG)
+    return violation
 
 
 def _is_lost_with_gateway(violation: Violation, truth: Truth) -> bool:
@@ -143,8 +182,7 @@ def _check_operation(
         violation = _violation(Guarantee.READ_YOUR_WRITES, "own write is missing", truth, operation)
         _, accepted = truth.writes.get(operation.missing_write, ("", None))
         return replace(violation, known_since=accepted)
-    is_pruned = operation.holders is not None and operation.holders <= _absent_nodes(operation, truth)
-    if operation.missing is not None and not is_pruned:
+    if operation.missing is not None and not _is_lost_history(operation, truth):
         return _check_missing(operation, own, anyone, truth, limits)
     return _check_block(operation, own, truth, limits) or _check_expiry(operation, own, truth, limits)
 
@@ -166,7 +204,7 @@ def _check_block(operation: Operation, own: _Seen, truth: Truth, limits: Limits)
     if _version(operation, 0, truth) > newest:
         return _violation(Guarantee.VALID, "no node was at this block", truth, operation)
     if _version(operation, own.version, truth) > newest:
-        return _violation(Guarantee.MONOTONIC, _regression(operation, own, truth), truth, own.by, operation)
+        return _older_result(Guarantee.MONOTONIC, _regression(operation, own, truth), truth, own, operation)
     if _version(operation, truth.oldest_version(operation.invoked - limits.max_age), truth) > newest:
         return _violation(Guarantee.VALID, "all nodes had long moved on", truth, operation)
     return None
@@ -214,11 +252,11 @@ def _check_missing(
     ):
         return _violation(Guarantee.VALID, "null for what all nodes have", truth, operation)
     if truth.is_canonical(operation.missing, own.version, newest):
-        return _violation(Guarantee.MONOTONIC, "null for a seen block", truth, own.by, operation)
+        return _older_result(Guarantee.MONOTONIC, "null for a seen block", truth, own, operation)
     if truth.is_canonical(operation.missing, anyone.version, newest) and _is_held(
         operation, anyone, truth, limits
     ):
-        return _violation(Guarantee.SHARED, "null for what another client saw", truth, anyone.by, operation)
+        return _older_result(Guarantee.SHARED, "null for what another client saw", truth, anyone, operation)
     return None
 
 
@@ -236,14 +274,14 @@ def _is_held(operation: Operation, seen: _Seen, truth: Truth, limits: Limits) ->
         if truth.is_canonical(operation.missing, version, version)
     }
     # Heads are recorded a little late, so a failed node may be the holder although none is known.
-    return not failed or not holders <= returning
+    return Exemption.LOST_BLOCK not in truth.exemptions or not failed or not holders <= returning
 
 
 def _may_be_lost(operation: Operation, truth: Truth) -> bool:
     """True if the node that accepted the write has been unavailable since, or was taken out of service before the others
     had the write. No other node may have it yet."""
     assert operation.missing_write is not None
-    if operation.missing_write not in truth.writes:
+    if Exemption.LOST_WRITE not in truth.exemptions or operation.missing_write not in truth.writes:
         return False
     node, accepted = truth.writes[operation.missing_write]
     spread = truth.spread.get(operation.missing_write, math.inf)

@@ -24,6 +24,18 @@ class Harm(StrEnum):
     AVOIDABLE_ERROR = "Avoidable errors"
     LOST_WITH_RELAY = "Calls in flight on a WebSocket of a killed relay"
     LOST_WITH_GATEWAY = "Older results after the death of the client's home gateway"
+    UNNOTICED_REORG = "Older results before the gateway could notice a reorg"
+
+
+class Exemption(StrEnum):
+    """Why the checker accepts what one correct node would not do."""
+
+    LOST_STATE = "Exempt: reads after state whose node died before its head was seen"
+    LOST_BLOCK = "Exempt: lookups in a block that only a failed node had"
+    LOST_WRITE = "Exempt: missing writes that only a failed node had"
+    LOST_HISTORY = "Exempt: missing old data that only a failed node keeps"
+    LATE_EJECTION = "Exempt: findings after the ejection of a node that had just returned"
+    PAUSE = "Exempt: findings after the simulated nodes' process was paused"
 
 
 class Read(Enum):

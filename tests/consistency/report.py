@@ -6,11 +6,10 @@ import textwrap
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
-from consistency.history import Guarantee, Harm, Violation
+from consistency.history import Exemption, Guarantee, Harm, Violation
 from consistency.runner import Result
 
 ERRORS = "All errors"
-EXEMPT = "Responses exempt after a node's failure"
 OPERATIONS = "Operations"
 
 
@@ -32,7 +31,7 @@ def count_findings(results: Sequence[Result]) -> dict[str, int]:
     return {
         **{row: counts[row] for row in (*Guarantee, *Harm)},
         ERRORS: sum(result.errors.total() for result in results),
-        EXEMPT: sum(result.exempt for result in results),
+        **{row: sum(result.exempt[row] for result in results) for row in Exemption},
         OPERATIONS: sum(result.operations for result in results),
     }
 

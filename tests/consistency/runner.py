@@ -24,7 +24,7 @@ from consistency.checks import (
     count_exempt,
     turn_seconds,
 )
-from consistency.history import Ejection, Harm, Violation
+from consistency.history import Ejection, Exemption, Harm, Violation
 from consistency.schedule import Episode, Fault, choose, draw
 from consistency.targets import Target
 from consistency.truth import Condition, NodeFault
@@ -65,7 +65,7 @@ class Result:
     violations: Sequence[Violation]
     harms: Sequence[Violation] = ()
     """Wrong responses and avoidable errors. They do not fail a seed."""
-    exempt: int = 0
+    exempt: Counter[Exemption] = field(default_factory=Counter)
     """Responses that one node would not give, but that the guarantees allow after a node's failure."""
 
     @property
@@ -109,12 +109,15 @@ async def run_seed(seed: int, options: Options) -> Result:
 
     history = workload.history()
     found: list[Violation] = []
+    exempt = Counter[Exemption]()
     if ejections is not None:
         limits = replace(options.limits, ejection=options.limits.ejection + turn_seconds(len(pool.nodes)))
         found += check_ejections(ejections, run.truth, limits, end=end)
+        exempt += count_exempt(partial(check_ejections, ejections, limits=limits, end=end), run.truth)
         _record_ejected_suspects(run, ejections)
         _record_late_ejections(run, ejections)
     found += check_reads(history, run.truth, options.limits)
+    exempt += count_exempt(partial(check_reads, history, limits=options.limits), run.truth)
     found += workload.check(options.limits)
     found = [replace(each, seed=seed) for each in found]
     return Result(
@@ -126,7 +129,7 @@ async def run_seed(seed: int, options: Options) -> Result:
         ejections=ejections or (),
         violations=[each for each in found if not isinstance(each.guarantee, Harm)],
         harms=[each for each in found if isinstance(each.guarantee, Harm)],
-        exempt=count_exempt(history, run.truth, options.limits),
+        exempt=exempt,
     )
 
 
@@ -160,7 +163,10 @@ def _record_late_ejections(run: Run, ejections: Sequence[Ejection]) -> None:
     The node is then out of service like one that has just died."""
     for ejection, outage in product(ejections, run.truth.outages):
         if ejection.node == outage.node and outage.end < ejection.at <= outage.end + 2 * UNOBSERVED_SECONDS:
-            run.truth.faults.append(replace(outage, start=ejection.at, end=ejection.at + UNOBSERVED_SECONDS))
+            end = ejection.at + UNOBSERVED_SECONDS
+            run.truth.faults.append(
+                replace(outage, start=ejection.at, end=end, exemption=Exemption.LATE_EJECTION)
+            )
 
 
 async def _run_on_fork(
@@ -177,7 +183,9 @@ async def record_freezes(run: Run, pool: Pool) -> None:
         await asyncio.sleep(0.1)
         if run.now() - start > FREEZE_SECONDS:
             for node in pool.nodes:
-                run.truth.faults.append(NodeFault(node, "frozen", Condition.UNAVAILABLE, start, run.now()))
+                run.truth.faults.append(
+                    NodeFault(node, "frozen", Condition.UNAVAILABLE, start, run.now(), Exemption.PAUSE)
+                )
 
 
 def _select(

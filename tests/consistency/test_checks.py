@@ -15,7 +15,17 @@ from consistency.checks import (
     count_exempt,
     delayed_ejections,
 )
-from consistency.history import Defect, Ejection, Guarantee, Harm, HealthEvent, Operation, Read, Violation
+from consistency.history import (
+    Defect,
+    Ejection,
+    Exemption,
+    Guarantee,
+    Harm,
+    HealthEvent,
+    Operation,
+    Read,
+    Violation,
+)
 from consistency.truth import Condition, GatewayDeath, NodeFault, Truth
 
 LIMITS = Limits()
@@ -49,6 +59,10 @@ def broken(truth: Truth, *history: Operation) -> list[Guarantee]:
     return guarantees(check_reads(history, truth, LIMITS))
 
 
+def exempt(truth: Truth, *history: Operation) -> list[Exemption]:
+    return list(count_exempt(lambda each: check_reads(history, each, LIMITS), truth).elements())
+
+
 def test_a_block_that_no_node_had_yet_is_not_valid(truth: Truth) -> None:
     assert broken(truth, head(2.5, "3")) == [Guarantee.VALID]
     assert broken(truth, head(2.5, "unknown")) == [Guarantee.VALID]
@@ -67,6 +81,7 @@ def test_old_data_may_be_missing_only_while_no_node_that_keeps_it_is_in_service(
     assert broken(truth, old) == [Guarantee.VALID]
     truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 29, 31))
     assert broken(truth, old) == []
+    assert exempt(truth, old) == [Exemption.LOST_HISTORY]
     assert broken(truth, call(30, missing="1")) == [Guarantee.VALID]
 
 
@@ -142,7 +157,7 @@ def test_state_of_a_new_block_does_not_bind_if_its_node_dies_just_then(truth: Tr
     assert broken(truth, *new_state) == [Guarantee.MONOTONIC]
     truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 3.5))
     assert broken(truth, *new_state) == []
-    assert count_exempt(new_state, truth, LIMITS) == 1
+    assert exempt(truth, *new_state) == [Exemption.LOST_STATE]
     assert broken(truth, *new_block) == [Guarantee.MONOTONIC]
 
 
@@ -155,6 +170,22 @@ def test_cached_state_of_a_new_block_does_not_bind_if_its_node_has_just_died(tru
 def test_state_of_an_older_block_binds_even_if_its_node_dies(truth: Truth) -> None:
     truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 6.5))
     assert broken(truth, head(6.2, "3", is_state=True), head(7, "2")) == [Guarantee.MONOTONIC]
+
+
+def test_an_older_result_counts_as_a_race_only_until_the_gateway_could_notice_the_reorg(truth: Truth) -> None:
+    balance = head(10.1, "3'", is_state=True)
+    assert broken(truth, balance, head(10.3, "3")) == [Guarantee.MONOTONIC], "no node is on the old branch"
+    truth.move_node("slow", 2, 4)
+    assert broken(truth, balance, head(10.3, "3")) == [Harm.UNNOTICED_REORG]
+    assert broken(truth, balance, head(11.1, "3")) == [Guarantee.MONOTONIC], "it had time to notice"
+    assert broken(truth, balance, head(10.3, "2")) == [Guarantee.MONOTONIC], "that is no branch's head"
+    assert broken(truth, head(10.1, "3'"), head(10.3, "3")) == [Guarantee.MONOTONIC], "it saw the new block"
+
+
+def test_what_a_pause_of_the_checker_excuses_is_counted(truth: Truth) -> None:
+    truth.faults.append(NodeFault("fast", "frozen", Condition.UNAVAILABLE, 4.2, 6, Exemption.PAUSE))
+    assert exempt(truth, head(4, "3"), call(5, error="503")) == [Exemption.PAUSE]
+    assert Exemption.LOST_BLOCK in exempt(truth, head(4, "3"), call(5, "bob", missing="3"))
 
 
 def test_a_height_alone_does_not_show_a_reorg(truth: Truth) -> None:
@@ -211,7 +242,7 @@ def test_a_write_is_counted_apart_only_if_its_node_left_service_before_the_other
     truth.delayed_ejections.append((node, ejected))
     lookup = call(5, missing_write="transfer")
     assert broken(truth, lookup) == ([] if is_exempt else [Guarantee.READ_YOUR_WRITES])
-    assert count_exempt([lookup], truth, LIMITS) == is_exempt
+    assert exempt(truth, lookup) == [Exemption.LOST_WRITE] * is_exempt
     assert broken(truth, head(4, "3"), head(5, "2")) == [Guarantee.MONOTONIC]
 
 

@@ -1,4 +1,4 @@
-"""A real gateway under the fault schedules of fixed seeds. It takes three minutes, and should have two cores to itself."""
+"""Real gateways under the fault schedules of fixed seeds. That takes about 12 minutes, and needs two idle cores."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from collections.abc import Sequence
 
 import pytest
 
+from consistency.bounds import ONE_GATEWAY, THREE_GATEWAYS, Bounds, exceeded, format_bounds
 from consistency.checks import Limits
+from consistency.cluster import Cluster
 from consistency.evm.workload import EvmWorkload
-from consistency.history import Guarantee, Harm
 from consistency.lab.beacon import BeaconWorkload
 from consistency.lab.bitcoin import BitcoinWorkload
 from consistency.lab.cometbft import CometbftWorkload
@@ -17,11 +18,6 @@ from consistency.lab.hornet import HornetWorkload
 from consistency.lab.iri import IriWorkload
 from consistency.lab.rebased import RebasedWorkload
 from consistency.report import (
-    ERRORS,
-    EXEMPT,
-    OPERATIONS,
-    count_findings,
-    format_counterexamples,
     format_seed,
     format_summary,
 )
@@ -31,31 +27,13 @@ from consistency.workload import Workload
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200)]
 
-MAX_PER_10_000: dict[str, float | None] = {
-    Guarantee.VALID: 0,
-    # The checker also counts the races under "Limitations" in docs/concepts/consistency.md, which rare timing can hit.
-    Guarantee.MONOTONIC: 1,
-    Guarantee.SHARED: 1,
-    Guarantee.READ_YOUR_WRITES: 0,
-    # Likewise a failed check before the first late node is known (consistency.md). It affects several calls at once.
-    Guarantee.COMPLETE: 2,
-    Guarantee.CONTAINED: 0,
-    Guarantee.EJECTION: 0,
-    Harm.WRONG_TO_OWN: None,
-    Harm.WRONG_TO_OTHERS: None,
-    Harm.AVOIDABLE_ERROR: None,
-    Harm.LOST_WITH_RELAY: None,
-    Harm.LOST_WITH_GATEWAY: 0,
-    ERRORS: 400,
-    EXEMPT: None,
-}
-"""The bound of each row, per 10,000 operations of all seeds. A row with None is only printed."""
-
 MAX_ERROR_SHARE_OF_A_SEED = 0.2
 """So that the total cannot hide one kind of node, or one schedule, that fails."""
 
 EVM_SEEDS = (1, 2, 5, 7, 6, 9, 18, 24)
 """The last four have wrong data: a gap in old logs, wrong state, a lost log index, and a fork."""
+
+CLUSTER_SEEDS = range(1, 11)
 
 SEEDS_BY_WORKLOAD = {
     RebasedWorkload: 108,
@@ -94,7 +72,7 @@ def results() -> Sequence[Result]:
 def test_every_count_is_within_its_bound(
     results: Sequence[Result], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    check_bounds(results, capsys)
+    check_bounds(results, ONE_GATEWAY, capsys)
 
 
 def test_no_seed_passes_by_refusing_calls(results: Sequence[Result]) -> None:
@@ -104,28 +82,21 @@ def test_no_seed_passes_by_refusing_calls(results: Sequence[Result]) -> None:
 def test_a_short_run_is_within_the_bounds(capsys: pytest.CaptureFixture[str]) -> None:
     """CI runs only this one."""
     results = run_schedules((1, 9), (RebasedWorkload, HornetWorkload))
-    check_bounds(results, capsys)
+    check_bounds(results, ONE_GATEWAY, capsys)
     check_error_shares(results)
 
 
-def check_bounds(results: Sequence[Result], capsys: pytest.CaptureFixture[str]) -> None:
-    counts = count_findings(results)
-    operations = counts.pop(OPERATIONS)
-    lines = ["", *map(format_seed, results), f"{OPERATIONS:<50}{operations:>8,}"]
-    exceeded = []
-    for row, count in counts.items():
-        rate = MAX_PER_10_000[row]
-        bound = "not asserted"
-        if rate is not None:
-            allowed = math.floor(rate * operations / 10_000)
-            bound = f"at most {allowed:,}"
-            if count > allowed:
-                exceeded.append(row)
-        lines.append(f"{row:<50}{count:>8,}  {bound}")
-    lines += [format_counterexamples(result) for result in results if result.violations]
+def test_three_gateways_are_within_the_bounds(capsys: pytest.CaptureFixture[str]) -> None:
+    options = Options(workload=EvmWorkload, target=Cluster, operations=4000, limits=LIMITS)
+    results = list(run_seeds([(seed, options) for seed in CLUSTER_SEEDS], jobs=1))
+    check_bounds(results, THREE_GATEWAYS, capsys)
+    check_error_shares(results)
+
+
+def check_bounds(results: Sequence[Result], bounds: Bounds, capsys: pytest.CaptureFixture[str]) -> None:
     with capsys.disabled():
-        print("\n".join(lines))
-    assert not exceeded, format_summary(results, examples=2)
+        print("", *map(format_seed, results), format_bounds(results, bounds), sep="\n")
+    assert exceeded(results, bounds) == [], format_summary(results, examples=2)
 
 
 def check_error_shares(results: Sequence[Result]) -> None:

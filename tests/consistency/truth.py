@@ -6,11 +6,14 @@ moves through the versions in order. It may lag and skip some, but it never retu
 
 from __future__ import annotations
 
+import copy
 import math
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from dataclasses import dataclass
 from enum import Enum, auto
+
+from consistency.history import Exemption
 
 FOREVER = 1 << 62
 """The end of a range of versions that is still open."""
@@ -43,6 +46,8 @@ class NodeFault:
     condition: Condition
     start: float
     end: float = math.inf
+    exemption: Exemption | None = None
+    """Set if no schedule has injected it, but the checker treats it as an outage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,8 @@ class Truth:
         """Blocks up to this height were final on all nodes when the run began."""
         self.wrong_nodes: set[str] = set()
         """Those that have sent wrong data."""
+        self.exemptions = frozenset(Exemption)
+        """Those that the checks grant."""
         self._visits: dict[str, list[tuple[float, str]]] = defaultdict(list)
         self._canonical: dict[str, list[range]] = defaultdict(list)
         self._head_versions: dict[str | int, list[int]] = defaultdict(list)
@@ -81,6 +88,13 @@ class Truth:
         self._node_versions: dict[str, list[int]] = defaultdict(list)
         self._oldest_versions: list[tuple[float, int]] | None = None
         self._wrong_responses: dict[str, list[float]] = defaultdict(list)
+
+    def without(self, exemption: Exemption) -> Truth:
+        """A copy for which the checks do not grant this exemption."""
+        strict = copy.copy(self)
+        strict.exemptions = self.exemptions - {exemption}
+        strict.faults = [each for each in self.faults if each.exemption is not exemption]
+        return strict
 
     def add_block(self, id: str, height: int, parent: str | None) -> None:
         """The oldest block has no parent."""

@@ -44,7 +44,11 @@ class VolunteerGateway(Nodegate):
             ring = await self.sample()
             return ring is not None and all(ring.weights.get(each.name, 0) > 1 for each in members)
 
-        await until(all_serve, what="all nodes serve", within=START_TIMEOUT, every=0.25)
+        try:
+            await until(all_serve, what="all nodes serve", within=START_TIMEOUT, every=0.25)
+        except AssertionError as error:
+            error.add_note(str({row["id"]: row["reasons"] for row in await self.nodes() if row["reasons"]}))
+            raise
         self._ready_path = "/readyz"
         await until(self._is_ready, what="the gateway is ready", within=START_TIMEOUT, every=0.25)
         return self.balancing.rings[-1]

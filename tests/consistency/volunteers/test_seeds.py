@@ -1,4 +1,4 @@
-"""A real gateway with a lying volunteer, for fixed seeds. Only what holds on a machine of any speed is asserted."""
+"""A real gateway with a lying volunteer, for fixed seeds. Each seed has the bounds of the checker's command."""
 
 from __future__ import annotations
 
@@ -10,16 +10,12 @@ from consistency.volunteers.runner import Options, run_plans
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(600)]
 
-SEEDS = (("evm", 2), ("evm", 4), ("rebased", 3), ("hornet", 1), ("iri", 4), ("iri", 5))
-
-TIMED_RULES = {"stream is silent", "available node taken out"}
+SEEDS = (("evm", 2), ("evm", 4), ("rebased", 3), ("rebased", 7), ("hornet", 1), ("iri", 4), ("iri", 5))
 
 
 def test_a_liar_deceives_only_its_own_clients_and_gets_no_honest_node_ejected() -> None:
     plans = [draw_plan(kind, seed) for kind, seed in SEEDS]
-    verdicts = [each.result() for each in run_plans(plans, Options(operations=800, duration=12.0), jobs=3)]
+    verdicts = [each.result() for each in run_plans(plans, Options(operations=800, duration=12.0), jobs=2)]
     for verdict in verdicts:
-        rules = {each.rule for each in (*verdict.wrong, *verdict.ejected)}
-        assert rules <= TIMED_RULES, format_verdict(verdict, examples=3)
-        assert len(verdict.errors) < verdict.honest_calls / 2, format_verdict(verdict)
+        assert list(verdict.failures()) == [], format_verdict(verdict, examples=3)
     assert any(verdict.deceived for verdict in verdicts)

@@ -1,0 +1,46 @@
+"""What the consistency suite permits in one run of its fixed seeds. Pure.
+
+A row without a bound must be zero, so no violation is permitted. The bounds are near the counts on an idle machine. They
+leave room for timing, because one event often affects several calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from consistency.history import Exemption, Harm
+from consistency.report import ERRORS, OPERATIONS, count_findings
+from consistency.runner import Result
+
+Bounds = Mapping[str, int]
+
+ONE_GATEWAY: Bounds = {
+    Harm.WRONG_TO_OWN: 400,
+    Harm.WRONG_TO_OTHERS: 30,
+    Harm.AVOIDABLE_ERROR: 12,
+    Harm.LOST_WITH_RELAY: 30,
+    Harm.UNNOTICED_REORG: 3,
+    ERRORS: 150,
+    **dict.fromkeys(Exemption, 8),
+}
+"""For about 43,000 calls."""
+
+THREE_GATEWAYS: Bounds = {
+    **ONE_GATEWAY,
+    Harm.AVOIDABLE_ERROR: 40,
+    Harm.LOST_WITH_GATEWAY: 60,
+}
+"""For as many. A killed gateway takes its requests in flight and its filters with it."""
+
+
+def exceeded(results: Sequence[Result], bounds: Bounds) -> list[str]:
+    """The rows of the checker's table that are above their bounds."""
+    counts = count_findings(results)
+    return [row for row, count in counts.items() if row != OPERATIONS and count > bounds.get(row, 0)]
+
+
+def format_bounds(results: Sequence[Result], bounds: Bounds) -> str:
+    counts = count_findings(results)
+    lines = [f"{counts.pop(OPERATIONS):>8,}  {OPERATIONS}"]
+    lines += (f"{count:>8,}  {row} (at most {bounds.get(row, 0)})" for row, count in counts.items())
+    return "\n".join(lines)
