@@ -1311,7 +1311,7 @@ async def test_pending_nonces_stay_in_batches_and_each_is_the_greater_one(size: 
     async with two_nodes() as pool:
 
         async def read_nonces() -> list[str]:
-            responses = (await pool.rig.ask(encoded(calls))).json
+            responses = (await pool.rig.ask(encoded(calls), Authorization="Bearer for-nodes")).json
             assert [each["id"] for each in responses] == list(range(size))
             return [each["result"] for each in responses]
 
@@ -1326,3 +1326,5 @@ async def test_pending_nonces_stay_in_batches_and_each_is_the_greater_one(size: 
         await pool.probe()
         assert await pool.read("eth_getBlockByNumber", "0x7", False) is not None
         assert await read_nonces() == ["0x8", "0x9"] * (size // 2)
+        repeats = [each for each in pool.other_node.requests if b"pending" in each.body]
+        assert {each.headers.get("authorization") for each in repeats} == {"Bearer for-nodes"}

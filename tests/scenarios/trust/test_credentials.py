@@ -111,15 +111,14 @@ async def test_a_request_with_credentials_goes_to_own_nodes_in_every_form() -> N
                 assert "result" in await socket.receive_json()
         assert pool.seen == ({True}, set())
 
-        secret = (
-            await pool.gateway.api(
-                "POST", "/api/v1/keys", {"name": "dapp", "origins": ["https://dapp.example"]}
-            )
-        )["secret"]
-        await pool.gateway.api("PATCH", "/api/v1/nodes/own-1?wait=60", {"weight": 1})
-        await pool.gateway.api("PATCH", "/api/v1/nodes/own-2?wait=60", {"weight": 1})
-        await pool.served({"Authorization": f"Bearer {secret}", "Origin": "https://dapp.example"})
-        assert pool.volunteer.seen, "the gateway's own API key is no credential for nodes"
+
+async def test_the_gateways_own_api_key_is_no_credential_for_nodes() -> None:
+    origin = "https://dapp.example"  # the clients of such a key are spread by their addresses
+    async with mixed_pool() as pool:
+        issued = await pool.gateway.api("POST", "/api/v1/keys", {"name": "dapp", "origins": [origin]})
+        headers = {"Authorization": f"Bearer {issued['secret']}", "Origin": origin}
+        assert await pool.served(headers) == len(CLIENTS)
+        assert pool.volunteer.seen
 
 
 @pytest.mark.parametrize(
