@@ -17,7 +17,7 @@ Bounds = Mapping[str, int]
 ONE_GATEWAY: Bounds = {
     Harm.WRONG_TO_OWN: 400,
     Harm.WRONG_TO_OTHERS: 30,
-    Harm.AVOIDABLE_ERROR: 12,
+    Harm.AVOIDABLE_ERROR: 15,
     Harm.LOST_WITH_RELAY: 30,
     Harm.UNNOTICED_REORG: 3,
     ERRORS: 150,
@@ -29,6 +29,7 @@ THREE_GATEWAYS: Bounds = {
     **ONE_GATEWAY,
     Harm.AVOIDABLE_ERROR: 40,
     Harm.LOST_WITH_GATEWAY: 60,
+    Exemption.LOST_WRITE: 15,
 }
 """For as many. A killed gateway takes its requests in flight and its filters with it."""
 

@@ -49,7 +49,11 @@ SCENARIOS: dict[str, dict[tuple[str, str], str]] = {
             "The scenario's stand-in has only that, and lacks the schema's field `checkpoints`."
         ),
     },
-    "0.7.0": {},
+    "0.7.0": {
+        ("test_joining::test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again", "/rotate: 200"): (
+            "Wrong result: the API refused to rotate a joined pool's key, which 0.6.0 did."
+        ),
+    },
 }
 """A release's scenarios that fail today. Each key is the beginning of `MODULE::NAME`, and a part of the failure's message."""
 
