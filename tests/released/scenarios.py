@@ -34,7 +34,10 @@ def run_scenarios(release: Path, folder: Path, arguments: Sequence[str]) -> dict
     shutil.copy(Path(__file__).with_name("scenarios_plugin.py"), folder / "conftest.py")
     packages = "tests/js/node_modules"  # a copy, because the scenarios' web server follows no links
     shutil.copytree(ROOT / packages, folder / packages, symlinks=True)
-    files = sorted(folder.glob("tests/scenarios/*/test_*.py"))
+    # The scenarios of packaging build and install the release itself.
+    files = sorted(
+        file for file in folder.glob("tests/scenarios/*/test_*.py") if file.parent.name != "packaging"
+    )
     report = folder / "report.xml"
     command = [
         *(sys.executable, "-m", "pytest", "-m", "not system", "--haproxy=wheel", f"--junit-xml={report}"),
