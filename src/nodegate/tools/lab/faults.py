@@ -50,7 +50,17 @@ class FaultName(StrEnum):
     PRUNED = "pruned", "has pruned old blocks (Bitcoin, CometBFT, HORNET, IOTA Rebased)", "milestones"
     RESTORED = (
         "restored",
-        "has no data and no index entries from before its snapshot (IOTA Rebased)",
+        "has no data and no index entries from before its snapshot, so balances are too low (IOTA Rebased)",
+        "milestones",
+    )
+    REINDEXED = (
+        "reindexed",
+        "is restored, but has rebuilt its indexes of owners, coins and dynamic fields (IOTA Rebased)",
+        "milestones",
+    )
+    PRUNED_CACHED = (
+        "pruned-cached",
+        "is pruned, but still returns old transactions, without their checkpoints (IOTA Rebased)",
         "milestones",
     )
     NO_INDEXES = "no-indexes", "has no indexes, and so no balances and no queries (IOTA Rebased)"

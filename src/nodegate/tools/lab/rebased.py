@@ -10,7 +10,13 @@ from typing import Any, Final
 from urllib.parse import parse_qs
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab import rebased_checkpoints, rebased_history, rebased_objects, rebased_writes
+from nodegate.tools.lab import (
+    rebased_checkpoints,
+    rebased_fields,
+    rebased_history,
+    rebased_objects,
+    rebased_writes,
+)
 from nodegate.tools.lab.chain import ChainNode
 from nodegate.tools.lab.faults import FaultName
 from nodegate.tools.lab.http1 import Request
@@ -36,7 +42,7 @@ class RebasedNode(ChainNode):
 
     def lowest(self, now: Instant) -> int:
         """The oldest checkpoint that the node still has, apart from the very first one."""
-        kept = self.fault_blocks(FaultName.PRUNED)
+        kept = self.fault_blocks(FaultName.PRUNED) or self.fault_blocks(FaultName.PRUNED_CACHED)
         if not kept:
             return self._snapshot()
         return max(0, self.height(now) - kept + 1)
@@ -50,8 +56,9 @@ class RebasedNode(ChainNode):
     def state(self, now: Instant) -> State:
         height = self.height(now)
         lowest = self.lowest(now)
+        is_pruned = self.has_fault(FaultName.PRUNED, FaultName.PRUNED_CACHED)
         # IOTA's published configuration keeps objects half as long as checkpoints.
-        first_object = (lowest + height + 1) // 2 if self.has_fault(FaultName.PRUNED) and lowest else lowest
+        first_object = (lowest + height + 1) // 2 if is_pruned and lowest else lowest
         return State(
             ledger=self.ledger,
             name=self.name,
@@ -61,6 +68,8 @@ class RebasedNode(ChainNode):
             lowest=lowest,
             first_object=max(first_object, self.first_state(now)),
             first_indexed=None if self.has_fault(FaultName.NO_INDEXES) else self._snapshot(),
+            first_owned=self._snapshot() if self.has_fault(FaultName.RESTORED) else 0,
+            caches_pruned=self.has_fault(FaultName.PRUNED_CACHED),
             digest_of=lambda number: base58(bytes.fromhex(self.hash_of(number, now)[2:])),
             time_of=lambda number: self.time_of(number, now),
         )
@@ -104,7 +113,7 @@ class RebasedNode(ChainNode):
 
     def _snapshot(self) -> int:
         """The first checkpoint after the snapshot from which the node was restored; 0 without one."""
-        age = self.fault_blocks(FaultName.RESTORED)
+        age = self.fault_blocks(FaultName.RESTORED) or self.fault_blocks(FaultName.REINDEXED)
         return max(0, self.chain.height(self._since) - age + 1) if age else 0
 
     def _health(self, query: str, now: Instant) -> Reply:
@@ -132,6 +141,7 @@ def _discover(_state: State, _params: Params) -> Document:
 METHODS: Final[Mapping[str, Method]] = {
     **rebased_checkpoints.METHODS,
     **rebased_objects.METHODS,
+    **rebased_fields.METHODS,
     **rebased_history.METHODS,
     **rebased_writes.METHODS,
     "rpc.discover": Method(_discover),

@@ -43,6 +43,10 @@ class State:
     lowest: int
     first_object: int
     first_indexed: int | None
+    first_owned: int
+    """The indexes of owners, coins and dynamic fields have the objects that were written from this checkpoint on."""
+    caches_pruned: bool
+    """Pruned transactions are still in the node's cache, which lacks their checkpoints."""
     digest_of: Callable[[int], str]
     time_of: Callable[[int], int]
 

@@ -24,6 +24,7 @@ from nodegate.tools.lab.rebased_calls import (
     optional,
     required,
 )
+from nodegate.tools.lab.rebased_fields import EXCHANGE_RATES
 from nodegate.tools.lab.rebased_ledger import GAS_PRICE
 from nodegate.tools.lab.rebased_transaction import Document, digest_of
 
@@ -109,7 +110,15 @@ def _system_state(state: State, _: Params) -> Document:
         "epoch": str(epoch),
         "referenceGasPrice": str(GAS_PRICE),
         "epochStartTimestampMs": state.timestamp(epoch * CHECKPOINTS_PER_EPOCH),
-        "activeValidators": [{"iotaAddress": VALIDATOR, "name": "lab", "votingPower": "10000"}],
+        "activeValidators": [
+            {
+                "iotaAddress": VALIDATOR,
+                "name": "lab",
+                "votingPower": "10000",
+                "stakingPoolActivationEpoch": "0",
+                "exchangeRatesId": EXCHANGE_RATES,
+            }
+        ],
     }
 
 

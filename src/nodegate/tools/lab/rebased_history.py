@@ -56,7 +56,7 @@ def _checkpoint_of(state: State, digest: str) -> int | None:
 
 def _has_transaction(state: State, digest: str) -> bool:
     checkpoint = _checkpoint_of(state, digest)
-    return checkpoint is not None and (checkpoint == 0 or checkpoint >= state.lowest)
+    return checkpoint is not None and (checkpoint == 0 or checkpoint >= state.lowest or state.caches_pruned)
 
 
 def _unknown(digest: str) -> Rejected:
@@ -77,7 +77,7 @@ def _transaction(state: State, digest: str, options: Mapping[str, Any], failure:
         document = documents.transaction_document(executed, shown, epoch_of(checkpoint))
     else:
         document = documents.system_transaction_document(digest, checkpoint, shown, epoch_of(checkpoint))
-    if checkpoint <= state.height:
+    if state.has(checkpoint):
         document |= {"timestampMs": state.timestamp(checkpoint), "checkpoint": str(checkpoint)}
     if lost:
         document["errors"] = [failure.format(_CHANGES[name]) for name in lost]

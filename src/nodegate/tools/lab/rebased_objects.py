@@ -51,15 +51,22 @@ def _is_iota(kind: str | None) -> bool:
     return (kind or documents.COIN).endswith("::iota::IOTA")
 
 
+def _is_indexed(state: State, coin: Coin) -> bool:
+    return _checkpoint_of(state, coin) >= state.first_owned
+
+
 def _owned(state: State, params: Params) -> list[Coin]:
-    """The objects of the address in the first parameter."""
+    """The indexed objects of the address in the first parameter. A new index of owners starts with the genesis objects,
+    but a new index of coins starts empty."""
     owner = as_address(required(params, 0, object))
     state.indexed_since()
-    return state.ledger.objects(owner, state.knows)
+    objects = state.ledger.objects(owner, state.knows)
+    return [each for each in objects if _is_indexed(state, each) or each.transaction == state.ledger.genesis]
 
 
 def _coins(state: State, params: Params, kind: str | None = None) -> list[Coin]:
-    return [coin for coin in _owned(state, params) if coin.validator is None and _is_iota(kind)]
+    coins = [coin for coin in _owned(state, params) if coin.validator is None and _is_indexed(state, coin)]
+    return coins if _is_iota(kind) else []
 
 
 def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], Any]) -> Document:
@@ -88,6 +95,11 @@ def _get_balance(state: State, params: Params) -> Document:
     found = _coins(state, params, kind)
     total = str(sum(coin.balance for coin in found))
     return {"coinType": kind, "coinObjectCount": len(found), "totalBalance": total}
+
+
+def _get_all_balances(state: State, params: Params) -> list[Document]:
+    balance = _get_balance(state, params[:1])
+    return [balance] if balance["coinObjectCount"] else []
 
 
 def _get_owned_objects(state: State, params: Params) -> Document:
@@ -167,7 +179,7 @@ METHODS: Final[Mapping[str, Method]] = {
     ),
     "iota_tryGetPastObject": Method(_get_past_object, "object_id version options"),
     "iota_tryMultiGetPastObjects": Method(_get_past_objects, "past_objects options"),
-    "iotax_getAllBalances": Method(lambda state, params: [_get_balance(state, params[:1])], "owner"),
+    "iotax_getAllBalances": Method(_get_all_balances, "owner"),
     "iotax_getAllCoins": Method(_get_all_coins, "owner cursor limit"),
     "iotax_getBalance": Method(_get_balance, "owner coin_type"),
     "iotax_getCoinMetadata": Method(
