@@ -131,6 +131,9 @@ class Reading:
     history_failed: bool = False
     final_slash: bool = False
     """The path in the node's URL ends with a slash, and the node has responded at exactly that path."""
+    has_state_index: bool | None = None
+    """Whether the node's indexes of current state (IOTA: balances, coins, owned objects, stakes and dynamic fields)
+    include objects that have not changed for a long time. None if that is unknown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,8 +168,10 @@ class Observation:
             return self
         if (reading := self.reading) is None:
             return replace(self, earlier_reading=known)
+        if reading.has_state_index is None and known.has_state_index is not None:
+            reading = replace(reading, has_state_index=known.has_state_index)
         if not reading.history_failed:
-            return self
+            return self if reading is self.outcome else replace(self, outcome=reading)
         completed = replace(
             reading,
             first_block=known.first_block if reading.first_block is None else reading.first_block,

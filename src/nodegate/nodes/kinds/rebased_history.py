@@ -11,11 +11,12 @@ from typing import Any, Final, NamedTuple
 
 from nodegate.common.model import HISTORY_FEATURE, INDEXES_FEATURE, Reading, Scalar
 from nodegate.common.model.node_errors import ErrorClass
+from nodegate.nodes.kinds import rebased_state_index
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
-from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
-from nodegate.nodes.kinds.probe_errors import classify
+from nodegate.nodes.kinds.jsonrpc import Call
+from nodegate.nodes.kinds.rebased_calls import Outcome, ask
 
 INDEXER_FEATURE: Final = "indexer"
 
@@ -44,6 +45,7 @@ LEARNED: Final = (
     _FIRST_INDEXED,
     *_CHECKPOINTS,
     *_OBJECTS,
+    *rebased_state_index.LEARNED,
 )
 """Learned options; never part of a node's record."""
 
@@ -74,20 +76,18 @@ class Bounds(NamedTuple):
         return self.present - self.lacking <= 1
 
 
-class _Outcome(NamedTuple):
-    result: Any
-    error: ErrorClass | None
-
-
 def probe(
     known: Mapping[str, Scalar], head: int, time: int, *, interval: int, history: bool
 ) -> Conversation[Options]:
     """The learned options after a probe of a node whose newest checkpoint is `head`, made at `time`. Without `history`,
-    only its features are probed."""
+    only its features and its indexes of current state are probed."""
     found: Options = {name: known[name] for name in LEARNED if name in known}
     is_due = not 0 <= time - int(found.get(_CHECKED_AT, -interval)) < interval
     if is_due:
         found[_CHECKED_AT] = time
+        # Before the searches, which may use up a distant node's timeout, and can go on in the next probe.
+        found |= yield from _indexes(history=history)
+        found |= yield from _state_index(found, time)
     if history:
         is_unknown = _bounds(found, _CHECKPOINTS) is None
         if is_due or is_unknown:
@@ -95,8 +95,7 @@ def probe(
         found |= yield from _search(_has_checkpoint, _CHECKPOINTS, found, head, is_due=is_due or is_unknown)
         found |= yield from _search(_has_objects, _OBJECTS, found, head, is_due=is_due)
     if is_due:
-        found |= yield from _indexes(history=history)
-        epochs = yield from _ask(_EPOCHS)
+        epochs = yield from ask(_EPOCHS)
         if epochs.result is not None or epochs.error is ErrorClass.UNSUPPORTED:
             found[_IS_INDEXER] = epochs.result is not None
     return found
@@ -113,6 +112,7 @@ def with_history(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
     }
     is_known = any(each is not None for each in offers.values())
     first_indexed = int(known.get(_FIRST_INDEXED, -1)) if known.get(_HAS_INDEXES) else -1
+    has_state_index = known.get(rebased_state_index.IS_COMPLETE)
     return replace(
         reading,
         features=tuple(name for name, is_offered in offers.items() if is_offered) if is_known else None,
@@ -123,6 +123,7 @@ def with_history(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
         else None,
         first_object=None if objects is None else objects.first,
         first_indexed=None if first_indexed < 0 else first_indexed,
+        has_state_index=None if has_state_index is None else bool(has_state_index),
         may_have_more=any(each is not None and not each.is_exact for each in (checkpoints, objects)),
     )
 
@@ -173,41 +174,42 @@ def _has_objects(number: int) -> Conversation[bool | None]:
     if (digest := _first(dig(checkpoint.result, "transactions"))) is None:
         return _is_found(checkpoint) and None
     call = Call(method="iota_getTransactionBlock", params=(digest, {"showBalanceChanges": True}))
-    transaction = yield from _ask(call)
-    return _is_found(transaction) and "balanceChanges" in transaction.result
+    transaction = yield from ask(call)
+    # A pruned transaction may still come from the node's cache, but then without its checkpoint.
+    return _is_found(transaction) and {"balanceChanges", "checkpoint"} <= transaction.result.keys()
 
 
 def _indexes(*, history: bool) -> Conversation[Options]:
     """A node that was restored from a snapshot has indexed nothing before that. If it has pruned its first entry's
     transaction, the index is only known to reach back as far as its checkpoints."""
-    page = yield from _ask(_FIRST_TRANSACTION)
+    page = yield from ask(_FIRST_TRANSACTION)
     if page.result is None:
         return {_HAS_INDEXES: False} if page.error is ErrorClass.UNSUPPORTED else {}
     digest = dig(_first(dig(page.result, "data")), "digest")
     if not history or not isinstance(digest, str):
-        return {_HAS_INDEXES: True}
-    transaction = yield from _ask(Call(method="iota_getTransactionBlock", params=(digest,)))
+        return {_HAS_INDEXES: True, _FIRST_INDEXED: -1}
+    transaction = yield from ask(Call(method="iota_getTransactionBlock", params=(digest,)))
     if _is_found(transaction) is None:
         return {_HAS_INDEXES: True}
     first = optional_quantity(dig(transaction.result, "checkpoint"))
     return {_HAS_INDEXES: True, _FIRST_INDEXED: -1 if first is None else first}
 
 
-def _checkpoint(number: int) -> Conversation[_Outcome]:
-    return _ask(Call(method="iota_getCheckpoint", params=(str(number),)))
+def _state_index(known: Options, time: int) -> Conversation[Options]:
+    """Whether the indexes of current state are complete. Only executed transactions are indexed, and a restored node
+    never executes the genesis transaction. So a node whose index begins there needs no test."""
+    if known.get(_HAS_INDEXES) is False:
+        return {rebased_state_index.IS_COMPLETE: False}
+    if known.get(_FIRST_INDEXED) == 0:
+        return {rebased_state_index.IS_COMPLETE: True}
+    return (yield from rebased_state_index.probe(known, time))
 
 
-def _ask(call: Call) -> Conversation[_Outcome]:
-    (response,) = yield (replace(single(call), optional=True),)
-    reply = parse_single(call, response)
-    if reply.error is None and isinstance(reply.result, dict):
-        return _Outcome(reply.result, None)
-    return _Outcome(
-        None, classify("rebased", response.status, response.body).error_class if response.body else None
-    )
+def _checkpoint(number: int) -> Conversation[Outcome]:
+    return ask(Call(method="iota_getCheckpoint", params=(str(number),)))
 
 
-def _is_found(outcome: _Outcome) -> bool | None:
+def _is_found(outcome: Outcome) -> bool | None:
     if outcome.result is not None:
         return True
     return False if outcome.error in _LACKING else None

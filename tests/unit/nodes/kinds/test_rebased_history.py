@@ -11,20 +11,25 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contract.rebased_networks import RECORDING
-from nodegate.common.model import Answer, Instant, Node, Reading, Seconds
+from nodegate.common.model import Answer, Instant, Node, Observation, Reading, Seconds
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.nodes.kinds.probe_errors import classify
 from nodegate.nodes.kinds.rebased import Rebased
 from nodegate.nodes.kinds.rebased_history import RECHECK_SECONDS
+from nodegate.nodes.kinds.rebased_state_index import RELEARN_SECONDS
 from nodegate.nodes.probe.once import MAX_REQUESTS
 from nodegate.tools.lab.chain import FIRST_HEIGHT
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.rebased import RebasedNode
+from nodegate.tools.lab.rebased_fields import EXCHANGE_RATES
 from nodegate.tools.lab.rebased_ledger import Ledger
 
 MAX_PROBES = 6
 """Until a search among 19 million checkpoints has ended."""
+
+SYSTEM_STATE = "iotax_getLatestIotaSystemState"
+FIELD = "iotax_getDynamicFieldObject"
 
 
 class Probed:
@@ -37,6 +42,7 @@ class Probed:
         self.learned: Any = {}
         self.replies: dict[str, Any] = {}
         self.calls = 0
+        self.methods: list[str] = []
 
     def probe(self) -> Reading:
         adapter = Rebased()
@@ -67,6 +73,7 @@ class Probed:
         name, reply = self.node.dispatch(request, self.now)
         document = self.replies.get(json.loads(body)["method"], reply.document)
         assert name != "unreadable"
+        self.methods.append(name)
         return Answer(status=200, body=json.dumps({"id": 1} | document).encode(), duration=Seconds(0))
 
 
@@ -96,6 +103,98 @@ def test_the_indexes_of_a_restored_node_begin_with_its_snapshot() -> None:
     probed.node.set_fault(fault("restored", milestones=50), probed.now)
     reading = probed.settled()
     assert reading.first_indexed == reading.first_block == probed.node.lowest(probed.now)
+
+
+def with_fault(name: str | None, **options: bool) -> Probed:
+    probed = Probed(**options)
+    probed.node.set_fault(fault(name) if name else None, probed.now)
+    return probed
+
+
+def system_state(*pools: tuple[object, object], epoch: int = 9) -> dict[str, Any]:
+    validators = [{"stakingPoolActivationEpoch": since, "exchangeRatesId": table} for since, table in pools]
+    return {"epoch": str(epoch), "activeValidators": validators}
+
+
+@pytest.mark.parametrize("history", [True, False])
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [(None, True), ("pruned", True), ("reindexed", True), ("restored", False), ("no-indexes", False)],
+)
+def test_the_first_probe_finds_whether_the_state_index_is_complete(
+    name: str | None, expected: bool, history: bool
+) -> None:
+    assert with_fault(name, history=history).probe().has_state_index is expected
+
+
+@pytest.mark.parametrize(("name", "calls"), [("pruned", (0, 0)), ("restored", (1, 3)), ("reindexed", (1, 3))])
+def test_the_system_state_is_requested_at_most_once(name: str, calls: tuple[int, int]) -> None:
+    probed = with_fault(name)
+    for _ in range(3):
+        probed.settled()
+    assert (probed.methods.count(SYSTEM_STATE), probed.methods.count(FIELD)) == calls
+
+
+def test_a_restore_and_a_rebuild_are_noticed() -> None:
+    probed = Probed()
+    for name in ("pruned", "restored", "reindexed", "restored", "pruned"):
+        probed.node.set_fault(fault(name), probed.now)
+        assert probed.settled().has_state_index is (name != "restored")
+
+
+@pytest.mark.parametrize("method", [SYSTEM_STATE, FIELD])
+@pytest.mark.parametrize("name", ["restored", "reindexed"])
+@pytest.mark.parametrize(
+    "reply",
+    [
+        {"error": {"code": -32601, "message": "Method not found"}},
+        {"error": {"code": 429, "message": "Too many requests"}},
+        {"result": {"error": {"code": "unknown"}}},
+        {"result": system_state(("0", EXCHANGE_RATES), epoch=0)},
+        {"result": system_state((None, EXCHANGE_RATES), ("0", []), ("0", "x"))},
+    ],
+)
+def test_a_failed_call_says_nothing_about_the_state_index(method: str, name: str, reply: Any) -> None:
+    probed = with_fault(name)
+    is_complete = name == "reindexed"
+    for replies, expected in (({method: reply}, None), ({}, is_complete), ({method: reply}, is_complete)):
+        probed.replies = replies
+        assert probed.settled().has_state_index is expected
+
+
+def test_the_oldest_pool_is_also_found_by_the_newer_method() -> None:
+    probed = with_fault("reindexed")
+    probed.replies = {
+        SYSTEM_STATE: {"error": {"code": -32601, "message": "Method not found"}},
+        f"{SYSTEM_STATE}V2": {"result": {"V2": system_state(("7", "0x" + "0" * 64), ("0", EXCHANGE_RATES))}},
+    }
+    assert probed.probe().has_state_index is True
+
+
+def test_a_field_of_another_network_does_not_fail_a_node_for_ever() -> None:
+    probed = with_fault("reindexed")
+    probed.replies[SYSTEM_STATE] = {"result": system_state(("0", "0x" + "0" * 64))}
+    assert probed.settled().has_state_index is False
+    probed.replies.clear()
+    probed.now = Instant(probed.now + RELEARN_SECONDS)
+    assert probed.settled().has_state_index is True
+
+
+def test_an_observation_keeps_the_last_known_state_index() -> None:
+    last = None
+    for found, expected in ((None, None), (False, False), (None, False), (True, True), (None, True)):
+        reading = Reading(has_state_index=found)
+        last = Observation(node_id="n", at=Instant(0), duration=Seconds(0), outcome=reading).after(last)
+        assert last.outcome == Reading(has_state_index=expected)
+
+
+def test_a_cached_transaction_without_its_checkpoint_counts_as_pruned() -> None:
+    assert with_fault("pruned-cached").settled() == with_fault("pruned").settled()
+    probed = with_fault("restored")
+    probed.replies["iota_getTransactionBlock"] = {"result": {"digest": "1" * 32, "balanceChanges": []}}
+    reading = probed.settled()
+    assert (reading.first_indexed, reading.has_state_index) == (None, False)
+    assert reading.first_object == reading.height
 
 
 def test_features_are_probed_even_without_the_history() -> None:

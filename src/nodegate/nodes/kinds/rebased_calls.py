@@ -1,0 +1,29 @@
+"""The optional calls with which the probe finds what an IOTA Rebased node has."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
+from nodegate.nodes.kinds.probe_errors import classify
+
+
+class Outcome(NamedTuple):
+    """A call's result if that is an object, or else the class of its error. Both are None without a response."""
+
+    result: Any
+    error: ErrorClass | None
+
+
+def ask(call: Call) -> Conversation[Outcome]:
+    """Make a call whose failure does not count against the node."""
+    (response,) = yield (replace(single(call), optional=True),)
+    reply = parse_single(call, response)
+    if reply.error is None and isinstance(reply.result, dict):
+        return Outcome(reply.result, None)
+    return Outcome(
+        None, classify("rebased", response.status, response.body).error_class if response.body else None
+    )

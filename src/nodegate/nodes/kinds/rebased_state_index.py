@@ -1,0 +1,75 @@
+"""Tests whether an IOTA Rebased node's indexes of owners, coins and dynamic fields are complete.
+
+A node fills all three as it executes transactions, so after a restore from a snapshot they lack every object that has not
+changed since. The test looks up such an object: a staking pool's exchange rate for epoch 1. That dynamic field is written
+when epoch 0 ends, so it is in every snapshot, and it never changes. The rate for epoch 0 would not do, because new indexes
+start with the genesis objects."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from nodegate.common.model import Scalar
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.nodes.kinds.jsonrpc import Call
+from nodegate.nodes.kinds.rebased_calls import ask
+
+RELEARN_SECONDS: Final = 3600
+"""How often the field is chosen again while a node fails the test, by the chain's clock: the node may have moved to
+another network. The system state, which names the field, describes every validator and is too large for each test."""
+
+IS_COMPLETE: Final = "known_state_index"
+_TABLE = "known_rates_table"
+_EPOCH = "known_rates_epoch"
+_CHOSEN_AT = "known_rates_at"
+LEARNED: Final = (IS_COMPLETE, _TABLE, _EPOCH, _CHOSEN_AT)
+"""Learned options; never part of a node's record."""
+
+_OBJECT_ID: Final = re.compile(r"0x[0-9a-f]{64}")
+
+
+def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scalar]]:
+    """The learned options after a test at the chain's `time`. Failed calls leave them as they were."""
+    found = {name: known[name] for name in LEARNED if name in known}
+    is_recent = 0 <= time - int(found.get(_CHOSEN_AT, 0)) < RELEARN_SECONDS
+    is_chosen = _TABLE in found and (is_recent or found.get(IS_COMPLETE))
+    if not is_chosen and (oldest := _oldest_rate((yield from _system_state()))) is not None:
+        found[_EPOCH], found[_TABLE] = oldest
+        found[_CHOSEN_AT] = time
+    if _TABLE not in found:
+        return found
+    name = {"type": "u64", "value": str(found[_EPOCH])}
+    field = yield from ask(Call(method="iotax_getDynamicFieldObject", params=(found[_TABLE], name)))
+    if dig(field.result, "data", "objectId") is not None:
+        found[IS_COMPLETE] = True
+    elif dig(field.result, "error", "code") == "dynamicFieldNotFound":
+        found[IS_COMPLETE] = False
+    return found
+
+
+def _system_state() -> Conversation[Any]:
+    """The first method is deprecated, but old nodes lack the second."""
+    state = yield from ask(Call(method="iotax_getLatestIotaSystemState"))
+    if state.error is not ErrorClass.UNSUPPORTED:
+        return state.result
+    by_version = yield from ask(Call(method="iotax_getLatestIotaSystemStateV2"))
+    return next(iter((by_version.result or {}).values()), None)
+
+
+def _oldest_rate(state: Any) -> tuple[int, str] | None:
+    """The epoch and the table of the oldest exchange rate after genesis. None during epoch 0, when there is none yet."""
+    validators = dig(state, "activeValidators")
+    if not isinstance(validators, list) or not optional_quantity(dig(state, "epoch")):
+        return None
+    rates = []
+    for validator in validators:
+        since = optional_quantity(dig(validator, "stakingPoolActivationEpoch"))
+        table = dig(validator, "exchangeRatesId")
+        if since is not None and isinstance(table, str) and _OBJECT_ID.fullmatch(table):
+            rates.append((max(since, 1), table))
+    return min(rates, default=None)
