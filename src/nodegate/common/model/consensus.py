@@ -75,7 +75,10 @@ class Consensus:
     returned wrong data.
 
     EVM only: `first_logs` has the block from which each node has logs, 0 if no gap was found. A node is absent there
-    and in `block_parameter` until it has been probed."""
+    and in `block_parameter` until it has been probed.
+
+    IOTA Rebased only: `state_indexes` says whether a node lists objects that are older than its indexes, which one that
+    was restored from a snapshot may not. A node is absent until it has been compared with one whose indexes are older."""
 
     head: BlockRef | None = None
     safe: BlockRef | None = None
@@ -88,6 +91,7 @@ class Consensus:
     gaps: Mapping[str, frozenset[str]] = field(default_factory=dict)
     first_logs: Mapping[str, int] = field(default_factory=dict)
     block_parameter: Mapping[str, BlockParameter] = field(default_factory=dict)
+    state_indexes: Mapping[str, bool] = field(default_factory=dict)
 
     def ignores_block(self, node_id: str) -> bool:
         """True if the node returns the latest state for some earlier blocks, and so is no archive node."""
