@@ -1,4 +1,4 @@
-"""The networks against which `test_rebased_node.py` runs: a simulated one, a real one, and a recording of a real one.
+"""The networks against which `test_rebased_node.py` runs: a real one, and for each release a simulated and a recorded one.
 
 Each has the same four nodes and the same past. To record again, run that file's real network with `NODEGATE_TEST_RECORD=1`."""
 
@@ -21,11 +21,14 @@ from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.rebased import RebasedNode
 from nodegate.tools.lab.rebased_ledger import Ledger
+from nodegate.tools.lab.rebased_releases import DEFAULT_RELEASE, RELEASES
 from support import until_sync
 from support.nodes.iota_network import KEEP_ALL, PUBLISHED_PRUNING, IotaNetwork
 from support.nodes.iota_wallet import IOTA, Wallet
 
-RECORDING = Path(__file__).parent / "recorded" / "rebased.json"
+_RECORDED = Path(__file__).parent / "recorded"
+RECORDINGS = {release: _RECORDED / f"rebased-{release}.json" for release in RELEASES}
+RECORDING = RECORDINGS[DEFAULT_RELEASE]
 
 ARCHIVE, PRUNED, RESTORED, UNINDEXED = NODES = ("archive", "pruned", "restored", "unindexed")
 """The indexes of `RESTORED` begin after the old transactions."""
@@ -38,12 +41,17 @@ Post = Callable[[str, str, str], tuple[int, str]]
 """From a node's name, a content type and a body to the status and the body of its response."""
 
 
+class NotRecorded(Exception):
+    """The recording lacks a request. That of 1.21 lacks eight, which the tests mark by suppressing this."""
+
+
 @dataclass
 class Network:
     """`facts` name what has happened. The `old` transactions are pruned, and of the `middle` one only the inputs."""
 
     post: Post
     facts: dict[str, Any] = field(default_factory=dict)
+    release: str = DEFAULT_RELEASE
 
     def send(self, node: str, body: object) -> Any:
         status, text = self.post(node, JSON, json.dumps(body))
@@ -133,10 +141,10 @@ class _Past:
         return digest
 
 
-def simulated() -> Network:
+def simulated(release: str = DEFAULT_RELEASE) -> Network:
     now = Instant(1_800_000_000.0)
     ledger = Ledger(seed="contract", now=now)
-    nodes = {name: RebasedNode(ledger, name=name, delay=Seconds(0)) for name in NODES}
+    nodes = {name: RebasedNode(ledger, name=name, delay=Seconds(0), release=release) for name in NODES}
 
     def post(name: str, content_type: str, body: str) -> tuple[int, str]:
         headers = {"content-type": content_type}
@@ -150,7 +158,7 @@ def simulated() -> Network:
             now = Instant(now + 1)
             ledger.extend(now)
 
-    network = Network(post)
+    network = Network(post, release=release)
     past = _Past(network, bytes(32), settle)
     past.begin()
     payments = [past.pay() for _ in range(12)]
@@ -161,10 +169,16 @@ def simulated() -> Network:
     return network
 
 
-def recorded() -> Network:
-    recording = json.loads(RECORDING.read_text())
+def recorded(release: str = DEFAULT_RELEASE) -> Network:
+    recording = json.loads(RECORDINGS[release].read_text())
     responses = {tuple(each["request"]): tuple(each["response"]) for each in recording["exchanges"]}
-    return Network(lambda *request: responses[request], recording["facts"])
+
+    def post(*request: str) -> Any:
+        if request not in responses:
+            raise NotRecorded(request)
+        return responses[request]
+
+    return Network(post, recording["facts"], release)
 
 
 @contextmanager
@@ -193,7 +207,9 @@ def real(folder: Path) -> Iterator[Network]:
         past.begin()
         payments = []
         deadline = time.monotonic() + 400
-        while "result" in network.call(PRUNED, "iota_getTransactionBlock", network.facts["old_stake"]):
+        old_stake = (PRUNED, "iota_getTransactionBlock", network.facts["old_stake"])
+        # Until it restarts, the node may return a pruned transaction from its cache, without the checkpoint.
+        while "checkpoint" in network.call(*old_stake).get("result", {}):
             assert time.monotonic() < deadline, "the node has not pruned"
             payments.append(past.pay())
         programs.restart(PRUNED, KEEP_ALL)
@@ -213,11 +229,13 @@ def _recording(network: Network) -> Iterator[None]:
     version = json.loads(post(ARCHIVE, JSON, '{"jsonrpc":"2.0","id":1,"method":"rpc.discover"}')[1])[
         "result"
     ]["info"]
+    network.release = ".".join(version["version"].split(".")[:2])
     yield
     if os.environ.get("NODEGATE_TEST_RECORD"):
         head = json.dumps({"source": f"iota-node {version['version']}", "facts": network.facts})
         lines = (json.dumps({"request": each, "response": exchanges[each]}) for each in sorted(exchanges))
-        RECORDING.write_text(head[:-1] + ', "exchanges": [\n' + ",\n".join(lines) + "\n]}\n")
+        file = _RECORDED / f"rebased-{network.release}.json"
+        file.write_text(head[:-1] + ', "exchanges": [\n' + ",\n".join(lines) + "\n]}\n")
 
 
 def _post(url: str, content_type: str, body: str) -> tuple[int, str]:

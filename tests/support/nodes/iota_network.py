@@ -39,10 +39,11 @@ _OFFLINE = {
 
 _SLOW_CONSENSUS = {
     "min_round_delay": {"secs": 0, "nanos": 500_000_000},
+    "min_block_delay": {"secs": 0, "nanos": 500_000_000},
     "leader_timeout": {"secs": 2, "nanos": 0},
     "sync_last_known_own_block_timeout": {"secs": 0, "nanos": 0},
 }
-"""So that two cores carry the network."""
+"""So that two cores carry the network. A node ignores unknown settings, so each has its names in both 0.9 and 1.21."""
 
 
 class IotaNetwork:
@@ -59,7 +60,11 @@ class IotaNetwork:
     def __enter__(self) -> Self:
         for index, config in enumerate(self._network["validator_configs"]):
             name = f"validator-{index}"
-            consensus = {"db-path": str(self._folder / f"{name}-consensus"), "parameters": _SLOW_CONSENSUS}
+            consensus = {
+                "db-path": str(self._folder / f"{name}-consensus"),
+                "parameters": _SLOW_CONSENSUS,
+                "starfish-parameters": _SLOW_CONSENSUS,
+            }
             config["consensus-config"] |= consensus
             self._configs[name] = config
             self._start(name, KEEP_ALL)
@@ -82,6 +87,8 @@ class IotaNetwork:
             "json-rpc-address": f"127.0.0.1:{free_port()}",
             "metrics-address": f"127.0.0.1:{free_port()}",
             "admin-interface-port": free_port(),
+            "admin-interface-address": f"127.0.0.1:{free_port()}",
+            "enable-grpc-api": False,
             "enable-index-processing": has_indexes,
         }
         self._start(name, pruning)

@@ -13,7 +13,7 @@ from typing import Final, Literal, Self, TypeVar, cast
 
 from nodegate.common.errors import Conflict, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab import faults, iri
+from nodegate.tools.lab import faults, iri, rebased_releases
 from nodegate.tools.lab.beacon import EVENTS_PATH, BeaconChain, BeaconNode
 from nodegate.tools.lab.bitcoin import BitcoinChain, BitcoinNode
 from nodegate.tools.lab.chain import Chain, ChainNode
@@ -76,6 +76,8 @@ class LabOptions:
     work: Seconds = iri.POW_SECONDS
     workers: int = WORKERS
     plugins: Mapping[str, str] = field(default_factory=dict)
+    rebased_release: str = rebased_releases.DEFAULT_RELEASE
+    """The release of `iota-node` whose JSON-RPC the IOTA Rebased nodes imitate."""
 
 
 Network = TypeVar("Network", bound=Chain)
@@ -91,8 +93,12 @@ class Lab:
     def __init__(self, options: LabOptions | None = None) -> None:
         """Raises Refused for an invalid release or interval."""
         self.options = options or LabOptions()
-        if self.options.release not in RELEASES:
-            raise Refused(f"unknown release {self.options.release!r}: choose one of {', '.join(RELEASES)}")
+        for release, known in (
+            (self.options.release, RELEASES),
+            (self.options.rebased_release, rebased_releases.RELEASES),
+        ):
+            if release not in known:
+                raise Refused(f"unknown release {release!r}: choose one of {', '.join(known)}")
         if self.options.interval < 0.05:
             raise Refused("the interval between milestones must be at least 0.05 s: making one costs 4 ms")
         self._networks: dict[type, Chain] = {}
@@ -275,7 +281,7 @@ class Lab:
             return StardustNode(network, name=name, delay=delay, pow=options.pow, programs=options.plugins)
         if kind in {"rebased", "rebased-grpc"}:
             factory = RebasedGrpcNode if kind == "rebased-grpc" else RebasedNode
-            return factory(self._network(Ledger), name=name, delay=delay)
+            return factory(self._network(Ledger), name=name, delay=delay, release=options.rebased_release)
         profile = IriProfile(
             id=name,
             release=RELEASES[options.release],

@@ -23,10 +23,11 @@ from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.outcomes import Rejected, Reply, non_post_reply, rpc_error_response, rpc_response
 from nodegate.tools.lab.rebased_calls import INVALID_REQUEST, Method, Params, State
 from nodegate.tools.lab.rebased_ledger import Ledger
+from nodegate.tools.lab.rebased_releases import DEFAULT_RELEASE, RELEASES
 from nodegate.tools.lab.rebased_transaction import Document, base58
 
 PATHS: Final = ("/", "/json-rpc", "/public")
-VERSION: Final = "1.15.1"
+VERSION: Final = RELEASES[DEFAULT_RELEASE].version
 
 _PLAIN_TEXT: Final = {"Content-Type": "text/plain; charset=utf-8"}
 
@@ -36,7 +37,8 @@ class RebasedNode(ChainNode):
 
     kind = "rebased"
 
-    def __init__(self, ledger: Ledger, *, name: str, delay: Seconds) -> None:
+    def __init__(self, ledger: Ledger, *, name: str, delay: Seconds, release: str = DEFAULT_RELEASE) -> None:
+        self.release = RELEASES[release]
         self.ledger = ledger
         super().__init__(ledger, name=name, delay=delay)
 
@@ -61,6 +63,7 @@ class RebasedNode(ChainNode):
         first_object = (lowest + height + 1) // 2 if is_pruned and lowest else lowest
         return State(
             ledger=self.ledger,
+            release=self.release,
             name=self.name,
             network=self.network,
             height=height,
@@ -103,7 +106,7 @@ class RebasedNode(ChainNode):
         name = call.get("method")
         if call.get("jsonrpc") != "2.0" or not isinstance(name, str):
             return "unreadable", rpc_error_response(call["id"], INVALID_REQUEST, "Invalid request")
-        if (method := METHODS.get(name)) is None:
+        if (method := METHODS.get(name)) is None or name in self.release.missing_methods:
             return "unknown", rpc_error_response(call["id"], -32601, "Method not found")
         try:
             result = method.run(self.state(now), method.positional(call.get("params")))
@@ -127,13 +130,14 @@ class RebasedNode(ChainNode):
         return Reply(status=200, document=b"up", headers=_PLAIN_TEXT)
 
 
-def _discover(_state: State, _params: Params) -> Document:
+def _discover(state: State, _params: Params) -> Document:
     return {
         "openrpc": "1.2.6",
-        "info": {"title": "JSON-RPC of a simulated IOTA Rebased node", "version": VERSION},
+        "info": {"title": "JSON-RPC of a simulated IOTA Rebased node", "version": state.release.version},
         "methods": [
             {"name": name, "params": [{"name": each} for each in method.names.split()]}
             for name, method in METHODS.items()
+            if name not in state.release.missing_methods
         ],
     }
 

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from nodegate.tools.lab.outcomes import Rejected, Reply, rpc_rejection
 from nodegate.tools.lab.rebased_ledger import Executed, Ledger
+from nodegate.tools.lab.rebased_releases import Release
 from nodegate.tools.lab.rebased_transaction import Document, base58, from_base58
 
 CHECKPOINTS_PER_EPOCH: Final = 500
@@ -35,6 +36,7 @@ class State:
     transactions from `first_object` on, and index entries from `first_indexed` on, unless that is None."""
 
     ledger: Ledger
+    release: Release
     name: str
     network: str
     height: int

@@ -62,7 +62,9 @@ def _get_checkpoint(state: State, params: Params) -> Document:
         raise rpc_rejection(INVALID_REQUEST, f"{_NOT_FOUND} sequence number: {number}")
     if not state.has(number):
         contents = digest_of("CheckpointContents", state.digest_of(number).encode())
-        raise rpc_rejection(INVALID_REQUEST, f"{_NOT_FOUND} digest: CheckpointContentsDigest({contents})")
+        raise rpc_rejection(
+            INVALID_REQUEST, state.release.pruned_checkpoint.format(number=number, contents=contents)
+        )
     return _checkpoint(state, number, number)
 
 

@@ -30,12 +30,11 @@ from nodegate.tools.lab.rebased_calls import (
     required,
 )
 from nodegate.tools.lab.rebased_ledger import Executed
+from nodegate.tools.lab.rebased_releases import INPUT_ERROR
 from nodegate.tools.lab.rebased_transaction import SYSTEM_PACKAGE, Document, digest_of
 
 _CHANGES: Final = {"showBalanceChanges": "balance", "showObjectChanges": "object"}
 """The options that need a transaction's inputs."""
-
-_INPUT_ERROR: Final = "Error checking transaction input objects"
 
 
 class _Entry(NamedTuple):
@@ -63,6 +62,10 @@ def _unknown(digest: str) -> Rejected:
     return rpc_rejection(
         INVALID_PARAMS, f"Could not find the referenced transaction [TransactionDigest({digest})]."
     )
+
+
+def _unsupported(state: State, what: str) -> Rejected:
+    return rpc_rejection(INVALID_PARAMS, INPUT_ERROR + state.release.query_unsupported.format(what=what))
 
 
 # ---- By digest
@@ -115,7 +118,9 @@ def _events(executed: Executed) -> list[Document]:
 def _get_events(state: State, params: Params) -> list[Document]:
     digest = as_digest(required(params, 0, str))
     if not _has_transaction(state, digest):
-        raise _unknown(digest)
+        if state.release.refuses_unknown_events:
+            raise _unknown(digest)
+        return []
     executed = state.ledger.executed.get(digest)
     return _events(executed) if executed else []
 
@@ -153,7 +158,7 @@ def _only_field(query: Any) -> tuple[str, Any]:
     return next(iter(query.items()))
 
 
-def _transaction_filter(name: str, value: Any) -> Callable[[Executed], bool]:
+def _transaction_filter(state: State, name: str, value: Any) -> Callable[[Executed], bool]:
     values: Mapping[str, Callable[[Executed], Any]] = {
         "FromAddress": lambda executed: (executed.transaction.sender,),
         "ToAddress": lambda executed: [coin.owner for coin in executed.outcome.after.values()],
@@ -161,7 +166,7 @@ def _transaction_filter(name: str, value: Any) -> Callable[[Executed], bool]:
         "ChangedObject": lambda executed: executed.outcome.after,
     }
     if name not in values:
-        raise rpc_rejection(INVALID_PARAMS, f'{_INPUT_ERROR}: Unsupported("Some({name[:40]})")')
+        raise _unsupported(state, f"Some({name[:40]})")
     address = as_address(value)
     return lambda executed: address in values[name](executed)
 
@@ -174,10 +179,12 @@ def _indexed(state: State, query: Any, cursor: str | None, *, is_descending: boo
     after = None if cursor is None else _entry(state, cursor, first)
     if name == "Checkpoint":
         if not state.has(number := as_number(value)):
-            raise rpc_rejection(INVALID_PARAMS, f"{_INPUT_ERROR}: VerifiedCheckpointNotFound({number})")
+            raise rpc_rejection(
+                INVALID_PARAMS, INPUT_ERROR + state.release.query_unknown_checkpoint.format(number=number)
+            )
         entries = iter(_entries_of(state, number)[::step])
     elif name:
-        entries = iter(_matching(state, first, _transaction_filter(name, value))[::step])
+        entries = iter(_matching(state, first, _transaction_filter(state, name, value))[::step])
     else:
         start, end = (state.height, first - 1) if is_descending else (first, state.height + 1)
         numbers = range(after.checkpoint if after else start, end, step)
@@ -207,7 +214,7 @@ def _event_filter(state: State, query: Any) -> Callable[[Executed], bool]:
     if name == "All" and value == []:
         return lambda _: True
     if name == "Sender":
-        return _transaction_filter("FromAddress", value)
+        return _transaction_filter(state, "FromAddress", value)
     if name == "Transaction":
         digest = _entry(state, as_digest(value), state.indexed_since(NO_INDEXING)).digest
         return lambda executed: executed.transaction.digest == digest
@@ -215,9 +222,7 @@ def _event_filter(state: State, query: Any) -> Callable[[Executed], bool]:
         return lambda _: (
             value in (documents.STAKING_EVENT, documents.STAKING_EVENT.replace("0x3", SYSTEM_PACKAGE))
         )
-    raise rpc_rejection(
-        INVALID_PARAMS, f'{_INPUT_ERROR}: Unsupported("This query type is not supported by the full node.")'
-    )
+    raise _unsupported(state, "This query type is not supported by the full node.")
 
 
 def _query_events(state: State, params: Params) -> Document:
@@ -237,8 +242,10 @@ def _query_events(state: State, params: Params) -> Document:
     page = (found[::-1] if is_descending else found)[: limit + 1]
     for entry, _, _ in page:
         if not state.has(entry.checkpoint):
-            name = f"TransactionEventsDigest({digest_of('TransactionEvents', entry.digest.encode())})"
-            raise rpc_rejection(INTERNAL_ERROR, f"Could not find the referenced transaction events [{name}].")
+            events = digest_of("TransactionEvents", entry.digest.encode())
+            raise rpc_rejection(
+                INTERNAL_ERROR, state.release.pruned_events.format(transaction=entry.digest, events=events)
+            )
     data = [event | {"timestampMs": state.timestamp(entry.checkpoint)} for entry, _, event in page[:limit]]
     return {"data": data, "nextCursor": data[-1]["id"] if data else cursor, "hasNextPage": len(page) > limit}
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 from nodegate.common.errors import Refused
 from nodegate.common.model import Instant
 from nodegate.tools.lab.chain import Chain
+from nodegate.tools.lab.rebased_releases import DEFAULT_RELEASE, RELEASES, UNKNOWN_OBJECT, Release
 from nodegate.tools.lab.rebased_transaction import (
     Document,
     Input,
@@ -196,14 +197,20 @@ class Ledger(Chain):
 _MOCK_GAS_COIN: Final = Coin(id="0x" + "0" * 64, version=1, balance=10**18, owner=None, transaction="1" * 32)
 
 
-def validate_inputs(transaction: Transaction, ledger: Ledger, find: Find | None = None) -> dict[str, Coin]:
+def validate_inputs(
+    transaction: Transaction,
+    ledger: Ledger,
+    find: Find | None = None,
+    *,
+    release: Release = RELEASES[DEFAULT_RELEASE],
+) -> dict[str, Coin]:
     """Validate a transaction and return its input coins by id. They must be the newest versions, unless a dry run's `find`
     returns them. Raises Refused with the real node's message."""
     if transaction.price < GAS_PRICE:
         raise Refused(f"Gas price {transaction.price} under reference gas price (RGP) {GAS_PRICE}")
     owners = {ref: transaction.sender for ref in transaction.inputs if isinstance(ref, ObjectRef)}
     owners |= dict.fromkeys(transaction.payment, transaction.payer)
-    coins = {ref.id: find(ref) if find else _newest(ref, ledger) for ref in owners}
+    coins = {ref.id: find(ref) if find else _newest(ref, ledger, release) for ref in owners}
     for ref, owner in owners.items():
         if coins[ref.id].owner != owner:
             raise Refused(
@@ -215,17 +222,12 @@ def validate_inputs(transaction: Transaction, ledger: Ledger, find: Find | None 
     return coins
 
 
-def _newest(ref: ObjectRef, ledger: Ledger) -> Coin:
+def _newest(ref: ObjectRef, ledger: Ledger, release: Release) -> Coin:
     coin = ledger.coin(ref.id)
     if coin is None or coin.owner is None or coin.version < ref.version:
-        raise Refused(
-            f"Could not find the referenced object {ref.id} at version Some(SequenceNumber({ref.version}))"
-        )
+        raise Refused(UNKNOWN_OBJECT.format(ref=ref))
     if coin.ref != ref:
-        raise Refused(
-            f"Object ID {ref.id} Version {ref.version} Digest {ref.digest} is not available for consumption, "
-            f"current version: {coin.version}"
-        )
+        raise Refused(release.execution_spent_object.format(ref=ref, current=coin.version))
     return coin
 
 

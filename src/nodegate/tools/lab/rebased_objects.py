@@ -158,6 +158,16 @@ def _get_past_object(state: State, params: Params) -> Document:
     return _past_object(state, required(params, 0, str), required(params, 1, int), options_at(params, 2))
 
 
+def _get_object_before(state: State, params: Params) -> Document:
+    """The newest version up to the given one. If there is none, or it is deleted, the real node looks up version 0."""
+    id_ = as_address(required(params, 0, str))
+    limit = required(params, 1, int)
+    earlier = [each for each in kept_versions(state, id_) if each.version <= limit]
+    version = earlier[-1].version if earlier and earlier[-1].owner is not None else 0
+    shown = ("showBcs", "showType", "showOwner", "showPreviousTransaction", "showStorageRebate")
+    return _past_object(state, id_, version, dict.fromkeys(shown, True))
+
+
 def _get_past_objects(state: State, params: Params) -> list[Document]:
     wanted = items_at(params, 0)
     if not all(isinstance(each, dict) for each in wanted):
@@ -177,6 +187,7 @@ METHODS: Final[Mapping[str, Method]] = {
         lambda state, params: [_object(state, each, options_at(params, 1)) for each in items_at(params, 0)],
         "object_ids options",
     ),
+    "iota_tryGetObjectBeforeVersion": Method(_get_object_before, "object_id version"),
     "iota_tryGetPastObject": Method(_get_past_object, "object_id version options"),
     "iota_tryMultiGetPastObjects": Method(_get_past_objects, "past_objects options"),
     "iotax_getAllBalances": Method(_get_all_balances, "owner"),

@@ -27,6 +27,7 @@ from nodegate.tools.lab.rebased_calls import (
 )
 from nodegate.tools.lab.rebased_ledger import Coin, Executed, execute, validate_inputs
 from nodegate.tools.lab.rebased_objects import kept_versions
+from nodegate.tools.lab.rebased_releases import INPUT_ERROR
 from nodegate.tools.lab.rebased_transaction import Document, ObjectRef, Transaction, decode
 
 _TRANSACTION_REFUSED: Final = -32002
@@ -51,12 +52,10 @@ def _execute(state: State, params: Params) -> Document:
         try:
             if not transaction.payment:
                 raise Refused("No gas payment")
-            outcome = execute(transaction, validate_inputs(transaction, state.ledger))
+            outcome = execute(transaction, validate_inputs(transaction, state.ledger, release=state.release))
         except Refused as error:
             raise rpc_rejection(
-                _TRANSACTION_REFUSED,
-                "Transaction execution failed due to issues with transaction inputs, please review the errors and "
-                f"try again: {error}.",
+                _TRANSACTION_REFUSED, state.release.execution_refused.format(reason=error)
             ) from error
         executed = Executed(
             transaction=transaction,
@@ -92,7 +91,7 @@ def _dry_run(state: State, params: Params) -> Document:
     try:
         outcome = execute(transaction, validate_inputs(transaction, state.ledger, partial(_version, state)))
     except Refused as error:
-        raise rpc_rejection(INVALID_PARAMS, f"Error checking transaction input objects: {error}") from error
+        raise rpc_rejection(INVALID_PARAMS, f"{INPUT_ERROR}{error}") from error
     epoch = epoch_of(state.height)
     return {
         "effects": documents.effects(transaction, outcome, epoch),
@@ -109,10 +108,8 @@ def _version(state: State, ref: ObjectRef) -> Coin:
         if coin.ref == ref:
             return coin
     if versions and ref.version < versions[-1].version:
-        raise Refused(
-            f"ObjectVersionUnavailableForConsumption {{ provided_obj_ref: ({ref.id}, {ref.version}) }}"
-        )
-    raise Refused(f"ObjectNotFound {{ object_id: {ref.id}, version: Some(SequenceNumber({ref.version})) }}")
+        raise Refused(state.release.dry_run_spent_object.format(ref=ref, current=versions[-1].version))
+    raise Refused(state.release.dry_run_unknown_object.format(ref=ref))
 
 
 def _hash(data: bytes) -> bytes:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contract.rebased_networks import RECORDING
+from contract.rebased_networks import RECORDINGS
 from nodegate.common.model import Answer, Instant, Node, Observation, Reading, Seconds
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.nodes.kinds.probe_errors import classify
@@ -215,7 +215,8 @@ def test_another_error_says_nothing_about_the_history(code: int) -> None:
     assert probed.probe().first_block == 0
 
 
-def test_each_error_of_a_real_node_has_its_class() -> None:
+@pytest.mark.parametrize("release", RECORDINGS)
+def test_each_error_of_a_real_node_has_its_class(release: str) -> None:
     starts = {
         ErrorClass.NOT_FOUND: (
             "Verified checkpoint not found",
@@ -223,17 +224,19 @@ def test_each_error_of_a_real_node_has_its_class() -> None:
             "unable to derive",
             'ErrorObject { code: InvalidParams, message: "unable to derive',
             "Error checking transaction input objects: Object",
-            "Error checking transaction input objects: VerifiedCheckpointNotFound",
+            "Error checking transaction input objects: Verified",
+            "Error checking transaction input objects: Could not find",
         ),
         ErrorClass.UNSUPPORTED: (
             "Index store",
             "Use of disabled feature",
             "Method not found",
             "Error checking transaction input objects: Unsupported",
+            "Error checking transaction input objects: Feature is not supported",
         ),
         ErrorClass.PLAN: ("Batched requests",),  # no batch reaches a node
     }
-    bodies = [each["response"][1] for each in json.loads(RECORDING.read_text())["exchanges"]]
+    bodies = [each["response"][1] for each in json.loads(RECORDINGS[release].read_text())["exchanges"]]
     errors = [body for body in bodies if body.startswith("{") and "error" in json.loads(body)]
     assert len(errors) > 30
     for body in errors:

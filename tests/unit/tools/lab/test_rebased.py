@@ -151,7 +151,7 @@ def test_a_coin_is_spent_once(ledger: Ledger) -> None:
     assert execute(node, first)["effects"] == effects
     refused = execute(node, second)
     assert refused["code"] == -32002
-    assert "is not available for consumption, current version: 2" in refused["message"]
+    assert "is not available for consumption, current version: 0x2" in refused["message"]
 
 
 def test_a_transaction_that_fails_costs_its_budget_and_changes_nothing_else(ledger: Ledger) -> None:

@@ -1,0 +1,36 @@
+"""The gateway understands how each release of `iota-node` says that it lacks something, also in a mixed pool."""
+
+from __future__ import annotations
+
+import pytest
+
+from nodegate.tools.lab.rebased_releases import RELEASES
+from scenarios.chains.test_rebased_history import (
+    by_name,
+    clients_of,
+    directly,
+    rpc,
+    still_lab,
+    unequal_pool,
+    until_known,
+)
+from support.gateway import Gateway
+
+pytestmark = pytest.mark.scenario
+
+
+@pytest.mark.parametrize("release", RELEASES)
+async def test_a_pruned_nodes_client_gets_what_the_archive_node_has(release: str) -> None:
+    async with still_lab() as lab:
+        nodes, calls = await unequal_pool(lab)
+        archive, pruned = pool = nodes[:2]
+        pruned.simulated.release = RELEASES[release]
+        past = next(each for each in calls if each["method"] == "iota_tryGetPastObject")
+        before = rpc("iota_tryGetObjectBeforeVersion", *past["params"])
+        assert directly(pruned, before) != directly(archive, before)
+        by_checkpoint = rpc("iotax_queryTransactionBlocks", {"filter": {"Checkpoint": "1"}})
+        async with Gateway(pool, trusted=True) as gateway:
+            await until_known(gateway, pool)
+            async with clients_of(gateway, [pruned]) as (client,):
+                for call in (*calls, before, by_name(before), by_checkpoint):
+                    assert await client.send(call) == directly(archive, call), call
