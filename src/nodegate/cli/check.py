@@ -38,6 +38,7 @@ from nodegate.common.settings.checks import checked_node_url
 from nodegate.common.settings.nodes import options_without_key
 from nodegate.core.health import assess, format_reasons
 from nodegate.core.planner.upstream import at_verified_url
+from nodegate.core.views.state_index import state_index_advice
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
 from nodegate.nodes.kinds.detect import candidates, is_node, typed_node
@@ -306,7 +307,8 @@ def _format_report(report: CheckReport) -> str:
 
 def _details(report: CheckReport) -> list[str]:
     if not report.abilities:
-        return []
+        reading = report.observation.reading or Reading()
+        return list(state_index_advice(reading.has_state_index, reading.features))
     return [*map(_format_value, report.values), "Abilities:", *map(_format_ability, report.abilities)]
 
 
@@ -358,6 +360,8 @@ def _history(reading: Reading) -> list[str]:
     facts = [f"{name} since {first}{bound}" for name, first in starts.items() if first]
     if reading.features is not None and INDEXES_FEATURE not in reading.features:
         facts.append("no indexes")
+    elif reading.has_state_index is False:
+        facts.append("incomplete state index")
     return facts or ["full history"]
 
 
@@ -386,6 +390,7 @@ def _document(report: CheckReport) -> dict[str, Any]:
         "first_block",
         "first_object",
         "first_indexed",
+        "has_state_index",
     )
     reported = {name: getattr(outcome, name, None) for name in names}
     height = reported["height"]

@@ -21,6 +21,7 @@ from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.common.errors import Conflict, NotFound
 from nodegate.common.systemfile import write
 from nodegate.core.views.formats import plural
+from nodegate.core.views.state_index import SNAPSHOT_ADVICE
 from nodegate.tools.host.provision import document as fleet
 from nodegate.tools.host.provision import run
 from nodegate.tools.host.provision.downloads import pin_checksums
@@ -72,6 +73,8 @@ def provision(
             print_json({"pinned": count})
         return note(f"{plural(count, 'checksum')} written to {document}")
 
+    if source.fleet.node is not None and source.fleet.node.snapshot is not None:
+        note(" ".join(SNAPSHOT_ADVICE))
     password = None
     if ask_sudo_password:
         password = typer.prompt("sudo password", hide_input=True, err=True)
@@ -128,6 +131,7 @@ def _write_draft(document: Path) -> None:
         write(paths[name], text)
         note(f"{paths[name]} is written")
     if release is not None:
+        note(" ".join(SNAPSHOT_ADVICE))
         note(f"download the node and record its checksums: nodegate provision {document} --pin")
     else:
         note(f"put {', '.join(fleet.needed_files(kind))} beside it, from {fleet.SOURCES[kind]}")

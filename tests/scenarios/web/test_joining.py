@@ -123,6 +123,30 @@ def three_gateways(kind: str) -> list[Gateway]:
     return gateways
 
 
+async def test_the_owner_of_a_restored_node_learns_what_wallets_would_see(mails: MailServer) -> None:
+    pool = Pool(Gateway(toml='[pools.main]\nkind = "rebased"\n', start=False), mails)
+    async with calm_lab() as lab:
+        restored, rebuilt, unindexed = await lab.start(3, "rebased")
+        for node, fault in ((restored, "restored"), (rebuilt, "reindexed"), (unindexed, "no-indexes")):
+            await lab.fault(node.id, fault)
+        volunteer = Gateway([restored], start=False)
+        async with running(volunteer, pool.gateway):
+            await volunteer.until_node(restored.id, lambda row: row["has_state_index"] is False, "is tested")
+            joined = await pool.confirmed(volunteer, ("join", pool.page, "--email", OWNER))
+            shown = await volunteer.cli("nodes", "show", restored.id)
+            # The pool's own test passes through the volunteer's firewall.
+            await pool.gateway.until_node(
+                node_id(volunteer), lambda row: row["has_state_index"] is False, "is tested"
+            )
+        checked = await run("check", restored.url)
+        assert checked.code == 0
+        for text in (joined.err, shown.out, checked.out):
+            assert re.search("too low, or 0.*sync from genesis", " ".join(text.split()))
+        assert "state index" not in (await run("check", rebuilt.url)).out
+        assert json.loads((await run("check", rebuilt.url, "--json")).out)["has_state_index"] is True
+        assert "enable-index-processing" in (await run("check", unindexed.url)).out
+
+
 async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(mails: MailServer) -> None:
     gateways = three_gateways("rebased")
     pool = Pool(gateways[0], mails)

@@ -156,6 +156,16 @@ def test_each_change_and_an_ssh_port_move_are_printed_once_during_provisioning(
     assert "SSH is going to move" not in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("node", ["", "archive = true", 'snapshot = "mainnet"'])
+def test_only_a_run_with_a_snapshot_warns_of_wrong_balances(
+    node: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("nodegate.tools.host.provision.run.provision", lambda *_: [])
+    table = node and f'[node]\nkind = "rebased"\n{node}\n'
+    assert run(["provision", write(tmp_path, DOCUMENT.format(1, 2) + table)]) == 0
+    assert ("a balance that is too low, or 0" in capsys.readouterr().err) is ("snapshot" in node)
+
+
 def test_the_default_answers_give_the_guides_files_for_iota_rebased(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -168,6 +178,7 @@ def test_the_default_answers_give_the_guides_files_for_iota_rebased(
     assert run(["provision", "--init"]) == 0
     messages = capsys.readouterr().err
     assert "'latest' is not a version" in messages
+    assert "a balance that is too low, or 0" in messages
     guide = Page.read("tools/provision.md")
     assert guide.section("Download the node").commands()[0] in messages
     written = [(tmp_path / name).read_text() for name in ("fleet.toml", "nodegate.toml")]

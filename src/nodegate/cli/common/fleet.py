@@ -239,6 +239,8 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         facts["blocks since"] = number(node.first_block or None)
         facts["objects since"] = number(node.first_object or None)
         facts["indexes since"] = number(node.first_indexed or None)
+        if node.has_state_index is not None:
+            facts["state index"] = "complete" if node.has_state_index else "incomplete"
         facts["receipts since"] = number(node.first_receipt or None)
         if node.first_log == 0:
             facts["logs since"] = "no gap found"

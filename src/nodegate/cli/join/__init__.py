@@ -18,6 +18,7 @@ from nodegate.common.errors import BadDocument, NotFound, Unavailable
 from nodegate.common.settings import checked_url
 from nodegate.common.settings.mail import checked_mailbox
 from nodegate.core.joining import DEFAULT_CAPACITY, MAX_CAPACITY, MIN_CAPACITY, Offer
+from nodegate.core.views.state_index import state_index_advice
 from nodegate.nodes.pool_page import PoolPage
 
 LocalPool = Annotated[
@@ -74,6 +75,9 @@ def join(
             raise Unavailable(
                 f"the pool {local.name} has no healthy node yet; `nodegate nodes list` says why"
             )
+        for node in daemon.nodes(pool=local.name).nodes:
+            if advice := state_index_advice(node.has_state_index, node.features):
+                note(f"{node.id}: {' '.join(advice)}")
         earlier = [
             each for each in status.memberships if each.page == remote.url and local.name in each.pools
         ]

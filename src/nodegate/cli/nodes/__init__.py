@@ -39,6 +39,7 @@ from nodegate.cli.nodes.values import (
 )
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Status
+from nodegate.core.views.state_index import state_index_advice
 
 if TYPE_CHECKING:
     from nodegate.core.views.models import NodeDetail
@@ -114,6 +115,8 @@ def show_node(
             raise no_such_nodes([node_id], daemon.nodes().nodes) from None
     if not options.printed(detail):
         output.console().print(output.facts_table(node_facts(detail)))
+        if advice := state_index_advice(detail.has_state_index, detail.features):
+            output.console().print("", *advice, sep="\n", markup=False)
         if detail.methods:
             output.console().print()
             output.show(errors_listing(detail))

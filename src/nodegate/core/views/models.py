@@ -112,6 +112,10 @@ class NodeRow(View):
         description="IOTA Rebased: the earliest checkpoint whose versions of objects the node has; 0: all",
     )
     first_indexed: int | None = Field(None, description="the earliest block in the node's indexes, if known")
+    has_state_index: bool | None = Field(
+        None,
+        description="IOTA Rebased: whether its indexes of owners, coins and dynamic fields are complete, if known",
+    )
     first_receipt: int | None = Field(
         None, description="the node's earliest block with receipts and logs, if reported"
     )

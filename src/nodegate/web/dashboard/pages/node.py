@@ -165,6 +165,7 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Earliest block": number(detail.first_block or None),
         "Earliest objects": number(detail.first_object or None),
         "Earliest index entry": number(detail.first_indexed or None),
+        "State index": {True: "complete", False: "incomplete", None: "-"}[detail.has_state_index],
         "Earliest receipt": number(detail.first_receipt or None),
         "Earliest logs": number(detail.first_log or None),
         "Block parameter": detail.block_parameter or "-",
