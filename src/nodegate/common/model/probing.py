@@ -120,8 +120,9 @@ class Reading:
     first_object: int | None = None
     transactions_only: bool = False
     websocket: str | None = None
-    """The `IP:PORT` of the node's WebSocket endpoint, if it is not the node's URL. A slash follows if the endpoint
-    has responded at a path with a final slash."""
+    """The `IP:PORT` of the node's WebSocket endpoint, if it is not the node's URL."""
+    websocket_final_slash: bool = False
+    """Like `final_slash`, for the path of that endpoint."""
     unsettled: int | None = None
     epoch: int | None = None
     rested: Seconds | None = None

@@ -38,28 +38,26 @@ def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]
     server with a reason."""
     settings = facts.settings
     default_paths = {pool: _default_path(pool, settings, each) for pool, each in topology.traffic.items()}
-    names = _rewritten_nodes(facts.inventory.nodes, default_paths, topology.service_pools, settings)
-    # A pool's default path has no final slash.
     verified = (
         at_verified_url(node, facts.observations.get(node.id)) for node in facts.index.with_final_slash
     )
-    return names.union(
-        node.id
-        for node in verified
-        if has_final_slash(node.url)
-        and node.pool not in topology.service_pools
-        and _is_verifiable(node, settings)
-    )
+    urls = {node.id: node.url for node in verified}
+    return _rewritten_nodes(facts.inventory.nodes, urls, default_paths, topology.service_pools, settings)
 
 
 @memoised
 def _rewritten_nodes(
-    nodes: Sequence[Node], default_paths: Mapping[str, str], service_pools: Set[str], settings: Settings
+    nodes: Sequence[Node],
+    verified_urls: Mapping[str, str],
+    default_paths: Mapping[str, str],
+    service_pools: Set[str],
+    settings: Settings,
 ) -> frozenset[str]:
     names = set()
     for node in nodes:
         default_path = None if node.pool in service_pools else default_paths.get(node.pool, "")
-        if _is_rewritten(node, default_path) and _is_verifiable(node, settings):
+        url = verified_urls.get(node.id, node.url)
+        if _is_rewritten(node, url, default_path) and _is_verifiable(node, settings):
             names.add(node.id)
     return frozenset(names)
 
@@ -71,17 +69,18 @@ def custom_header_names(
     headers: dict[str, frozenset[str]] = {}
     for node in nodes:
         default_path = settings.pool(node.pool).upstream_path or paths.get(node.pool, "")
-        if _is_rewritten(node, default_path) or has_final_slash(node.url):
+        if _is_rewritten(node, node.url, default_path):
             names = frozenset(name.lower() for name in node.headers)
             headers[node.pool] = headers.get(node.pool, frozenset()) | names
     return headers
 
 
-def _is_rewritten(node: Node, path: str | None) -> bool:
-    """`path` is the pool's default path; None if paths are not compared."""
+def _is_rewritten(node: Node, url: str, path: str | None) -> bool:
+    """Whether requests to the node at `url` need rewriting. `path` is the pool's default path, which never has a final
+    slash; None if paths are not compared."""
     special = node.is_provider or node.key is not None or bool(node.headers) or node.provider is not None
-    special = special or "?" in node.url or WEBSOCKET_URL in node.options
-    return special or (path is not None and url_path(node.url) != path)
+    special = special or "?" in url or WEBSOCKET_URL in node.options
+    return special or (path is not None and (url_path(url) != path or has_final_slash(url)))
 
 
 def _is_verifiable(node: Node, settings: Settings) -> bool:
@@ -162,7 +161,7 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
         return {}
     url = checked_websocket_url(str(node.options[WEBSOCKET_URL]))
     reading = facts.reading_of(node.id)
-    if not (reading and reading.websocket and reading.websocket.endswith("/")):
+    if not (reading and reading.websocket_final_slash):
         url = without_final_slash(url)
     moved = replace(node, url=url, options={WEBSOCKET_URL: ""})
     server = replace(server, address=found[0], port=found[1])

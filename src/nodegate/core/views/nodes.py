@@ -250,7 +250,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "has_state_index": reading.has_state_index,
         "first_log": consensus.first_logs.get(node.id),
         "block_parameter": consensus.block_parameter.get(node.id),
-        "websocket": reading.websocket and reading.websocket.rstrip("/"),
+        "websocket": reading.websocket,
         "features": _features(reading),
         "address": health.address,
         "pinned_address": node.address,

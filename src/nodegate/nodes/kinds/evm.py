@@ -173,9 +173,9 @@ class Evm(KindAdapter):
             first_receipt=evm_history.first(history, evm_history.FIRST_RECEIPT, height),
             first_indexed=evm_history.first(history, evm_history.FIRST_INDEXED, height),
             history_failed=evm_history.has_failed({**options, **learned}),
-            websocket=str(history.get(websocket.ENDPOINT, "")) or None,
             unsettled=evm_history.count(history, evm_history.UNSETTLED),
         )
+        reading = websocket.with_endpoint(reading, history)
         if not learned:
             return ProbeResult(reading)
         return ProbeResult(reading, {**options, **learned})

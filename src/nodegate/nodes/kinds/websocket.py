@@ -11,13 +11,16 @@ from urllib.parse import urlsplit
 
 from nodegate.common.addresses import has_final_slash, host_port, url_host_port, without_final_slash
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Node, Ownership, Scalar
+from nodegate.common.model import Node, Ownership, Reading, Scalar
 from nodegate.common.settings.nodes import WEBSOCKET_URL, checked_websocket_url
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, must_be
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, parse_single, single
 
 ENDPOINT = "websocket_endpoint"
 """Learned option: the verified `IP:PORT`, or "" if there is no separate one. Not allowed in a node's record."""
+
+_FINAL_SLASH = "websocket_final_slash"
+"""Learned option: the endpoint has responded at a path with a final slash."""
 
 
 def _url_error(value: Scalar) -> str | None:
@@ -51,7 +54,7 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
     if WEBSOCKET_URL in node.options:
         url = checked_websocket_url(str(node.options[WEBSOCKET_URL]))
         if has_final_slash(url) and (found := (yield from _endpoint(url, check))):
-            return {ENDPOINT: f"{found}/"}
+            return {ENDPOINT: found, _FINAL_SLASH: True}
         found = yield from _endpoint(without_final_slash(url), check)
         if not found:
             return {}
@@ -73,6 +76,13 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
         return {ENDPOINT: ""}
     usual = urlsplit(node.url)._replace(netloc=host_port(host, check.websocket_port)).geturl()
     return {ENDPOINT: (yield from _endpoint(usual, check))}
+
+
+def with_endpoint(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
+    """The reading with the endpoint that these options have, if any."""
+    if not (endpoint := known.get(ENDPOINT)):
+        return reading
+    return replace(reading, websocket=str(endpoint), websocket_final_slash=_FINAL_SLASH in known)
 
 
 def _endpoint(url: str, check: WebSocketCheck) -> Conversation[str]:

@@ -90,8 +90,7 @@ class FileKind(KindAdapter):
         if self._websocket_check is None:
             return ProbeResult(reading)
         learned = yield from websocket.probe_websocket(node, self._websocket_check)
-        endpoint = str({**learned, **node.options}.get(websocket.ENDPOINT, ""))
-        return ProbeResult(replace(reading, websocket=endpoint or None), learned)
+        return ProbeResult(websocket.with_endpoint(reading, {**learned, **node.options}), learned)
 
     def _require(self, outcomes: Mapping[Wanted, Outcome]) -> None:
         """Raise Malformed for the first required read that has failed."""
