@@ -95,7 +95,7 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
         lane_configs.setdefault(HEAVY_LANE, heavy)
     for lane, each in methods.items():
         lane_configs |= _old_lanes(policy, each, lane_configs[lane])
-    if any(method.history for method in all_methods):
+    if any(method.history or method.state_index for method in all_methods):
         lane_configs[HISTORY_LANE] = _history_lane(policy, lane_configs)
     if policy.head.websocket:
         # A WebSocket stays open for hours: it must not occupy a slot that reads need.
@@ -122,6 +122,8 @@ def _history_lane(policy: Policy, others: Mapping[str, LaneConfig]) -> LaneConfi
         historic=(),
         partial=(),
         paged=(),
+        dated=(),
+        state_indexed=(),
         oldest_first=(),
         methods=(),
         retry_statuses=(),
@@ -147,7 +149,9 @@ def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
         retry_statuses=_retry_statuses(methods),
         feature_only=first.feature_only,
         methods=() if UNLISTED in methods else tuple(methods),
-        historic=tuple(name for name, method in methods.items() if method.history),
+        historic=tuple(name for name, method in methods.items() if method.history or method.state_index),
+        state_indexed=tuple(name for name, method in methods.items() if method.state_index),
+        dated=tuple((name, methods[name].height or "") for name, each in partial.items() if each.dated),
         partial=tuple(partial),
         paged=tuple(name for name, each in partial.items() if each.cursor),
         oldest_first=tuple(

@@ -40,7 +40,7 @@ from nodegate.core.policy.values import (
     Policy,
 )
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES, MAX_TRANSACTIONS
-from nodegate.haproxy.contract.result_rules import Argument, FillRule, ResultRules
+from nodegate.haproxy.contract.result_rules import Argument, FillRule, ResultRules, TypeEntries
 from nodegate.haproxy.contract.url_calls import Encoding
 
 SMALL_BODY_BYTES = 6144
@@ -311,8 +311,15 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         part["url_arguments"] = url_arguments(method)  # for the relay
     if method.transaction_result:
         part["result_template"] = msgspec.json.encode(dict(method.transaction_result)).hex()
-    if method.partial or method.fill or method.compare_heads or method.nonce:
-        part["result_rules"] = msgspec.json.encode(result_rules(method)).hex()  # for the relay
+    if (
+        method.partial
+        or method.fill
+        or method.compare_heads
+        or method.nonce
+        or method.history
+        or method.state_index
+    ):
+        part["result_rules"] = msgspec.json.encode(result_rules(policy, method)).hex()  # for the relay
     if method.subscription:
         part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}  # for the relay
     if method.path is not None:
@@ -320,7 +327,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
     return part
 
 
-def result_rules(method: Method) -> ResultRules:
+def result_rules(policy: Policy, method: Method) -> ResultRules:
     def argument(path: str | None) -> Argument:
         if path is None:
             return ()
@@ -336,9 +343,15 @@ def result_rules(method: Method) -> ResultRules:
             options=argument(method.fill.options),
             fields=dict(method.fill.fields),
         )
+    entries = policy.chain.type_entries if gaps.index_texts else None
     return ResultRules(
         compare_heads=method.compare_heads,
         history=method.history,
+        live=method.live,
+        state_index=method.state_index,
+        since=tuple(map(argument, method.since)),
+        transaction_lookup=method.transaction_lookup or "",
+        transaction_height=policy.method(method.transaction_lookup or "").height or "",
         is_nonce=method.nonce,
         is_partial=method.partial is not None or fill is not None,
         options=tuple(map(argument, gaps.options)),
@@ -351,6 +364,8 @@ def result_rules(method: Method) -> ResultRules:
         descending=argument(gaps.descending),
         last_page=gaps.last_page or "",
         is_current=gaps.current,
+        is_dated=gaps.dated,
+        type_entries=TypeEntries(**entries.model_dump()) if entries else None,
         fill=fill,
     )
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from nodegate.tools.lab.rebased_releases import RELEASES
-from scenarios.chains.test_rebased_history import (
+from support.gateway import Gateway
+from support.nodes.rebased_pool import (
     by_name,
     clients_of,
     directly,
@@ -14,7 +15,6 @@ from scenarios.chains.test_rebased_history import (
     unequal_pool,
     until_known,
 )
-from support.gateway import Gateway
 
 pytestmark = pytest.mark.scenario
 

@@ -26,6 +26,7 @@ from nodegate.haproxy.contract.headers import GRADES, SERVER
 from nodegate.haproxy.contract.referrals import Cause, Instruction, RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.members import Members
+from nodegate.relay.requests.doubts import Doubts
 from nodegate.relay.requests.executor import Job
 from nodegate.relay.routing.case import Case, Recent
 from nodegate.relay.routing.decide import decide
@@ -122,7 +123,12 @@ class LaneDouble:
         servers, by_floor, by_block = [], [], []
         for number, node in enumerate(self.nodes, 1):
             flags = {"t": node.is_trusted, "k": node.known >= self.required, "b": node.is_balanced}
-            flags |= {"p": node.is_least_pruned, "u": node.is_in_lane, "m": not node.is_dead}
+            flags |= {
+                "p": node.is_least_pruned,
+                "h": node.is_least_pruned,
+                "u": node.is_in_lane,
+                "m": not node.is_dead,
+            }
             servers.append(f"{number} {node.name} {''.join(flag for flag in flags if flags[flag])}\n")
             states = (
                 node.is_preferred,
@@ -212,6 +218,9 @@ class LaneDouble:
 
     def members(self, _pool: str) -> Members:
         return Members(holdings=self.holdings)
+
+    def doubts(self, _pool: str) -> Doubts:
+        return Doubts(self.now)
 
     def result_rules(self, _pool: str, _method: str) -> ResultRules | None:
         return self.rules

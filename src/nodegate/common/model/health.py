@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from nodegate.common.model.call_stats import CallStats, Rescues
 from nodegate.common.model.consensus import Consensus
+from nodegate.common.model.holdings import Shortfall
 from nodegate.common.model.inventory import Inventory, Node
 from nodegate.common.model.probing import Observation
 from nodegate.common.model.routing import Plan, Running
@@ -179,6 +180,7 @@ class Snapshot:
     rescues: Rescues = field(default_factory=Rescues)
     validator_registrations: Mapping[str, NodeRegistrations] = field(default_factory=dict)
     suspensions: Mapping[str, Suspension] = field(default_factory=dict)  # by owner
+    shortfalls: Mapping[str, Shortfall] = field(default_factory=dict)  # by pool
     registry_error: str | None = None
     haproxy_error: str | None = None
     refused: tuple[str, ...] = ()

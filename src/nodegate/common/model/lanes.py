@@ -72,6 +72,10 @@ class LaneConfig:
     """Those of them whose results may have gaps that only the relay sees."""
     paged: tuple[str, ...] = ()
     """Those of these that return a page of a list."""
+    dated: tuple[tuple[str, str], ...] = ()
+    """Those of the `partial` methods whose result may be pruned if it lacks a field, each with that field."""
+    state_indexed: tuple[str, ...] = ()
+    """Those of the `historic` methods whose results come from the indexes of current state."""
     oldest_first: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """Methods, each with the words in a body that send the request to the least-pruned nodes."""
     methods: tuple[str, ...] = ()

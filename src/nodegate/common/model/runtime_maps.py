@@ -11,6 +11,17 @@ STANDBY = "standby"
 ISSUERS = "issuers"
 """The map from a token's issuer name and pool to the server."""
 
+HOLDINGS = "holdings"
+"""The pools in which some nodes lack what others have (`nodegate.haproxy.config.retries.history`)."""
+
+SERVED = "served"
+UNSERVED = "unserved"
+"""The values of its key `POOL`: whether a node with all of the pool's history is up."""
+
+HAS_HISTORY = "history"
+HAS_STATE = "state"
+"""The words in the value of its key `SERVER/POOL`: the node has all of the pool's history, or of its indexes of state."""
+
 UNSCREENED = "unscreened"
 """The ids of the own nodes and providers in pools with third parties (`nodegate.haproxy.config.backend.screening`)."""
 

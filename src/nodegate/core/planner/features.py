@@ -16,11 +16,11 @@ from nodegate.common.model import (
     ARCHIVE_FEATURE,
     BlockParameter,
     Heights,
-    Intent,
     Node,
     Reading,
     Retention,
     Routing,
+    Status,
     by_pool,
 )
 from nodegate.common.model.lanes import (
@@ -40,7 +40,14 @@ from nodegate.common.model.lanes import (
 from nodegate.common.model.runtime_maps import ISSUERS, issuer_key
 from nodegate.common.model.validators import VALIDATORS_FEATURE
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.holdings import PRUNING_TOLERANCE_HEIGHTS, readings_of_pools, with_unequal_starts
+from nodegate.core.planner.holdings import (
+    PRUNING_TOLERANCE_HEIGHTS,
+    confirmed,
+    is_declared_archive,
+    is_meant_to_serve,
+    readings_of_pools,
+    with_unequal_starts,
+)
 from nodegate.core.planner.methods import nodes_for_lane
 from nodegate.core.planner.third_parties import within_share
 from nodegate.core.planner.validators import validator_nodes
@@ -62,7 +69,7 @@ def nodes_with_history(
     A node whose last probe failed stays in the lane, and is not replaced by a node with less history.
     """
     present = {name for backend, name in facts.running.servers if backend == lane}
-    serving = [node for node in nodes if _is_meant_to_serve(node)]
+    serving = [node for node in nodes if _keeps_history(node, facts)]
     able = _honouring(serving, facts) if feature == OLD_STATE else serving
     responding = {node.id: node for node in able if facts.reading_of(node.id)}
     known = _confirmed(
@@ -81,14 +88,10 @@ def nodes_with_history(
 
 
 def _confirmed(lacking: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
-    """What each of the `nodes` lacks. A third party would get the old reads of all clients by claiming to lack
-    least. So its claim counts only as far as it is confirmed, or if the operator has declared it an archive node."""
+    """What each of the `nodes` lacks, as far as that is confirmed."""
     if not lacking or not (trust := facts.trust_of(nodes[0].pool)).owners:
         return lacking
-    declared = {node.id for node in nodes if ARCHIVE_FEATURE in node.declared_features}
-    best = trust.greatest_confirmed({name: -amount for name, amount in lacking.items()})
-    least = max(lacking.values()) if best is None else -best
-    return {name: amount if name in declared else max(amount, least) for name, amount in lacking.items()}
+    return confirmed(lacking, trust, {node.id for node in nodes if is_declared_archive(node)})
 
 
 def _with_gaps(feature: str, nodes: Iterable[Node], facts: ReconcileFacts) -> set[str]:
@@ -131,7 +134,7 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
     heights = {pool: Heights(head=head) for pool, head in heads.items()}
     known = {pool for pool, own in lanes.items() if pool in heads and HISTORY_FEATURES.keys() & own.keys()}
     members = by_pool(
-        node for pool in known for node in facts.index.pools.get(pool, ()) if _is_meant_to_serve(node)
+        node for pool in known for node in facts.index.pools.get(pool, ()) if _keeps_history(node, facts)
     )
     for pool, pool_nodes in members.items():
         past = {lane: _retention(pool_nodes, lane, heads[pool], facts, outcome) for lane in HISTORY_FEATURES}
@@ -203,8 +206,10 @@ def _finalized_height(head: int, readings: Iterable[Reading | None]) -> int | No
     return max(0, head - max(unsettled))
 
 
-def _is_meant_to_serve(node: Node) -> bool:
-    return node.intent is Intent.SERVE and node.weight > 0 and not node.transactions_only
+def _keeps_history(node: Node, facts: ReconcileFacts) -> bool:
+    """Whether clients rely on the node's history. A volunteer may leave without notice, so only others count while down."""
+    health = facts.health.nodes.get(node.id) if node.is_third_party else None
+    return is_meant_to_serve(node) and (health is None or health.status is not Status.DOWN)
 
 
 def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
@@ -294,7 +299,7 @@ def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) ->
         elif reading.pruned is not None and is_up:
             begins[node.id] = reading.pruned
             objects[node.id] = reading.first_object or 0
-        elif reading.pruned is not None and _is_meant_to_serve(node):
+        elif reading.pruned is not None and is_meant_to_serve(node):
             lost.add(node.id)  # HAProxy may bring it back without the daemon
     lost = (lost & members) - third_parties
     trusted = {name: first for name, first in begins.items() if name not in third_parties}

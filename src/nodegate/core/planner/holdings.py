@@ -1,79 +1,233 @@
-"""Compares the nodes of pools whose results may have gaps, so that the relay knows which of them have more."""
+"""Compares what the nodes of a pool keep, so that the relay and HAProxy know which of them have more."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from nodegate.common.model import Heights, Intent, Reading, Retention, Routing
-from nodegate.common.model.holdings import LAST_RANK, Holdings
+from nodegate.common.model import ARCHIVE_FEATURE, Heights, Intent, Node, Reading, Retention, Routing, Server
+from nodegate.common.model.holdings import (
+    HISTORY,
+    LAST_RANK,
+    STATE_INDEX,
+    Claim,
+    Data,
+    Holdings,
+    Need,
+    nodes_that_have,
+)
 from nodegate.common.model.lanes import HISTORY_LANE, Lanes, backend_name
 from nodegate.common.model.probing import HISTORY_FEATURE, INDEXES_FEATURE
+from nodegate.common.model.runtime_maps import HAS_HISTORY, HAS_STATE, HOLDINGS, SERVED, UNSERVED
+from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 
 PRUNING_TOLERANCE_HEIGHTS = 20
 """Pruning heights this close count as equal: nodes with the same settings prune at different moments."""
 
+MAX_TOLERANCE_HEIGHTS = 1024
+"""On a fast chain they differ by more between two probes. So a hundredth of what they keep is tolerated, up to this."""
+
 _UNKNOWN = 2**62
 _NEVER = 2**63
 """Where a node's data begins if it was not probed, and where its indexes do if it has none."""
 
-_COMPLETE = Reading(first_block=0)
+_STATE_STARTS = {True: 0, None: _UNKNOWN, False: _NEVER}
+
+_ARCHIVE_FEATURES = frozenset({HISTORY_FEATURE, ARCHIVE_FEATURE})
 
 
 def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> dict[str, dict[str, Reading]]:
-    """By pool and node, for these pools. A node that is down counts too: HAProxy may bring it back without the daemon."""
-    pools: dict[str, dict[str, Reading]] = {
-        pool: {} for pool, own in lanes.items() if any(lane.partial for lane in own.values())
-    }
-    backends = {backend for backend, _ in routing.servers} if pools else set()
-    for node in facts.inventory.nodes if pools else ():
-        server = routing.servers.get((backend_name(node.pool), node.id))
-        if node.pool not in pools or server is None or node.intent is not Intent.SERVE:
+    """What each node keeps, by pool and node, for the pools whose calls may be repeated on a node with more history.
+
+    A node that is down counts too: HAProxy may bring it back without the daemon."""
+    pools: dict[str, dict[str, Reading]] = {}
+    for pool, own in lanes.items():
+        if HISTORY_LANE not in own or own[HISTORY_LANE].feature is None:
             continue
-        least_pruned = backend_name(node.pool, HISTORY_LANE)
-        # After a restart of the daemon, only that lane distinguishes the nodes until they are probed.
-        if (reading := facts.last_reading_of(node.id)) is not None:
-            pools[node.pool][node.id] = reading
-        elif (least_pruned, node.id) in routing.servers:
-            pools[node.pool][node.id] = _COMPLETE
-        elif server.is_up and least_pruned in backends:
-            view = facts.health.pools.get(node.pool)
-            pools[node.pool][node.id] = Reading(first_block=view.height if view else None)
+        pools[pool] = {}
+        for node in facts.index.pools.get(pool, ()):
+            server = routing.servers.get((backend_name(pool), node.id))
+            if server and is_meant_to_serve(node) and (reading := _reading_of(node, server, facts)):
+                pools[pool][node.id] = reading
     return pools
+
+
+def is_meant_to_serve(node: Node) -> bool:
+    return node.intent is Intent.SERVE and node.weight > 0 and not node.transactions_only
+
+
+def _reading_of(node: Node, server: Server, facts: ReconcileFacts) -> Reading | None:
+    view = facts.health.pools.get(node.pool)
+    head = view.height if view else None
+    reading = facts.last_reading_of(node.id) or _remembered(node, server, head, facts)
+    if is_declared_archive(node) and (reading is None or first_block(reading) == _UNKNOWN):
+        reading = replace(reading or Reading(), first_block=0)
+    if reading is None:
+        return None
+    if not server.is_up and head and reading.height:
+        reading = _after_pruning(reading, max(0, head - reading.height))
+    # A node that has failed either test lacks some entries.
+    compared = facts.consensus_of(node.pool).state_indexes.get(node.id)
+    if compared is not None and reading.has_state_index not in {False, compared}:
+        return replace(reading, has_state_index=compared)
+    return reading
+
+
+def _remembered(node: Node, server: Server, head: int | None, facts: ReconcileFacts) -> Reading | None:
+    """What HAProxy's map says about a node that a restarted daemon has not probed yet."""
+    entries = facts.running.maps.get(HOLDINGS, {})
+    if node.pool not in entries:
+        return None
+    kept = entries.get(_map_key(server, node.pool), "")
+    known = Reading(first_block=head, has_state_index=HAS_STATE in kept or None)
+    if HAS_HISTORY not in kept:
+        return known if server.is_up or kept else None
+    # It has had no more than the other nodes with that entry.
+    for other in facts.index.pools[node.pool]:
+        theirs = facts.running.servers.get((server.backend, other.id))
+        reading = facts.last_reading_of(other.id)
+        if (
+            theirs
+            and reading
+            and not other.is_third_party
+            and entries.get(_map_key(theirs, node.pool)) == kept
+        ):
+            return reading
+    return replace(known, first_block=0)
+
+
+def _after_pruning(reading: Reading, missed: int) -> Reading:
+    """What a node will keep once it has caught up by `missed` blocks. Its last reading alone would soon make it seem to
+    have more than the nodes with the same settings."""
+
+    def moved(start: int) -> int | None:
+        return None if start == _UNKNOWN else start + missed * (start > PRUNING_TOLERANCE_HEIGHTS)
+
+    return replace(
+        reading, first_block=moved(first_block(reading)), first_object=moved(first_object(reading))
+    )
+
+
+def is_declared_archive(node: Node) -> bool:
+    return not _ARCHIVE_FEATURES.isdisjoint(node.declared_features)
 
 
 def holdings_of_pools(
     facts: ReconcileFacts, lanes: Lanes, routing: Routing
 ) -> dict[str, dict[str, Holdings]]:
     """By pool and node. A pool whose nodes all have the same is absent."""
-    compared = {
-        pool: compare(readings, facts.trust_of(pool).owners)
-        for pool, readings in readings_of_pools(facts, lanes, routing).items()
-    }
-    return {pool: holdings for pool, holdings in compared.items() if len(set(holdings.values())) > 1}
+    pools = {}
+    for pool, readings in readings_of_pools(facts, lanes, routing).items():
+        trust = facts.trust_of(pool)
+        third_parties = [node for node in facts.index.pools.get(pool, ()) if node.id in trust.owners]
+        holdings = compare(
+            readings,
+            trust,
+            declared={node.id for node in third_parties if is_declared_archive(node)},
+            down={name for name in readings if not routing.servers[backend_name(pool), name].is_up},
+        )
+        if len({(own.ranks, own.state, own.features) for own in holdings.values()}) > 1:
+            pools[pool] = holdings
+    return pools
 
 
-def compare(readings: Mapping[str, Reading], third_parties: Collection[str]) -> dict[str, Holdings]:
-    indexes = _ranks({node: _first_indexed(each) for node, each in readings.items()}, third_parties)
-    blocks = _ranks({node: _first_block(each) for node, each in readings.items()}, third_parties)
-    objects = _ranks({node: _first_object(each) for node, each in readings.items()}, third_parties)
+def compare(
+    readings: Mapping[str, Reading],
+    trust: Trust,
+    *,
+    declared: Collection[str] = (),
+    down: Collection[str] = (),
+) -> dict[str, Holdings]:
+    """Rank the nodes of one pool. `declared` are the third parties that the operator has declared to be archives."""
+    head = max((each.height or 0 for node, each in readings.items() if trust.has_vote(node)), default=0)
+    indexes, blocks, objects, state = (
+        _ranks(
+            confirmed({node: start(each) for node, each in readings.items()}, trust, declared), trust, head
+        )
+        for start in (first_indexed, first_block, first_object, _first_state_entry)
+    )
+
+    def claim_of(node: str) -> Claim:
+        if node not in trust.owners:
+            return Claim.TRUSTED
+        may_serve_others = node not in down and (node in declared or trust.has_vote(node))
+        return Claim.CONFIRMED if may_serve_others else Claim.UNCONFIRMED
+
     return {
         node: Holdings(
             indexes=indexes[node],
             blocks=blocks[node],
             objects=objects[node],
+            state=state[node],
+            claim=claim_of(node),
             features=frozenset(reading.features or ()) - {HISTORY_FEATURE},
         )
         for node, reading in readings.items()
     }
 
 
+def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str]) -> Mapping[str, int]:
+    """How much each node lacks, as far as that is confirmed or `declared` by the operator. Otherwise a third party would
+    get the old reads of all clients by claiming to lack least."""
+    if not lacking or not trust.owners:
+        return lacking
+    best = trust.greatest_confirmed({name: -amount for name, amount in lacking.items()})
+    least = max(lacking.values()) if best is None else -best
+    return {name: amount if name in declared else max(amount, least) for name, amount in lacking.items()}
+
+
+def with_holdings(wanted: Routing, lanes: Lanes, pools: Mapping[str, Mapping[str, Holdings]]) -> Routing:
+    """Fill the map from which HAProxy knows whose results count without asking the relay."""
+    if HOLDINGS not in wanted.maps:
+        return wanted
+    # IRI nodes do not report their history, so any of them may lack anything.
+    entries = {
+        pool: SERVED for pool, own in lanes.items() if HISTORY_LANE in own and not own[HISTORY_LANE].feature
+    }
+    for pool, holdings in pools.items():
+        having = {
+            HAS_HISTORY: nodes_that_have(HISTORY, holdings),
+            HAS_STATE: nodes_that_have(STATE_INDEX, holdings),
+        }
+        if all(len(nodes) == len(holdings) for nodes in having.values()):
+            continue
+        entries[pool] = UNSERVED
+        for node, own in holdings.items():
+            server = wanted.servers[backend_name(pool), node]
+            if kept := [word for word, nodes in having.items() if node in nodes]:
+                entries[_map_key(server, pool)] = ",".join(kept)
+            if HAS_HISTORY in kept and server.is_up and own.claim is not Claim.UNCONFIRMED:
+                entries[pool] = SERVED
+    return replace(wanted, maps={**wanted.maps, HOLDINGS: dict(sorted(entries.items()))})
+
+
+def with_volunteer_archives(
+    eligible: Mapping[str, frozenset[str]], pools: Mapping[str, Mapping[str, Holdings]], wanted: Routing
+) -> dict[str, frozenset[str]]:
+    """Give a pool's lane for old data to third parties, while they have older blocks than all trusted nodes that are up."""
+    lanes = dict(eligible)
+    for pool, holdings in pools.items():
+        serving = {
+            node: own
+            for node, own in holdings.items()
+            if own.claim is not Claim.UNCONFIRMED and wanted.servers[backend_name(pool), node].is_up
+        }
+        best = nodes_that_have(Need((Data.BLOCKS,)), serving)
+        if best and all(serving[node].claim is Claim.CONFIRMED for node in best):
+            lanes[backend_name(pool, HISTORY_LANE)] = frozenset(best)
+    return lanes
+
+
+def _map_key(server: Server, pool: str) -> str:
+    return f"{server.host or server.name}/{pool}"
+
+
 def with_unequal_starts(heights: Heights, readings: Collection[Reading]) -> Heights:
     """The heights, with where the nodes' blocks and indexes begin. Those of the indexes take the place of receipts."""
-    indexes = [first for first in map(_first_indexed, readings) if first < _UNKNOWN]
-    blocks = [first for first in map(_first_block, readings) if first < _UNKNOWN]
+    indexes = [first for first in map(first_indexed, readings) if first < _UNKNOWN]
+    blocks = [first for first in map(first_block, readings) if first < _UNKNOWN]
     if _retention(blocks).old:  # the nodes may have pruned as many blocks as they have gained since
         blocks += [(each.height or 0) - each.kept_blocks for each in readings if each.kept_blocks is not None]
     return replace(heights, blocks=_retention(blocks), receipts=_retention(indexes))
@@ -85,25 +239,56 @@ def _retention(starts: Collection[int]) -> Retention:
     return Retention(old=max(starts), first=min(starts))
 
 
-def _first_block(reading: Reading) -> int:
-    return _UNKNOWN if reading.first_block is None else reading.first_block
+def first_block(reading: Reading) -> int:
+    if reading.first_block is not None:
+        return reading.first_block
+    return _UNKNOWN if reading.pruned is None else reading.pruned
 
 
-def _first_object(reading: Reading) -> int:
-    return _first_block(reading) if reading.first_object is None else reading.first_object
+def first_object(reading: Reading) -> int:
+    return first_block(reading) if reading.first_object is None else reading.first_object
 
 
-def _first_indexed(reading: Reading) -> int:
+def first_indexed(reading: Reading) -> int:
     if reading.first_indexed is not None:
         return reading.first_indexed
-    lacks_indexes = reading.features is not None and INDEXES_FEATURE not in reading.features
-    return _NEVER if lacks_indexes else _first_block(reading)
+    lacks_indexes = reading.has_state_index is False and INDEXES_FEATURE not in (reading.features or ())
+    return _NEVER if lacks_indexes else first_block(reading)
 
 
-def _ranks(starts: Mapping[str, int], third_parties: Collection[str]) -> dict[str, int]:
-    """Only trusted nodes define the ranks, or a third party's claim could push them all to the last one."""
-    limits: list[int] = []  # the latest start of each rank
-    for start in sorted(start for node, start in starts.items() if node not in third_parties):
+def _first_state_entry(reading: Reading) -> int:
+    """Without a test's result, only a node that has indexed the whole chain is known to have all entries."""
+    if reading.has_state_index is None and first_indexed(reading) <= PRUNING_TOLERANCE_HEIGHTS:
+        return 0
+    return _STATE_STARTS[reading.has_state_index]
+
+
+def _ranks(starts: Mapping[str, int], trust: Trust, head: int) -> dict[str, int]:
+    """Third parties with more than all trusted nodes get negative ranks, so no claim changes a trusted node's rank."""
+    own = sorted(start for node, start in starts.items() if node not in trust.owners)
+    earlier = sorted(start for start in starts.values() if not own or _latest_equal(start, head) < own[0])
+    negative = _limits(earlier, head)
+    limits = _limits(own, head)
+
+    def rank(start: int) -> int:
+        if earlier and start <= earlier[-1]:
+            return bisect_left(negative, start) - LAST_RANK - 1
+        return bisect_left(limits, start)
+
+    return {node: rank(start) for node, start in starts.items()}
+
+
+def _limits(ordered_starts: Iterable[int], head: int) -> list[int]:
+    """The latest start of each rank but the last."""
+    limits: list[int] = []
+    for start in ordered_starts:
         if not limits or start > limits[-1]:
-            limits.append(start + PRUNING_TOLERANCE_HEIGHTS)
-    return {node: min(bisect_left(limits, start), LAST_RANK) for node, start in starts.items()}
+            limits.append(_latest_equal(start, head))
+    return limits[:LAST_RANK]
+
+
+def _latest_equal(start: int, head: int) -> int:
+    """The latest start that counts as equal to this one."""
+    if start <= 1:  # nothing but an archive equals an archive
+        return 1
+    return start + max(PRUNING_TOLERANCE_HEIGHTS, min((head - start) // 100, MAX_TOLERANCE_HEIGHTS))

@@ -9,6 +9,7 @@ from nodegate.common.model.lanes import Topology
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import diff
 from nodegate.core.planner.features import eligible_nodes, with_issuers
+from nodegate.core.planner.holdings import holdings_of_pools, with_holdings, with_volunteer_archives
 from nodegate.core.planner.lanes import with_lanes
 from nodegate.core.planner.latency import Slowness, with_slow_nodes
 from nodegate.core.planner.plan import Settled, desired_routing
@@ -39,7 +40,9 @@ def plan_changes(facts: ReconcileFacts, topology: Topology, settled: Settled | N
     wanted = desired_routing(facts, topology, rewritten_nodes(facts, topology), settled)
     wanted = with_probation_cap(wanted, facts)
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
-    plan = withhold_unsafe(diff(facts.main, wanted), facts)
     lanes = topology.lanes
-    plan = with_lanes(plan, facts, lanes, eligible_nodes(lanes, facts), topology.with_trusted_backends)
+    holdings = holdings_of_pools(facts, lanes, wanted)
+    plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, lanes, holdings)), facts)
+    eligible = with_volunteer_archives(eligible_nodes(lanes, facts), holdings, wanted)
+    plan = with_lanes(plan, facts, lanes, eligible, topology.with_trusted_backends)
     return with_upstreams(plan, facts, topology)

@@ -301,9 +301,12 @@ def _routing(policy: Policy) -> Iterable[RawFinding]:
 
 def _incomplete_results(policy: Policy) -> Iterable[RawFinding]:
     for name, method in policy.methods.items():
-        for setting in ("compare_heads", "partial", "fill"):
+        for setting in ("compare_heads", "partial", "fill", "state_index"):
             if getattr(method, setting) and policy.form != "jsonrpc":
                 yield _error(("methods", name, setting), "needs the form jsonrpc")
+        for setting in ("since", "live"):
+            if getattr(method, setting) and not any(each.history for each in policy.methods.values()):
+                yield _warning(("methods", name, setting), "has no effect without history")
         if method.oldest_first and policy.form != "rest":
             yield _error(("methods", name, "oldest_first"), "needs the form rest")
         if method.compare_heads and policy.monotonic is None:

@@ -306,6 +306,9 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("lookup", lambda method: ", ".join(method.lookup_ids) or _format_value(method.is_lookup), None),
     ("texts for not found", lambda method: ", ".join(method.not_found) or "none", None),
     ("retried on the least-pruned nodes", lambda method: _format_value(method.history), None),
+    ("data begins at argument", lambda method: ", ".join(method.since) or "none", None),
+    ("reads current objects", lambda method: _format_value(method.live), None),
+    ("needs complete indexes of state", lambda method: _format_value(method.state_index), None),
     ("retried on the highest node", lambda method: _format_value(method.compare_heads), None),
     ("gaps in the result", lambda method: _format_table(method.partial), None),
     (

@@ -231,7 +231,7 @@ def _parse_price(value: Any) -> Any:
 
 class Partial(Section):
     """For a method whose result may lack parts without an error, anywhere in its text. The relay reads the whole
-    response, and asks [nodes that have more](concepts/failover.md#results-with-gaps). Texts are written as in the
+    response, and asks [nodes that have more](concepts/missing-data.md). Texts are written as in the
     method's `not_found`, which it looks for too. JSON-RPC over HTTP only."""
 
     options: tuple[ArgPath, ...] = ()
@@ -251,6 +251,8 @@ class Partial(Section):
     """Text of a list's last page. A descending one may end only because the node's data does."""
     current: bool = False
     """The result changes with new blocks, so a node with more history must first have the client's newest one."""
+    dated: bool = False
+    """Each item has the method's `height` once it is in a block, so one without it may be pruned."""
 
 
 class Fill(Section):
@@ -310,7 +312,8 @@ class Method(Section):
     transaction_result: Mapping[FieldName, int | str] = Field(default_factory=dict)
     """The fields of that result, if it is an object. The value `"{hash}"` stands for the hash."""
     transaction_lookup: MethodName | None = None
-    """The method that finds a transaction by that hash. It decides if the next node's error is `maybe-known`."""
+    """The method that finds a transaction by that hash. It decides if the next node's error is `maybe-known`. For a read,
+    it finds the transaction in `since`."""
     fill: Fill | None = None
     null_is_missing: Literal["always", "known-block"] | None = None
     """A `null` result means that the node lacks the data, so the call is retried: `always`, or only for a `known-block`,
@@ -412,7 +415,16 @@ class Method(Section):
     """After a "not found", ask the nodes for their heads, and retry on the highest. Set it if other responses show this
     method's ids without a height, so that the gateway cannot know which node is ahead."""
     history: bool = False
-    """When a node responds with "not found", retry on the least-pruned nodes before returning the result."""
+    """A "not found" counts only from a node that [has the old data](concepts/missing-data.md), so such a node is asked.
+    While it is down, the call fails."""
+    since: tuple[ArgPath, ...] = ()
+    """With `history`: arguments (for REST, the path segment) that name the height or the transaction with which the
+    call's data begins. If a node has that, its empty result counts."""
+    live: bool = False
+    """With `history`: the call reads current objects, which every node has, so any node's "not found" counts."""
+    state_index: bool = False
+    """The result comes from the [indexes of current state](concepts/missing-data.md#indexes-of-current-state), so it counts
+    only from a node whose indexes are complete. JSON-RPC only."""
     partial: Partial | None = None
     oldest_first: tuple[FieldName, ...] = ()
     """With `history`: a request whose body has one of these words starts at the least-pruned nodes. Use it for the names
@@ -653,6 +665,22 @@ class HeaderRequest(Section):
     """Field of the result that holds the height, written like a method's `height`."""
 
 
+class TypeEntries(Section):
+    """An entry that nodes look up in their indexes by an object's type, such as IOTA's display. Once a node with the longest
+    index has found none for a type, other nodes' `partial.index_texts` for that type count too."""
+
+    field: FieldName
+    """Field of an object that holds the entry. All its values are `null` if there is none."""
+    id: FieldName
+    """Field of an object that holds its id."""
+    type: FieldName
+    """Field of an object that holds its type."""
+    option: FieldName
+    """The option, beside those in `partial.options`, that makes a node return the type."""
+    never: tuple[Text, ...] = ()
+    """Beginnings of the types that cannot have an entry."""
+
+
 class ChainRules(Section):
     """How a JSON-RPC chain names its blocks, for routing and caching. A JSON-RPC policy of a plug-in that lacks this
     table gets that of `evm`."""
@@ -663,6 +691,7 @@ class ChainRules(Section):
     is then neither routed nor stored, because some methods take it for the latest block."""
     block_request: BlockRequest | None = None
     header_request: HeaderRequest | None = None
+    type_entries: TypeEntries | None = None
     logs_method: MethodName | None = None
     """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/consistency.md#complete-logs)."""
     pruned_results: tuple[Text, ...] = Field((), max_length=8)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from nodegate.common.model.runtime_maps import ISSUERS, STANDBY
+from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.common.model.runtime_maps import HOLDINGS, ISSUERS, STANDBY
 from nodegate.common.settings import routes_of
 from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.backend.affinity import has_affinity
@@ -23,6 +24,8 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
         maps[STANDBY] = {}  # filled from the nodes (`planner.tiers`)
     if tokens.is_enabled(gateway.guarded):
         maps[ISSUERS] = {}  # filled from the nodes (`planner.features`)
+    if any(HISTORY_LANE in gateway.guarded.lanes(name) for name in gateway.pools):
+        maps[HOLDINGS] = {}  # filled from the nodes (`planner.holdings`)
     maps |= screening.map_entries(gateway)
     maps |= client_address.map_entries(gateway)
     if gateway.services is not None:

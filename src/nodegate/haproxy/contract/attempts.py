@@ -1,7 +1,7 @@
 """The record of a request's discarded attempts, which passes between a lane and the relay. Pure.
 
 It has the words `SERVER=REASON`, each possibly after `#FOUND`. The words of an `Advice` may follow the last one:
-`>SERVER ^LANE HEAD ~HASH`."""
+`>SERVER ^LANE HEAD ~HASH !DATA,DATA`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from nodegate.common.model.call_stats import RetryReason
 
 _WORD = re.compile(rf"(?:#(\d+) )?([^ =]+)=({'|'.join(RetryReason)})\b")
-_ADVICE = re.compile(r"(?: >([^ =]+))?(?: \^([^ =]+))?(?: (\d+))?(?: ~(\w+))? ?$")
+_ADVICE = re.compile(r"(?: >([^ =]+))?(?: \^([^ =]+))?(?: (\d+))?(?: ~(\w+))?(?: !([a-z,]+))? ?$")
 
 
 class Attempt(NamedTuple):
@@ -31,6 +31,8 @@ class Advice(NamedTuple):
     lane: str = ""
     head: int = 0
     head_hash: str = ""
+    need: tuple[str, ...] = ()
+    """From the executor: the kinds of old data (`holdings.Data`) that its responses so far may lack."""
 
 
 class Responder(NamedTuple):
@@ -60,10 +62,11 @@ def format_attempts(attempts: Iterable[Attempt]) -> str:
 def parse_advice(text: str) -> Advice:
     match = _ADVICE.search(text)
     assert match is not None  # every part is optional
-    return Advice(match[1] or "", match[2] or "", int(match[3] or 0), match[4] or "")
+    need = tuple(match[5].split(",")) if match[5] else ()
+    return Advice(match[1] or "", match[2] or "", int(match[3] or 0), match[4] or "", need)
 
 
 def format_advice(advice: Advice) -> str:
     """The text to append to the attempts."""
-    words = zip((">", "^", "", "~"), advice, strict=True)
+    words = zip((">", "^", "", "~", "!"), (*advice[:-1], ",".join(advice.need)), strict=True)
     return "".join(f" {mark}{value}" for mark, value in words if value)

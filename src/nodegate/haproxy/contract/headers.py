@@ -154,6 +154,9 @@ CALL, STREAM = "call", "stream"
 HISTORY_RETRY = "x-nodegate-history-retry"
 """The call is for the least-pruned nodes, because another node did not have the data."""
 
+PRUNED = "x-nodegate-pruned"
+"""Response header of a gRPC call whose node lacks old data that another node has. Its value is as for `HEIGHTS`."""
+
 SUBSCRIPTION_LIMIT = "x-nodegate-subscription-limit"
 """How many subscriptions and filters the client may have."""
 

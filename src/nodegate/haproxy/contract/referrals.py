@@ -137,6 +137,8 @@ class Referral(RecordText, frozen=True, kw_only=True):
     history_lane: str = ""
     has_executor: bool = False
     may_hide_gap: bool = False
+    is_just_sent: bool = False
+    """All that it looks up was sent through this gateway lately. Set only if some nodes have more history than others."""
     referred: bool = False
 
     # Its attempts so far.

@@ -15,12 +15,25 @@ class FillRule(Struct, frozen=True, kw_only=True):
     fields: dict[str, str]
 
 
+class TypeEntries(Struct, frozen=True, kw_only=True):
+    field: str
+    id: str
+    type: str
+    option: str
+    never: tuple[str, ...]
+
+
 class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """With `is_partial`, the executor looks for gaps. `new_texts` show that the node may be behind, and `old_texts` that
     it is pruned."""
 
     compare_heads: bool = False
     history: bool = False
+    live: bool = False
+    state_index: bool = False
+    since: tuple[Argument, ...] = ()
+    transaction_lookup: str = ""
+    transaction_height: str = ""
     is_nonce: bool = False
     is_partial: bool = False
     options: tuple[Argument, ...] = ()
@@ -33,4 +46,6 @@ class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     descending: Argument = ()
     last_page: str = ""
     is_current: bool = False
+    is_dated: bool = False
+    type_entries: TypeEntries | None = None
     fill: FillRule | None = None

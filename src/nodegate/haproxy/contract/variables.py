@@ -112,6 +112,7 @@ class Var(StrEnum):
     UNAVAILABLE = "txn.unavailable"  # the error response if no node suits the request
 
     HISTORIC = "txn.historic"  # `retries.history`: a read of something that the node may have pruned
+    MAY_LACK = "txn.may_lack"  # the server whose response to such a request may lack some
     MAY_HIDE_GAP = "txn.may_hide_gap"  # the same, and the response may not show that
 
     ISSUER = "txn.issuer"  # `firewall.tokens`: the server of the node that issued the token

@@ -24,17 +24,21 @@ from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
     GRPC,
     HISTORY_RETRY,
+    PRUNED,
     STREAM,
     SUBSCRIPTION_LIMIT,
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, repeated
+from nodegate.nodes.kinds.rebased_requests import may_read_before
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Reply, StreamClient
 from nodegate.relay.http.messages import decode, encode
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
+from nodegate.relay.requests.gaps import kept_by_all
+from nodegate.relay.requests.sender import parse_heights
 
 MAX_MESSAGE_BYTES = 4_194_304
 """The largest message that nodes accept."""
@@ -52,12 +56,18 @@ _CHUNK_BYTES = 16_384
 NODE_LOST = ((b"grpc-status", b"14"), (b"grpc-message", b"the node has ended the call, call again"))
 """The status of a call whose node is gone: UNAVAILABLE, which clients retry."""
 
+NO_HISTORY = (
+    (b"grpc-status", b"14"),
+    (b"grpc-message", b"the nodes with the oldest data are unavailable, try again later"),
+)
+
 _STATUS_TRAILERS = frozenset({b"grpc-status", b"grpc-message", b"grpc-status-details-bin"})
 
 _DROPPED_RESPONSE_HEADERS = frozenset(
     name.encode()
     for name in (
         CHARGED,
+        PRUNED,
         "connection",
         "content-length",
         "content-type",
@@ -93,6 +103,8 @@ class Upstream:
         self.max_streams = 0
         """The account's limit on concurrent streams."""
         self.trailers: Pairs = NODE_LOST
+        self.kept_from: int | None = None
+        """The first checkpoint that the node is sure to have; None if it has all that its pool has."""
 
     def __enter__(self) -> Self:
         return self
@@ -154,6 +166,8 @@ class Upstream:
         if receipt := received.get(CHARGED):
             self._bill.add(receipt)
             self._bill.check(head.status, received)
+        if PRUNED in received:
+            self.kept_from = kept_by_all(parse_heights(received[PRUNED]))
         self.account = encode(compat.value_of(received, ACCOUNT))
         self.max_streams = int(compat.value_of(received, SUBSCRIPTION_LIMIT) or 0)
         headers = [pair for pair in _pairs(received) if pair[0] not in _DROPPED_RESPONSE_HEADERS]
@@ -233,6 +247,8 @@ class GrpcProxy:
                 return response.refuse(OVER_BUDGET)
             except TimeoutError:
                 return response.refuse(STALLED)
+            if upstream is None:
+                return response.refuse(NO_HISTORY)
             if self._has_too_many(upstream):
                 return response.refuse(TOO_MANY_STREAMS)
             if upstream.status is None or upstream.trailers is not NODE_LOST:
@@ -244,8 +260,9 @@ class GrpcProxy:
     def _reserve(self, request: web.BaseRequest) -> Reservation:
         return self._budget.reserve(compat.value_of(request.headers, CLIENT_NETWORK))
 
-    async def _call(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream:
-        """Send the call, and again to a node with more history if the first one lacks something. Raises as `_message`."""
+    async def _call(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream | None:
+        """Send the call, and again to a node with more history if the first one lacks something. None if no node with
+        the data responds. Raises as `_message`."""
         suffix = request.content_type.partition("+")[2] or "proto"
         own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
         headers = [
@@ -261,9 +278,17 @@ class GrpcProxy:
             second = self._upstream(request, stack, bill)
             headers += [(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)]
             await second.start(request.path_qs, headers, body)
-            if second.status in _SUCCESS and self._count_missing(second) < missing_count:
-                return second
-            return first
+            still_missing = self._count_missing(second)
+            is_served = second.status in _SUCCESS
+            second_counts = second.kept_from is None if still_missing else is_served
+            message = body[GRPC_PREFIX_BYTES:]
+            if (
+                not second_counts
+                and first.kept_from
+                and may_read_before(request.path, message, first.kept_from)
+            ):
+                return None
+            return second if is_served and still_missing < missing_count else first
 
     def _upstream(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream:
         upstream = stack.enter_context(
@@ -313,10 +338,14 @@ def decode_base64(text: bytes) -> bytes:
 
 
 def count_not_found(message: bytes) -> int:
-    """Count the `MISSING` statuses (field 2) in a list of objects or transactions; 0 for other messages."""
+    """Count the items of a list of objects or transactions that have a `MISSING` status (field 2), or are empty.
+
+    A pruned transaction is empty if the call asks only for its checkpoint and time."""
     try:
-        parts = [fields(part).get(2) for part in repeated(message, 1) if isinstance(part, bytes)]
-        return sum(isinstance(status, bytes) and fields(status).get(1) in MISSING for status in parts)
+        parts = [fields(part) for part in repeated(message, 1) if isinstance(part, bytes)]
+        statuses = (part.get(2) for part in parts)
+        failed = sum(isinstance(status, bytes) and fields(status).get(1) in MISSING for status in statuses)
+        return failed + parts.count({1: b""})
     except Malformed:
         return 0
 

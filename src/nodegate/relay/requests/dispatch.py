@@ -21,7 +21,6 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import Request
 from nodegate.relay.http.sized import SPOOL_BYTES, SizedRequest
 from nodegate.relay.jsonrpc import parse_batch, parse_call, parsed_size
-from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
 from nodegate.relay.memory.uploads import read_body
 from nodegate.relay.requests.batches import Batches
@@ -72,7 +71,7 @@ class Dispatcher:
         self._finalized = FinalizedRequests(paths, self._validator, ranges)
         self.confirm_backlog = self._finalized.confirm_backlog
         batches = Batches(gateway, self._validator, self._finalized, ranges, finality)
-        members = MembersFile(paths.members)
+        members = self.guards.members
         self._lanes = Lanes(paths.reads_socket)
         self._broadcasts = Broadcasts(paths.reads_socket, members)
         self._rest_broadcasts = RestBroadcasts(self._lanes)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import time
 import zlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -17,8 +17,9 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from nodegate.common.model import Heights
-from nodegate.common.model.call_stats import CallOutcome, RetryReason
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.holdings import Need
+from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.contract.attempts import (
     Advice,
     Attempt,
@@ -40,13 +41,12 @@ from nodegate.haproxy.contract.headers import (
     WAITED,
 )
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES
-from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.haproxy.guard import receipts
 from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.billing import Bill, billed_only
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields
-from nodegate.relay.jsonrpc import join_batch, json_field
+from nodegate.relay.jsonrpc import join_batch
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.acceptance import Rejection, Spent, rejection_of
 from nodegate.relay.requests.batch_calls import (
@@ -64,9 +64,10 @@ from nodegate.relay.requests.bodies import (
     receive,
     without_framing,
 )
-from nodegate.relay.requests.fill import filled
-from nodegate.relay.requests.gaps import FAILURE, Gaps, gaps_of_error, gaps_of_result
+from nodegate.relay.requests.fill import executed, filled
+from nodegate.relay.requests.gaps import FAILURE, Gaps, Query, Worth
 from nodegate.relay.requests.ranges import ending_at
+from nodegate.relay.requests.results import Results
 from nodegate.relay.requests.scanner import is_array
 
 NO_ADVICE = Advice()
@@ -92,13 +93,6 @@ class Job(Struct, frozen=True, kw_only=True):
     is_part: bool = False
 
 
-class Results(NamedTuple):
-    """What it takes to find gaps in a pool's results: the `rules` by method, and the pool's `heights`."""
-
-    rules: Callable[[], Mapping[str, ResultRules]]
-    heights: Callable[[], Heights]
-
-
 class _Outcome(NamedTuple):
     """An attempt's `response`, unless it is lost, and its `rejection`, unless it is accepted. `gaps` are set if the
     method's results may have any."""
@@ -108,13 +102,13 @@ class _Outcome(NamedTuple):
     gaps: Gaps | None = None
 
     def replaces(self, earlier: _Outcome) -> bool:
-        """A response with gaps is kept until a better one arrives, or the gateway cannot wait for one."""
+        """A response with gaps is kept until a better one arrives. One that does not count gives way even to an error."""
         if earlier.gaps is None or earlier.gaps.reason is None:
             return True
-        is_final_refusal = (
-            self.response and not self.rejection and self.response.headers.get(RULE) == NO_BLOCK
-        )
-        return bool(is_final_refusal) or (self.gaps or FAILURE).improves_on(earlier.gaps)
+        final = None if self.rejection else self.response
+        if final and (not earlier.gaps.counts or final.headers.get(RULE) == NO_BLOCK):
+            return True
+        return (self.gaps or FAILURE).improves_on(earlier.gaps)
 
     def close(self) -> None:
         if self.response:
@@ -156,6 +150,8 @@ class Executor:
     ) -> None:
         self.waited_ms = 0
         self._results = results
+        self._query: Query | None = None  # only for a method whose results may have gaps
+        self._judged: list[Gaps] = []
         self._gateway = gateway
         self._reservation = reservation
         self._bill = bill
@@ -172,15 +168,20 @@ class Executor:
         spent = Spent()
         self.waited_ms = job.waited_ms
         first_job = job
+        self._query = self._query_of(job)
         best = last = await self._attempt(_ending_at_head(job, advice))
         try:
-            while last.rejection:
+            while last.rejection and not self._is_settled(last.rejection):
                 spent = spent.after_attempt(clock() - started, last.rejection, is_lost=last.response is None)
                 if (repeat := self._repeat(job, last.rejection, spent)) is None:
+                    if best.gaps and not best.gaps.counts:
+                        raise ConnectionResetError("no node with the data has completed a response")
                     break
                 job = repeat
-                last = await self._attempt(_ending_at_head(job, last.rejection.advice))
-                if last.response and PICK in last.response.headers:  # the lane has no further node
+                advice = last.rejection.advice
+                last = await self._attempt(_ending_at_head(job, advice))
+                has_no_node = last.response and PICK in last.response.headers
+                if has_no_node or (not advice.server and self._is_unproven(last, best)):
                     last.close()
                     break
                 if last.replaces(best):
@@ -189,7 +190,7 @@ class Executor:
                 else:
                     last.close()
             if best.response and best.gaps:
-                await self._fill(first_job, best.response)
+                await self._fill(first_job, best.response, best.gaps)
             if best.response and is_array(job.body):
                 return await self._with_repeated_calls(first_job, best.response, lambda: clock() - started)
         except BaseException:
@@ -218,54 +219,90 @@ class Executor:
                 None, rejection_of(reply.status, reply.headers, RetryReason.BROKEN, is_unbuffered=False)
             )
         is_unbuffered = len(job.body) > MAX_BUFFERED_BODY_BYTES
-        gaps = self._gaps(job, response)
+        gaps = await self._gaps(job, response)
         fault = gaps.reason if gaps else None
         rejection = rejection_of(reply.status, reply.headers, fault, is_unbuffered=is_unbuffered)
         if TRIED in reply.headers and RULE in reply.headers and reply.headers.get("content-length") == "0":
             return _Outcome(None, rejection)  # only the lane's report of a lost connection
         return _Outcome(response, rejection, gaps)
 
-    def _rules(self, job: Job) -> ResultRules | None:
-        if self._results is None or not (rules := self._results.rules()) or is_array(job.body):
+    def _query_of(self, job: Job) -> Query | None:
+        """None also if the job's sender has chosen its nodes, and so judges the response itself."""
+        if self._results is None or is_array(job.body):
             return None
-        return rules.get(job.decision.call.method if job.decision else str(json_field(job.body, "method")))
+        query = self._results.query(job.body, job.decision)
+        if query is None or not query.rules.is_partial or any(name == PICK for name, _ in job.fields):
+            return None
+        return None if job.decision and job.decision.call.lane == HISTORY_LANE else query
 
-    def _gaps(self, job: Job, response: HttpResponse) -> Gaps | None:
-        """None unless the method's results may have gaps, and the lane has accepted a node's response."""
-        rules = self._rules(job)
+    async def _gaps(self, job: Job, response: HttpResponse) -> Gaps | None:
+        """What a node's response lacks. None unless the method's results may have gaps, or if the lane has found a fault."""
         headers = response.headers
-        if not (self._results and rules and rules.is_partial) or ANSWERED not in headers or TRIED in headers:
+        if (
+            not (self._query and self._results and (guard := self._guard()))
+            or RULE in headers
+            or ANSWERED not in headers
+        ):
             return None
-        if any(name == PICK for name, _ in job.fields) or (guard := self._guard()) is None:
-            return None  # its sender wants this node's own response
+        if any(each.reason is not RetryReason.BEHIND for each in parse_attempts(headers.get(TRIED, ""))[-1:]):
+            return None
         text = _text_of(response)
         found = guard.classify(response.status, text[:INSPECTED_BYTES])
-        if found.outcome is not CallOutcome.OK:
-            return gaps_of_error(found)
         is_whole = response.rest is None and len(text) < MAX_HELD_BYTES
-        return gaps_of_result(
-            rules, json_field(job.body, "params"), text, self._results.heights(), is_whole=is_whole
+        gaps = self._query.gaps(_server_of(response), response.status, text, found, is_whole=is_whole)
+        archive = partial(self._fetch_old, job, gaps.need)
+        if is_whole:
+            gaps = await self._results.doubts.cleared(
+                self._query, gaps, text, partial(self._fetch, job), archive
+            )
+        self._judged.append(gaps)
+        return gaps
+
+    def _is_settled(self, rejection: Rejection) -> bool:
+        return (
+            self._query is not None and not rejection.advice.server and self._query.is_settled(self._judged)
         )
 
-    async def _fill(self, job: Job, response: HttpResponse) -> None:
-        """Add the fields that a transaction's result lacks. The calls for them are free."""
-        rules = self._rules(job)
-        if rules is None or rules.fill is None or response.rest is not None:
+    def _is_unproven(self, last: _Outcome, best: _Outcome) -> bool:
+        if not (self._query and best.gaps and last.response):
+            return False
+        return self._query.is_unproven(best.gaps, _server_of(last.response), _text_of(last.response))
+
+    async def _fill(self, job: Job, response: HttpResponse, gaps: Gaps) -> None:
+        """Complete the response to a transaction. The calls for that are free."""
+        if self._query is None or (rule := self._query.rules.fill) is None or response.rest is not None:
             return
-        if text := await filled(
-            rules.fill, json_field(job.body, "params"), _text_of(response), partial(self._fetch, job)
-        ):
+        fetch = partial(self._fetch, job)
+        resent = await executed(rule, job.body, fetch) if gaps.worth is Worth.NOT_FOUND else None
+        if text := await filled(rule, self._query.params, resent or _text_of(response), fetch) or resent:
             response.body = text
             response.headers = without_framing(response.headers)
 
     async def _fetch(self, job: Job, body: bytes) -> bytes | None:
         """The response to another call for the job's client; None if the gateway refuses it, or there is none."""
-        fields = [field for field in job.fields if field[0] not in {CHARGED, RESENT, TRIED}]
-        call = Job(target=job.target, fields=fields, body=body, read=Read.WHOLE, waited_ms=self.waited_ms)
-        if (response := await self._run_free(call)) is None:
+        return (await self._call(job, body, None))[1]
+
+    async def _fetch_old(self, job: Job, need: Need, body: bytes) -> bytes | None:
+        """The response of a node with the needed data, which may be behind, to a call like the job's."""
+        if not (self._query and (decision := job.decision or decision_in(self._lanes_decision))):
             return None
+        server, text = await self._call(job, body, decision.without_cost().in_lane(HISTORY_LANE))
+        return text if self._query.has(need, server) else None
+
+    async def _call(self, job: Job, body: bytes, decision: Decision | None) -> tuple[str, bytes | None]:
+        fields = [field for field in job.fields if field[0] not in {CHARGED, RESENT, TRIED}]
+        call = Job(
+            target=job.target,
+            fields=fields,
+            body=body,
+            decision=decision,
+            read=Read.WHOLE,
+            waited_ms=self.waited_ms,
+        )
+        if (response := await self._run_free(call)) is None:
+            return "", None
         with response:
-            return None if RULE in response.headers else _text_of(response)
+            return _server_of(response), None if RULE in response.headers else _text_of(response)
 
     async def _with_repeated_calls(
         self, job: Job, response: HttpResponse, elapsed: Callable[[], float]
@@ -310,9 +347,7 @@ class Executor:
         """Run a further job for the same client, which is not billed. None if there is no response."""
         free = replace(job, fields=[*job.fields, (CHARGED, receipts.CHARGED)])
         with suppress(OSError, OverBudget), Bill(self._bill.pool) as bill:
-            return await Executor(self._gateway, self._reservation, bill, self._guard, self._results).run(
-                free
-            )
+            return await Executor(self._gateway, self._reservation, bill, self._guard).run(free)
         return None
 
     def _repeat(self, job: Job, rejection: Rejection, spent: Spent) -> Job | None:
@@ -326,7 +361,8 @@ class Executor:
             return None
         if not spent.allows_another(decision.allowed.timeout_ms / 1000):
             return None
-        headers = tried_header(rejection.attempts, rejection.advice)
+        need = dict.fromkeys(data for each in self._judged if not each.counts for data in each.need.data)
+        headers = tried_header(rejection.attempts, rejection.advice._replace(need=tuple(need)))
         if not decision.allowed.idempotent:
             if guard is None or decision.is_batch:
                 return None
@@ -353,7 +389,7 @@ class Executor:
 
 def tried_header(attempts: Sequence[Attempt], advice: Advice) -> dict[str, str]:
     """The lane gets the part of the advice that the job does not carry out."""
-    rest = Advice(advice.server, head_hash=advice.head_hash)
+    rest = Advice(advice.server, head_hash=advice.head_hash, need=advice.need)
     return {TRIED: format_attempts(attempts) + format_advice(rest)} if attempts else {}
 
 
@@ -363,6 +399,10 @@ def _ending_at_head(job: Job, advice: Advice) -> Job:
     if not advice.head or (body := ending_at(job.body, advice.head)) is None:
         return job
     return replace(job, body=body, decision=job.decision and job.decision.requiring(advice.head))
+
+
+def _server_of(response: HttpResponse) -> str:
+    return parse_responder(response.headers.get(ANSWERED, "")).server
 
 
 def _text_of(response: HttpResponse) -> bytes:

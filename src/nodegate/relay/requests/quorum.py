@@ -7,12 +7,13 @@ import random
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
 from nodegate.common.model import BlockRef
+from nodegate.common.model.holdings import STATE_INDEX, nodes_that_have
 from nodegate.common.model.refusals import SERVER_ERROR
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
 from nodegate.nodes.kinds.differences import differences_of
@@ -25,6 +26,8 @@ from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of
 from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
+from nodegate.relay.requests.doubts import Fetch
+from nodegate.relay.requests.gaps import Gaps, Query
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.picks import Lanes, OneCharge, named_pick
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
@@ -67,8 +70,11 @@ class _Round:
     each node. `refusal` is the gateway's response to one of the calls, if it has refused any for a limit."""
 
     needed: int
-    trust: Trust
+    members: Members
     cosmetic: frozenset[str]
+    query: Query | None = None
+    doubtful: list[tuple[str, str, bytes, HttpResponse]] = field(default_factory=list)
+    """The votes of nodes that may lack the data. Each counts only once a node that has it has voted the same."""
     groups: dict[bytes, list[str]] = field(default_factory=dict)
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
     picks: dict[str, str] = field(default_factory=dict)
@@ -93,7 +99,7 @@ class _Round:
     @property
     def winner(self) -> HttpResponse | None:
         """Third parties add to a quorum, but only for the result that the rule of trust elects."""
-        vote = self.trust.elect({node: vote for vote, nodes in self.groups.items() for node in nodes})
+        vote = self.members.trust.elect({node: vote for vote, nodes in self.groups.items() for node in nodes})
         if vote is None or len(self.groups[vote]) < self.needed:
             return None
         return self.responses[vote]
@@ -169,9 +175,14 @@ async def _decide(
     floor = floor_of(sender.request)
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
+    query = sender.results and sender.results.query(call.text, decision)
+    new_round = partial(_Round, needed, members, cosmetic, query)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
+    if query:  # the few nodes with old data may not be among those
+        having = nodes_that_have(STATE_INDEX if query.rules.state_index else query.need, query.holdings)
+        picks += [pick for pick in map(named_pick, having) if pick not in picks][: needed + SPARE_NODES]
     charge = OneCharge(decision, sender.bill)
-    votes = await _vote(sender, charge, call.text, _Round(needed, members.trust, cosmetic), picks)
+    votes = await _vote(sender, charge, call.text, new_round(), picks)
     decision = charge.free
     voters = list(votes.picks.values())
     for repeat in range(MAX_REPEATS):
@@ -186,7 +197,7 @@ async def _decide(
         if repeat and not members.trust.owners:
             wanted = max(needed, sum(head.height >= floor for head in heads.values()))
         repeated, able = _at_common_block(call, heads, wanted) or (call, picks)
-        votes = await _vote(sender, charge, repeated.text, _Round(needed, members.trust, cosmetic), able)
+        votes = await _vote(sender, charge, repeated.text, new_round(), able)
         if len(set(heads.values())) <= 1:  # no new block or reorg explains a further disagreement
             break
     charge.settle()
@@ -251,6 +262,11 @@ async def _vote(
         except OSError:
             return None
 
+    async def further_call(pick: str, text: bytes) -> bytes | None:
+        with suppress(OSError):
+            return bytes((await sender.fetch(text, charge.free, {PICK: pick})).body)
+        return None
+
     async with fan_out(
         call,
         picks,
@@ -265,7 +281,7 @@ async def _vote(
             if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
                 votes.refusal = response
                 break  # only one call is charged, so the others must not serve the client
-            await _count(votes, pick, response, sender)
+            await _count(votes, pick, response, sender, partial(further_call, pick))
     return votes
 
 
@@ -275,7 +291,7 @@ def _is_lost(response: HttpResponse | None) -> bool:
     )
 
 
-async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sender) -> None:
+async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sender, fetch: Fetch) -> None:
     """Add a response to the votes, unless it is the gateway's own or shows a fault of its node. Raises OverBudget."""
     node = response.headers.get(ANSWERED)
     start = bytes(response.body[:CHUNK_BYTES])
@@ -283,12 +299,26 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
         votes.refusal = response
     if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:
         return
-    if sender.guard.classify(response.status, start).outcome.is_fault:
+    if (found := sender.guard.classify(response.status, start)).outcome.is_fault:
         return
     vote = next((vote for vote, other in votes.responses.items() if other.body == response.body), None)
     if vote is None:
         with sender.reservation.budget.reserve(sender.reservation.client) as parsed:
             await parsed.grow(parsed_size(response.body))
             vote = await asyncio.to_thread(vote_of, response.body, votes.cosmetic)
-    if vote is not None:
+    if vote is None:
+        return
+    server = votes.members.servers.get(node) or pick.partition("=")[2]
+    gaps = Gaps()
+    if votes.query and sender.results:
+        text = bytes(response.body)
+        gaps = await sender.results.doubts.cleared(
+            votes.query, votes.query.gaps(server, response.status, text, found), text, fetch
+        )
+    if gaps.counts:
         votes.add(node, pick, vote, response)
+    else:
+        votes.doubtful.append((node, pick, vote, response))
+    for each in votes.doubtful:
+        if each[2] in votes.groups:
+            votes.add(*each)

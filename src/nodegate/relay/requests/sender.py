@@ -28,14 +28,14 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.billing import Bill
-from nodegate.relay.guards import Guards
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, Read, chunks_of
-from nodegate.relay.requests.executor import Executor, Job, Results, decision_header, waited_in
+from nodegate.relay.requests.executor import Executor, Job, decision_header, waited_in
 from nodegate.relay.requests.responses import as_response_to
+from nodegate.relay.requests.results import Pools, Results
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
 """For a response that the relay has assembled. Its parts are already in the access log."""
@@ -127,7 +127,7 @@ class Sender:
         gateway: Client,
         request: Request,
         reservation: Reservation,
-        guards: Guards | None = None,
+        guards: Pools | None = None,
         bill: Bill | None = None,
     ) -> None:
         self.guards = guards
@@ -259,14 +259,15 @@ class Sender:
             reuse=reuse,
             waited_ms=self._waited_ms,
         )
-        results = None
-        if self.guards is not None:
-            results = Results(partial(self.guards.result_rules, self.pool), partial(heights_of, self.request))
-        executor = Executor(self._gateway, self.reservation, self.bill, self._optional_guard, results)
+        executor = Executor(self._gateway, self.reservation, self.bill, self._optional_guard, self.results)
         try:
             return await executor.run(job)
         finally:
             self.request.headers[WAITED] = str(max(self._waited_ms, executor.waited_ms))
+
+    @property
+    def results(self) -> Results | None:
+        return Results(self.guards, self.pool, partial(heights_of, self.request)) if self.guards else None
 
     @property
     def _waited_ms(self) -> int:

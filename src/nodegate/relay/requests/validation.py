@@ -9,13 +9,13 @@ from typing import Any
 from nodegate.common.offload import offload
 from nodegate.haproxy.contract.decision import BatchCall, Decision
 from nodegate.haproxy.contract.headers import CLIENT, DECISION
-from nodegate.haproxy.contract.paths import GUARD, Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.library import Guard, refresh_keys
-from nodegate.relay.guards import Guards
 from nodegate.relay.http.messages import encode
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import parsed_size
 from nodegate.relay.requests.executor import decision_in
+from nodegate.relay.requests.results import Pools
 from nodegate.relay.requests.sender import Sender, client_headers, heights_of, policy_of
 
 _OWN_FORWARDING_HEADERS = re.compile(r"forwarded$|x-forwarded-|x-real-ip$", re.IGNORECASE)
@@ -32,7 +32,7 @@ class Validator:
     """Its methods raise what `Guards.for_policy` does."""
 
     def __init__(self, paths: Paths) -> None:
-        self.guards = Guards(paths.map_file(GUARD))
+        self.guards = Pools(paths)
         self._api_keys = paths.api_keys
 
     async def validate(self, request: Request, body: bytes) -> Decision:

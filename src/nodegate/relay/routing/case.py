@@ -23,7 +23,10 @@ from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import CLIENT, SERVER
 from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.relay.jsonrpc import json_field
 from nodegate.relay.requests.executor import inflated
+from nodegate.relay.requests.gaps import Query
+from nodegate.relay.requests.sender import parse_heights
 from nodegate.relay.routing.expected_errors import is_lack_expected
 from nodegate.relay.routing.ports import Gateway, NodeRequest, Response
 from nodegate.relay.routing.probes import block_requests, evidence_in
@@ -112,6 +115,7 @@ class Case:
         self.indexed = referral.indexed
         self.unindexed = set(referral.unindexed.split())
         self.log_check = ""
+        self.archive = ""  # a server that is chosen for its old data, even if it is a third party's
         self.turn = random.randrange(1000)
         self.own = None
         if referral.own_node:
@@ -126,15 +130,27 @@ class Case:
         return Decision.parse(self.referral.decision)
 
     @cached_property
-    def rules(self) -> ResultRules | None:
-        """Those of the request's method, if it is a single call."""
-        if self.decision.is_batch:
-            return None
-        return self.gateway.result_rules(self.referral.pool, self.decision.call.method)
+    def rules(self) -> ResultRules:
+        """Those of the request's method. A batch has the name of its heaviest one, whose `history` applies to all."""
+        rules = self.gateway.result_rules(self.referral.pool, self.decision.call.method) or ResultRules()
+        return ResultRules(history=rules.history) if self.decision.is_batch else rules
 
     @cached_property
     def holdings(self) -> Mapping[str, Holdings]:
-        return self.gateway.members(self.referral.pool).holdings
+        """By server. For a lookup that has left the least-pruned nodes' lane, "" stands for those that are down."""
+        if not self.referral.lacks_old_item:
+            return self.gateway.members(self.referral.pool).holdings
+        ranks = {node.server: int(not node.has(Flag.LEAST_PRUNED)) for node in self.members.values()}
+        return {server: Holdings(blocks=rank) for server, rank in (ranks | {"": 0}).items()}
+
+    @cached_property
+    def query(self) -> Query:
+        referral = self.referral
+        segments = referral.target.partition("?")[0].split("/")[1:]
+        params = segments if referral.form == "rest" else json_field(referral.body or b"", "params")
+        return Query(
+            self.decision.call.method, self.rules, params, parse_heights(referral.heights), self.holdings
+        )
 
     def holdings_of(self, server: str) -> Holdings:
         return self.holdings.get(server, Holdings())
@@ -176,7 +192,7 @@ class Case:
     def may_detour_to(self, node: Node) -> bool:
         """Whether the node may serve another node's client. A third party could invent a result where correct nodes fail.
         But where no trusted node serves, an unexpected error fails over as a node's death does."""
-        if node.is_trusted:
+        if node.is_trusted or node.server == self.archive:
             return True
         errors = _NODE_ERRORS.intersection((self.referral.fault, *(each.reason for each in self.attempts)))
         if not errors or not self._has_only_third_parties:
@@ -217,7 +233,10 @@ class Case:
         return node is not None and node.has(Flag.HAS_BLOCK)
 
     def offers_method(self, server: str) -> bool:
-        return not self.serving or server in self.serving
+        return (not self.serving or server in self.serving) and not self.lacks_state(server)
+
+    def lacks_state(self, server: str) -> bool:
+        return self.rules.state_index and self.query.lacks_state(server)
 
     def can_serve(self, server: str) -> bool:
         return self.has_block(server) and self.offers_method(server)

@@ -15,7 +15,6 @@ from nodegate.relay.routing import (
     blocks,
     faults,
     floors,
-    gaps,
     heads,
     history,
     logs,
@@ -38,7 +37,12 @@ TRANSACTION_TIMEOUT = 10.0
 async def decide(case: Case) -> Instruction:
     """Raises OSError if HAProxy does not respond."""
     _note_refused_connection(case)
-    instruction = await _POLICIES[case.referral.cause](case)
+    try:
+        instruction = await _POLICIES[case.referral.cause](case)
+    except Unavailable as refusal:
+        instruction = (
+            steps.refuse(str(refusal)) if case.referral.server else Instruction(refusal=str(refusal))
+        )
     return replace(instruction or Instruction(), log_check=case.log_check, waited=case.waited_ms)
 
 
@@ -52,9 +56,8 @@ def _note_refused_connection(case: Case) -> None:
 async def _select(case: Case) -> Instruction:
     try:
         await selection.select(case)
-    except Unavailable as refusal:
-        return Instruction(refusal=str(refusal))
     except selection.Exhausted:
+        history.refuse_gaps(case)
         return Instruction(action=Action.EXHAUSTED)
     is_advised = case.ahead == parse_advice(case.referral.tried).server
     chosen = Instruction(ahead=case.ahead or "-", steered_to=case.ahead if is_advised else "")
@@ -74,29 +77,32 @@ async def _after_fault(case: Case) -> Instruction | None:
         return await steps.take(case, Step(fault))
     if faults.may_hide_results(case):
         return await steps.hand_over(case, fault)
+    if fault is RetryReason.UNSUPPORTED:
+        return await history.find_indexes(case)
     return await history.await_history(case) if fault is RetryReason.PRUNED else None
 
 
 async def _after_lookup(case: Case) -> Instruction | None:
+    """The first of these policies that applies and has an instruction decides."""
     referral = case.referral
     # A retry would drop the parts that this result has. Only the guard knows who has taken a new transaction, though.
-    if referral.may_be_old and gaps.is_left_to_executor(case) and not is_error(case.text):
+    if referral.may_be_old and history.is_left_to_executor(case) and not is_error(case.text):
         return None
-    if referral.needs_heads:
-        # What a retried lookup finds counts as new enough, which holds only if the first node had the client's floor.
-        if any(node.server == referral.server and not node.has_floor for node in case.record.by_floor):
-            return await _after_older(case)
-        is_first_miss = all(each.reason is not RetryReason.BEHIND for each in case.attempts)
-        if is_first_miss and (instruction := await _ask_highest(case)):
-            return await history.after_retry(case, instruction)
-        is_settled = not is_first_miss and heads.covers_pool(case) and not referral.lacks_old_item
-        if is_settled and referral.may_be_old:
-            return None
-    if instruction := await history.find_old_item(case):
-        return instruction
-    if instruction := await lookups.search(case):
-        return await history.after_retry(case, instruction)
-    return await history.await_history(case)
+    is_first_miss = all(each.reason is not RetryReason.BEHIND for each in case.attempts)
+    # What a retried lookup finds counts as new enough, which holds only if the first node had the client's floor.
+    lacks_floor = any(node.server == referral.server and not node.has_floor for node in case.record.by_floor)
+    has_asked_highest = referral.needs_heads and not is_first_miss and heads.covers_pool(case)
+    is_open = referral.lacks_old_item or not (has_asked_highest and referral.may_be_old)
+    for applies, policy in (
+        (referral.needs_heads and lacks_floor, _after_older),
+        (referral.needs_heads and is_first_miss, _ask_highest),
+        (referral.lacks_old_item, history.find_old_item),
+        (is_open, lookups.search),
+        (is_open, history.await_history),
+    ):
+        if applies and (instruction := await policy(case)):
+            return instruction
+    return None
 
 
 async def _ask_highest(case: Case) -> Instruction | None:
@@ -169,7 +175,7 @@ _POLICIES: dict[Cause, Callable[[Case], Awaitable[Instruction | None]]] = {
     Cause.OWN_NODE: _find_own_node,
     Cause.FAULT: _after_fault,
     Cause.LOOKUP: _after_lookup,
-    Cause.HISTORY: history.read_from_history,
+    Cause.HISTORY: history.review,
     Cause.RANGE: _after_range,
     Cause.OLDER: _after_older,
     Cause.TRANSACTION: _after_resent_transaction,

@@ -48,6 +48,7 @@ def usable_nodes(case: Case) -> list[Node]:
         node
         for node in case.record.by_floor
         if node.is_reachable and node.is_up and node.server not in case.unindexed
+        if pinned or not case.lacks_state(node.server)
         if (node.server == pinned if pinned else case.may_detour_to(node) or _is_home(case, node))
     ]
 

@@ -17,13 +17,14 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.billing import Bill
-from nodegate.relay.guards import Guards
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields
-from nodegate.relay.members import Members, MembersFile
+from nodegate.relay.members import Members
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
-from nodegate.relay.requests.executor import Executor, Job, Results
+from nodegate.relay.requests.doubts import Doubts
+from nodegate.relay.requests.executor import Executor, Job
 from nodegate.relay.requests.own_reads import exchange, read_record
+from nodegate.relay.requests.results import Pools, Results
 from nodegate.relay.requests.sender import parse_heights
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.subscriptions.block_logs import IndexState
@@ -35,13 +36,12 @@ LOG_CHECK_TIMEOUT = 10.0
 class HaproxyGateway:
     """Implements `ports.Gateway`. `calls` is the client for that frontend."""
 
-    def __init__(self, paths: Paths, calls: Client, budget: MemoryBudget, guards: Guards) -> None:
+    def __init__(self, paths: Paths, calls: Client, budget: MemoryBudget, guards: Pools) -> None:
         self._calls = calls
         self._reads = Client(paths.reads_socket)
         self._main_process = Client(paths.subscriptions_socket)
         self._budget = budget
         self._guards = guards
-        self._members = MembersFile(paths.members)
 
     def close(self) -> None:
         self._reads.close()
@@ -84,9 +84,7 @@ class HaproxyGateway:
     async def execute(self, referral: Referral, job: Job, advice: Advice) -> Response | None:
         with self._budget.reserve(referral.client) as reservation, Bill(referral.pool) as bill:
             pool = referral.pool
-            results = Results(
-                partial(self._guards.result_rules, pool), partial(parse_heights, referral.heights)
-            )
+            results = Results(self._guards, pool, partial(parse_heights, referral.heights))
             executor = Executor(self._calls, reservation, bill, partial(self._guards.for_pool, pool), results)
             try:
                 response = await executor.run(job, advice)
@@ -113,7 +111,10 @@ class HaproxyGateway:
         return self._guards.policy_of(pool)
 
     def members(self, pool: str) -> Members:
-        return self._members.of(pool)
+        return self._guards.members.of(pool)
+
+    def doubts(self, pool: str) -> Doubts:
+        return self._guards.doubts[pool]
 
     def result_rules(self, pool: str, method: str) -> ResultRules | None:
         return self._guards.result_rules(pool).get(method)

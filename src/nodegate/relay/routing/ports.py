@@ -12,6 +12,7 @@ from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.members import Members
+from nodegate.relay.requests.doubts import Doubts
 from nodegate.relay.requests.executor import Job
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
@@ -72,5 +73,7 @@ class Gateway(Protocol):
     def policy_of(self, pool: str) -> str: ...
 
     def members(self, pool: str) -> Members: ...
+
+    def doubts(self, pool: str) -> Doubts: ...
 
     def result_rules(self, pool: str, method: str) -> ResultRules | None: ...

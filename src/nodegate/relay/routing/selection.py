@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import parse_advice
-from nodegate.relay.routing import blocks, faults, floors, gaps, logs
+from nodegate.relay.routing import blocks, faults, floors, history, logs
 from nodegate.relay.routing.case import Case, Unavailable
 
 MIN_TRANSPORT_ATTEMPTS = 3
@@ -31,6 +31,12 @@ async def select(case: Case) -> None:
     if advised:
         case.name([advised])
         case.ahead = advised
+        if (
+            history.has_gaps(case)
+            and case.attempts[-1].reason is RetryReason.PRUNED
+            and await history.go_to(case, advised)
+        ):
+            return
     if referral.required:
         await blocks.await_block(case)
     if case.ticket.startswith("ask") and not is_repeat:
@@ -44,12 +50,12 @@ async def select(case: Case) -> None:
 
 
 async def _select_by_gaps(case: Case) -> bool:
-    """True if the policy `gaps` has chosen the node."""
+    """True if the policy `history` has chosen the node."""
     if not case.attempts:
-        return case.referral.may_hide_gap and await gaps.select_first(case)
-    if not gaps.has_gaps(case):
+        return case.referral.may_hide_gap and await history.select_first(case)
+    if not history.has_gaps(case):
         return False
-    if not await gaps.select_next(case):
+    if not await history.select_next(case):
         raise Exhausted
     return True
 

@@ -7,10 +7,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.holdings import Claim, Holdings
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.haproxy.contract.attempts import parse_advice
 from nodegate.haproxy.contract.referrals import Action, Cause
-from nodegate.relay.routing import faults, gaps, history
+from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.relay.routing import faults, history
 from nodegate.relay.routing.case import MAX_WAIT
 from support.dataplane.lane_double import HEAD, LaneDouble, SimulatedNode
 
@@ -187,12 +189,31 @@ async def test_a_pending_transaction_is_compared_with_a_node_whose_response_was_
     assert (instruction.action, lane.executed) == (Action.RESPOND, ["n1"])
 
 
+def lane_with_archive(claim: Claim = Claim.TRUSTED) -> LaneDouble:
+    holdings = {"n0": Holdings(), "n1": Holdings(), "n2": Holdings(blocks=0, claim=claim)}
+    lane = lane_of(3, holdings=holdings, rules=ResultRules(history=True))
+    lane.node("n2").is_least_pruned = True
+    return lane
+
+
+@pytest.mark.parametrize(
+    ("claim", "is_just_sent", "refusal"),
+    [(Claim.TRUSTED, False, history.NO_HISTORY), (Claim.TRUSTED, True, ""), (Claim.UNCONFIRMED, False, "")],
+)
+async def test_only_a_trusted_archive_that_is_down_turns_an_old_not_found_into_an_error(
+    claim: Claim, is_just_sent: bool, refusal: str
+) -> None:
+    lane = lane_with_archive(claim)
+    lane.node("n2").is_in_lane = False
+    instruction = await lane.refer(Cause.HISTORY, server="n0", text=NULL, is_just_sent=is_just_sent)
+    assert (instruction.refusal, lane.executed) == (refusal, [])
+
+
 @pytest.mark.parametrize(
     ("result", "action"), [(b'{"result":1}', Action.RESPOND), (LARGE, Action.RETRY), (NULL, Action.PROCEED)]
 )
 async def test_pruned_data_of_any_size_comes_from_the_longest_history(result: bytes, action: Action) -> None:
-    lane = lane_of(3)
-    lane.node("n2").is_least_pruned = True
+    lane = lane_with_archive()
     lane.node("n2").result = result
     instruction = await lane.refer(Cause.HISTORY, server="n0", text=NULL)
     assert (instruction.action, instruction.server_id) == (action, 3 if action is Action.RETRY else 0)
@@ -246,7 +267,7 @@ async def test_a_not_found_waits_for_the_block_of_a_node_that_cannot_serve_the_c
         assert (instruction.action, lane.executed) == (Action.RESPOND, ["n0"])
         assert lane.time >= imports_at
     else:
-        assert (instruction.refusal, lane.executed) == (gaps.NOT_CAUGHT_UP.format(HEAD + 1), [])
+        assert (instruction.refusal, lane.executed) == (history.NOT_CAUGHT_UP.format(HEAD + 1), [])
 
 
 async def test_another_least_pruned_node_gets_the_call_only_once_it_has_that_block() -> None:

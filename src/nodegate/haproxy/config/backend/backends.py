@@ -176,8 +176,10 @@ class _LaneRules:
 
     def _last_checks(self) -> Iterator[Words]:
         """For a response that is no fault of its node."""
-        if self.historic:
-            yield history.review_rule(self.referrals)
+        if self.historic and self.config is not None:
+            yield from history.review_rules(self.name, self.config, self.referrals)
+        if self.resends:
+            yield transactions.review_rule(self.referrals)
         yield from range_rules(self.gateway, self.name, self.referrals)
         if self.is_monotonic and (self.traffic.grpc or not self.streams):
             yield monotonic.review_rule(self.referrals)
@@ -206,7 +208,7 @@ class _LaneRules:
         if self.resends:
             yield transactions.request_line()
         if self.historic and self.config is not None:
-            yield from history.request_lines(self.name, self.config)
+            yield from history.request_lines(self.name, self.config, is_rest=self.traffic.method_key is None)
         yield from _retry_lines(self.repeatable)
         if self.traffic.metered:
             yield from quotas.pool_lines()

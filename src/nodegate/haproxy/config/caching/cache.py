@@ -25,6 +25,7 @@ from nodegate.haproxy.config.firewall.counters import (
 )
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
+    any_of,
     cond,
     from_guard,
     if_found,
@@ -50,6 +51,7 @@ from nodegate.haproxy.config.relay.handover import (
     peer_line,
     unbilled_error_line,
 )
+from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract.decision import Outcome, Part
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT_NETWORK, DECISION, FILL, LOGGED, SOURCE, TRIED
 from nodegate.haproxy.contract.limits import HITS_PER_UNIT
@@ -235,10 +237,14 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         lines.append(
             words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))
         )
+    config = gateway.guarded.lanes(pool).get(lane)
+    causes = [(*cacheable, *good)]
+    if config is not None and config.partial:
+        causes = [(*cacheable, *good, *each) for each in history.counting_conditions(pool, config)]
     return (
         *lines,
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *cacheable, *good),
-        words("http-response", f"set-var({Var.STORED})", CACHE_STORE, "if", *cacheable, *good),
+        words("http-response", f"set-var({Var.STORED})", CACHE_STORE, "if", *any_of(causes)),
         words("http-response", "set-header", "X-Cache", "miss", "if", *if_state("first", "alone")),
         # Runs for every outcome, including HAProxy's own responses.
         words(

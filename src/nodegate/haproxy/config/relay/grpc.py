@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.common.model.runtime_maps import HAS_HISTORY
 from nodegate.haproxy.config.backend.error_responses import http_errors
 from nodegate.haproxy.config.firewall import bans
 from nodegate.haproxy.config.firewall.policies import limit
@@ -29,6 +30,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, words
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.relay.subscriptions import limit_key
+from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.decision import Outcome, Part, RefusalField
 from nodegate.haproxy.contract.errors import Style
@@ -39,6 +41,7 @@ from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
     GRPC,
     HISTORY_RETRY,
+    PRUNED,
     STREAM,
     SUBSCRIPTION_LIMIT,
 )
@@ -95,9 +98,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield set_var(Var.GRPC, f"str({CALL})", *posted, *if_found(Var.GRPC_WEB))
     for pool in gateway.grpc:
         if historic and HISTORY_LANE in gateway.guarded.lanes(pool):
-            differ = cond(f"nbsrv(pool_{pool}:{HISTORY_LANE})", "gt", 0)
             is_historic = (*cond("path", *historic), *if_equals(Var.POOL, pool))
-            yield set_var(Var.GRPC, f"str({CALL})", *posted, *is_historic, *differ)
+            yield set_var(Var.GRPC, f"str({CALL})", *posted, *is_historic, *history.if_nodes_differ(pool))
     if lasting:
         yield set_var(Var.GRPC, f"str({STREAM})", *posted, *cond("path", *lasting))
     if gateway.policies:
@@ -145,6 +147,18 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")
     rule = ("http-after-response", "set-header")
+    for pool in gateway.grpc:
+        if HISTORY_LANE in gateway.guarded.lanes(pool):
+            is_pruned = (*history.if_nodes_differ(pool), "!", *history.if_node_has(pool, HAS_HISTORY))
+            yield words(
+                *rule,
+                PRUNED,
+                f"%[var({Var.POOL}),lua.nodegate_heights]",
+                "if",
+                *if_equals(Var.POOL, pool),
+                *is_pruned,
+            )
+    yield words("http-response", "del-header", PRUNED)  # a node's
     counted = cond(from_guard("account"), "-m", "found")
     if gateway.policies:
         yield words(*rule, ACCOUNT, f"%[{from_guard(Part.CLIENT_ID)}]", "if", *counted)

@@ -176,6 +176,7 @@ do
   -- The client's own node is the first whose response was discarded for its content. A later third party was a stray itself.
   core.register_fetches("nodegate_is_stray", function(txn)
     if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.AHEAD) then return 0 end
+    if txn.f:srv_name() == txn:get_var(Var.PINNED) then return 0 end
     if failover.may_detour_to_third_party(txn) then return 0 end
     for _, attempt in ipairs((attempts.of(txn))) do
       if not TRANSPORT[attempt.reason] then return attempt.server == txn.f:srv_name() and 0 or 1 end

@@ -1,4 +1,4 @@
-"""Reads of pruned data: "not found" is referred to the relay, which asks the least-pruned nodes.
+"""Reads of pruned data: a response that may lack some is referred to the relay, unless its node has all that the pool has.
 
 The client's own node is tried first, because it knows best what the client has just sent. REST reports "not found" with a
 404, other protocols in the body. For gRPC, the relay has the request from the start.
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE, LaneConfig, backend_name
+from nodegate.common.model.runtime_maps import HAS_HISTORY, HAS_STATE, HOLDINGS, SERVED
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -24,14 +25,32 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.retries.referrals import Referrals
 from nodegate.haproxy.contract.decision import Outcome, Part, Route
+from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.referrals import NOT_FOUND
 from nodegate.haproxy.contract.variables import Var
 
 IS_HISTORIC = if_found(Var.HISTORIC)
 """The condition that the request reads what some nodes may have pruned. It may then be sent again."""
 
+IS_UNREAD = (*unless_found(Var.HAS_EXECUTOR), *cond(from_guard(Part.ROUTE), "-m", "str", Route.HELD))
+"""The condition that no executor reads the response, although the guard has asked for one."""
+
 _MUTATION = "mutation"
 """A GraphQL query with this word may change the chain."""
+
+
+def _entry(key: str) -> str:
+    return f"{key},map_str({map_reference(HOLDINGS)})"
+
+
+def if_nodes_differ(pool: str) -> Words:
+    """The condition that some of a pool's nodes lack what another one has, even if that one is down."""
+    return cond(_entry(f"str({pool})"), "-m", "found")
+
+
+def if_node_has(pool: str, data: str) -> Words:
+    """The condition that the node of a response is known to have all of this data that its pool has."""
+    return cond(_entry(f"srv_name,concat(/{pool})"), "-m", "sub", data)
 
 
 def methods_of(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
@@ -48,7 +67,7 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
         backend = backend_name(pool, HISTORY_LANE)
         for config in gateway.guarded.lanes(pool).values():
             for method, lists in config.oldest_first:
-                acl = f"oldest_first:{pool}:{method}"  # a rule has no room for a long list
+                acl = f"oldest_first:{pool}:{method}"  # HAProxy limits the number of words in a line
                 yield words("acl", acl, "req.body", "-m", "sub", *lists)
                 yield from lane_rules(
                     gateway,
@@ -57,21 +76,22 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
                     *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
                     *if_equals(Var.POOL, pool),
                     *cond(f"nbsrv({backend})", "gt", 0),
+                    *cond(_entry(f"str({pool})"), "-m", "str", SERVED),
                     *cond(from_guard(Part.METHOD), "-m", "str", method),
                     acl,
                 )
 
 
-def request_lines(pool: str, config: LaneConfig) -> tuple[Words, ...]:
+def request_lines(pool: str, config: LaneConfig, *, is_rest: bool) -> tuple[Words, ...]:
     """While no node has more history than the others, "not found" is final."""
     is_historic = (
-        *cond(from_guard("method"), "-m", "str", *config.historic),
-        *cond(f"nbsrv(pool_{pool}:{HISTORY_LANE})", "gt", 0),
+        *if_nodes_differ(pool),
+        "historic",
         *cond("req.body_size", "le", MAX_BUFFERED_BYTES),
-        "!",
-        *cond("req.body", "-m", "sub", _MUTATION),
+        *(("!", *cond("req.body", "-m", "sub", _MUTATION)) if is_rest else ()),
     )
     return (
+        words("acl", "historic", from_guard(Part.METHOD), "-m", "str", *config.historic),
         set_var(Var.HISTORIC, "int(1)", *is_historic),
         set_var(Var.HEADERS, "req.hdrs", *IS_HISTORIC),
         words("http-request", "del-header", "Accept-Encoding", "if", *IS_HISTORIC, *cond("method", "POST")),
@@ -80,20 +100,49 @@ def request_lines(pool: str, config: LaneConfig) -> tuple[Words, ...]:
 
 
 def _hidden_gap_lines(config: LaneConfig) -> Iterator[Words]:
-    """Have the relay choose the first node for a page, and for a response that the executor will not read."""
+    """Mark the requests whose responses may lack old data without saying "not found"."""
     if config.paged:
-        is_page = cond(from_guard(Part.METHOD), "-m", "str", *config.paged)
-        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *is_page)
+        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *_if_method(*config.paged))
     if config.partial:
-        is_held = cond(from_guard(Part.ROUTE), "-m", "str", Route.HELD)
-        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *unless_found(Var.HAS_EXECUTOR), *is_held)
+        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *IS_UNREAD)
+    for method, lists in config.oldest_first:
+        yield set_var(
+            Var.MAY_HIDE_GAP,
+            "int(1)",
+            *IS_HISTORIC,
+            *_if_method(method),
+            *cond("req.body", "-m", "sub", *lists),
+        )
 
 
-def review_rule(referrals: Referrals) -> Words:
-    """The relay looks an error up in the policy's table."""
-    in_body = (
-        *cond("method", "POST"),
-        *cond("status", 200),
-        *cond("res.body", "-m", "reg", f'{NOT_FOUND}|"error"'),
-    )
-    return referrals.review("history", *IS_HISTORIC, *cond("status", 404), "or", *IS_HISTORIC, *in_body)
+def review_rules(pool: str, config: LaneConfig, referrals: Referrals) -> Iterator[Words]:
+    """Refer the responses that may lack something, which the relay then reads by the policy."""
+    is_ok = cond("status", 200)
+    is_unread = (*is_ok, *unless_found(Var.HAS_EXECUTOR)) if config.partial else is_ok
+    signs = [
+        cond("status", 404),
+        (*cond("method", "POST"), *is_ok, *cond("res.body", "-m", "reg", f'{NOT_FOUND}|"error"')),
+        (*if_found(Var.MAY_HIDE_GAP), *is_unread),
+        *(
+            (*_if_method(method), *is_unread, "!", *cond("res.body", "-m", "sub", f'"{field}"'))
+            for method, field in config.dated
+        ),
+    ]
+    causes = [(*sign, "!", *if_node_has(pool, HAS_HISTORY)) for sign in signs]
+    if config.state_indexed:
+        causes.append((*_if_method(*config.state_indexed), *is_ok, "!", *if_node_has(pool, HAS_STATE)))
+    # One rule for all causes would exceed HAProxy's limit on the words in a line.
+    for cause in causes:
+        yield words(
+            "tcp-response", "content", f"set-var({Var.MAY_LACK})", "srv_name", "if", *IS_HISTORIC, *cause
+        )
+    yield referrals.review("history", *if_found(Var.MAY_LACK))
+
+
+def counting_conditions(pool: str, config: LaneConfig) -> tuple[Words, ...]:
+    """Conditions, any of which shows that a response counts when it leaves its lane. An executor may discard any other."""
+    return (unless_found(Var.HISTORIC), ("!", *_if_method(*config.partial)), if_node_has(pool, HAS_HISTORY))
+
+
+def _if_method(*methods: str) -> Words:
+    return cond(from_guard(Part.METHOD), "-m", "str", *methods)

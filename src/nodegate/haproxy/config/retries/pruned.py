@@ -45,7 +45,7 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
             continue
         traffic = gateway.traffic_of(pool)
         can_retry = has_affinity(gateway.settings.pool(pool), traffic) and not traffic.third_parties
-        acl = f"hash_lookup:{pool}"  # a rule has no room for a long list
+        acl = f"hash_lookup:{pool}"  # HAProxy limits the number of words in a line
         yield words("acl", acl, from_guard(Part.METHOD), "-m", "str", *methods)
         is_lookup = (
             *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),

@@ -65,6 +65,7 @@ do
     referral.affinity = match(tostring(txn:get_var(Var.HASH_KEY) or ""), ".*%D.*") -- a random number is none
     referral.ticket = txn:get_var(Var.FLOOR)
     if referral.server then referral.body = txn:get_var(Var.RESEND) end
+    referral.is_just_sent = txn:get_var(Var.HISTORIC) and referral.lookups and guard.is_just_sent(referral.lookups)
     referral.named = named_in(referral)
     referral.form = guard.form(pool)
     referral.heights = guard.get_heights(pool)

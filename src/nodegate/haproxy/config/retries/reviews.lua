@@ -23,6 +23,7 @@ end)
 do
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local UNAVAILABLE = "no node is known to have the newest block, try again soon"
+  local NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
   local REFERRED = "=" -- in txn.in_doubt
   local REFUSALS = { [401] = true, [402] = true, [403] = true, [425] = true, [429] = true } -- these statuses have rules of their own
 
@@ -92,7 +93,15 @@ do
 
   function checks.invalid(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "invalid" } end
 
-  function checks.history(txn) return txn:get_var(Var.HISTORIC) and { history_lane = "history" } end
+  -- The rules of history.py name the server of a doubtful response, unless they have not seen it to its end.
+  function checks.history(txn, _, is_inspecting)
+    local may_lack = not is_inspecting or txn:get_var(Var.MAY_LACK) == txn.f:srv_name()
+    local is_discarded = txn.f:status() == failover.RETRIED_STATUS
+    if not txn:get_var(Var.HISTORIC) or not may_lack or is_discarded or txn:get_var(Var.PINNED) then return end
+    return { history_lane = "history" }
+  end
+
+  function checks.unfilled(txn) return txn.f:status() == 200 and { cause = "history" } end
 
   function checks.range(txn)
     if txn.f:status() ~= 200 then return end
@@ -107,9 +116,25 @@ do
 
   local function reads_pending(txn) return tonumber(guard.cut(txn:get_var(Var.DECISION), "newest") or 0) == PENDING_BLOCK end
 
+  -- A response that may lack old data is retried at a trusted least-pruned node, or else refused. IRI's are all in that lane.
+  local function history_without_relay(txn, referral)
+    local oldest = servers.balanced("pool_" .. referral.pool .. ":history")
+    local is_doubted = txn:get_var(Var.MAY_LACK) == referral.server and referral.form ~= "command"
+    if not is_doubted or referral.is_just_sent then return { action = "proceed" } end
+    local _, tried = attempts.of(txn)
+    for _, server in ipairs(referral.can_retry and oldest or {}) do
+      if server.name ~= referral.server and not tried[server.name] and is_trusted(txn, server.id) then
+        local attempt = " " .. referral.server .. "=behind"
+        return { action = "retry", server_id = server.id, tried = (txn:get_var(Var.TRIED) or "") .. attempt, is_blameless = true }
+      end
+    end
+    return { action = "repeat", refusal = NO_HISTORY }
+  end
+
   -- A plain retry can replace most responses. Without one, those that may be wrong are refused.
   local function review_without_relay(txn, referral)
     local cause = referral.cause
+    if cause == "history" and referral.pool then return history_without_relay(txn, referral) end
     if cause == "older" then
       failover.close_lost_reads(txn)
       if not is_older(txn) then return { action = "proceed" } end
@@ -159,7 +184,7 @@ do
   local function review(txn, lane, name, is_inspecting, is_checked)
     if kept_instruction(txn) then return true end
     for _, is_rechecked in ipairs({ false, true }) do
-      local referral = checks[name](txn, is_checked and not is_rechecked)
+      local referral = checks[name](txn, is_checked and not is_rechecked, is_inspecting)
       if not referral then return false end
       referral.cause = referral.cause or name
       referral.is_rechecked = is_rechecked

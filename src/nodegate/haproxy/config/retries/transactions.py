@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.retries.history import IS_UNREAD
 from nodegate.haproxy.config.retries.referrals import Referrals
 from nodegate.haproxy.contract.variables import Var
 
@@ -35,6 +36,13 @@ def attempt_lines() -> tuple[Words, ...]:
 def request_line() -> Words:
     """It must precede the rules that read `IS_TRANSACTION`."""
     return set_var(Var.TRANSACTION, "lua.nodegate_transaction")
+
+
+def review_rule(referrals: Referrals) -> Words:
+    """Refer an error for a method with `fill`: the transaction may have been executed nevertheless."""
+    return referrals.review(
+        "unfilled", *IS_TRANSACTION, *IS_UNREAD, *cond("res.body", "-m", "sub", '"error"')
+    )
 
 
 def response_line(referrals: Referrals) -> Words:

@@ -250,4 +250,18 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     return pushed;
 }
 
-pub const functions = .{ .{ "lookups", luaLookups }, .{ "alternatives", luaAlternatives } };
+/// is_just_sent(LOOKUPS): see `sightings.isJustSent`.
+fn luaIsJustSent(lua: *Lua) callconv(.c) c_int {
+    return api.pushBoolean(lua, request.restore(toString(lua, 1)) and isJustSent());
+}
+
+fn isJustSent() bool {
+    defer shared.unlock();
+    return sightings.isJustSent(shared.lock() orelse return false, &request, clock.monotonic());
+}
+
+pub const functions = .{
+    .{ "lookups", luaLookups },
+    .{ "alternatives", luaAlternatives },
+    .{ "is_just_sent", luaIsJustSent },
+};

@@ -36,6 +36,15 @@ pub const Sighting = struct {
 /// How complete a result is, as a digit that Lua can compare. An `unproven` receipt may be preconfirmed.
 pub const Grade = enum(u8) { missing = '0', pending = '1', unproven = '2', complete = '3' };
 
+/// True if clients have sent all of a request's items through this gateway lately. `state` is locked.
+pub fn isJustSent(state: *shared.State, request: *const lookups.Request, now: i64) bool {
+    for (request.all()) |item| {
+        const sighting = state.sightings.get(item.key) orelse return false;
+        if (sighting.written_to == 0 or now - sighting.written_at >= ttl_ms) return false;
+    }
+    return request.count > 0;
+}
+
 /// A node's response to a request. `state` is locked. `is_paid`: calls in this pool cost money or quota.
 pub const Response = struct {
     state: *shared.State,

@@ -1,0 +1,36 @@
+"""Policy: IRI does not report its history, so one node after another is asked for the transactions that are missing."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+
+from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.haproxy.contract.attempts import Advice
+from nodegate.haproxy.contract.headers import PICK, SOURCE
+from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
+from nodegate.relay.jsonrpc import json_object, to_bytes
+from nodegate.relay.requests.iri_transactions import Fetched, completed
+from nodegate.relay.requests.picks import named_pick
+from nodegate.relay.routing import steps
+from nodegate.relay.routing.case import Case
+
+
+async def complete(case: Case) -> Instruction | None:
+    """The instruction for a response to `getTrytes`; None if no other node adds a transaction."""
+    referral = case.referral
+
+    async def fetch(body: bytes, pick: str) -> Fetched | None:
+        response = await steps.execute(case, Advice(lane=HISTORY_LANE), body, **{PICK: pick})
+        return response and (response.headers.get(SOURCE, ""), response.body or b"")
+
+    others = (node for node in case.members.values() if node.server != referral.server)
+    picks = [named_pick(node.server) for node in others if node.has(Flag.IN_HISTORY) and node.is_trusted]
+    trust = case.gateway.members(referral.pool).trust
+    transactions = await completed(json_object(referral.body or b""), referral.text, picks, fetch, trust)
+    if transactions is None:
+        return None
+    # The first node's transactions stay, which no other node vouches for.
+    text = to_bytes(json_object(referral.text) | {"trytes": transactions})
+    return Instruction(
+        action=Action.RESPOND, status=HTTPStatus.OK, headers="content-type: application/json\n", text=text
+    )
