@@ -92,7 +92,10 @@ def _show(document: StatusDocument) -> None:
         output.show(_memberships(document))
     for fault in document.faults:
         screen.print(output.cell(f"! {fault}"), style="bold red")
-    for note in (*document.notes, *document.missing_guarantees):
+    lacks = (
+        f"pool {pool.name} cannot serve {'; '.join(pool.lacks)}" for pool in document.pools if pool.lacks
+    )
+    for note in (*document.notes, *document.missing_guarantees, *lacks):
         screen.print(output.cell(f"note: {note}"), style="yellow")
 
 

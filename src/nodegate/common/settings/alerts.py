@@ -27,6 +27,8 @@ SIGNALS: Mapping[str, str] = {
     "pool-still": "seconds since a pool's height rose, once that is unusually long",
     "pool-chain": "nodes of a pool that are out because of their chain",
     "pool-untrusted": "trusted nodes of a pool, while all are stalled or down and third parties serve",
+    "pool-history": "trusted nodes of a pool that are down, and alone have some of its old data",
+    "pool-indexes": "1 while no node of a pool has complete indexes of current state",
     "pool-split": "nodes of a pool whose data is disputed, without a majority that shows which is right",
     "pool-doubt": "nodes of a pool whose data or finality differ from the others', and that stay in service",
     "pool-out": "share of a pool's nodes that are down or unknown, 0 to 1",

@@ -391,6 +391,7 @@ class PoolRow(View):
     chain_name: str | None = Field(None, description="the name of a well-known chain")
     max_lag: int | None = Field(None, description="the lag limit in effect, in heights")
     max_stall_seconds: float | None = Field(None, description="the stall limit in effect, once known")
+    lacks: tuple[str, ...] = Field((), description="the old data that none of its nodes has")
     rescued: RescuesView | None = None
 
 

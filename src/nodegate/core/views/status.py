@@ -126,6 +126,7 @@ def _pool_row(
         chain_name=view.criteria.chain_names.get(view.chain or ""),
         max_lag=view.criteria.max_lag,
         max_stall_seconds=None if view.stall_after is None else round(view.stall_after, 1),
+        lacks=snapshot.shortfalls[name].lacks if name in snapshot.shortfalls else (),
         rescued=rescues_view(snapshot.rescues.by_pool.get(name, {})),
     )
 

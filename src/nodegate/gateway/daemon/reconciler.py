@@ -44,6 +44,7 @@ from nodegate.core.planner.latency import Slowness, update_slowness
 from nodegate.core.planner.node_heights import node_heights
 from nodegate.core.planner.plan import Settled
 from nodegate.core.planner.sharing import assign_route_pools
+from nodegate.core.planner.shortfalls import shortfalls_of_pools
 from nodegate.core.planner.steps import assign_roles, plan_changes
 from nodegate.core.planner.tiers import Overflow, update_overflow
 from nodegate.gateway.daemon.chains import ChainMemory
@@ -378,6 +379,7 @@ class Reconciler:
             plan=plan,
             running=running,
             websockets=websockets,
+            shortfalls=shortfalls_of_pools(facts, static_config.lanes, outcome, heights),
             usage=granted.usage,
             usage_rates=granted.rates,
             refused=refused,

@@ -166,6 +166,7 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
     yield from _splits(snapshot)
     yield from _doubts(snapshot)
     yield from _without_trusted_nodes(snapshot)
+    yield from _shortfalls(snapshot)
     for pool, out in _outs(snapshot, now).items():
         text = f"{sum(out)} of {len(out)} nodes of pool {pool} are out"
         yield State("pool-out", f"pool/{pool}", text, sum(out) / len(out))
@@ -239,6 +240,22 @@ def _without_trusted_nodes(snapshot: Snapshot) -> Iterator[State]:
             summary = f"pool {pool} relies on third parties"
             text = f"{summary}: its trusted nodes are stalled or down ({listed(sorted(trusted))})"
             yield State("pool-untrusted", f"pool/{pool}", text, len(trusted), summary=summary)
+
+
+def _shortfalls(snapshot: Snapshot) -> Iterator[State]:
+    """The pools that refuse calls for old data, or return wrong balances."""
+    for pool, own in snapshot.shortfalls.items():
+        if own.down:
+            summary = f"pool {pool} refuses calls for old data"
+            text = (
+                f"{summary}: the nodes that have it are down ({listed(own.down)}); "
+                "draining or removing them ends the refusals, and clients then get incomplete results"
+            )
+            yield State("pool-history", f"pool/{pool}", text, len(own.down), summary=summary)
+        if own.lacks_state:
+            summary = f"pool {pool} returns incomplete balances, coins, objects and stakes"
+            text = f"{summary}: no node that may serve all clients has complete indexes of current state"
+            yield State("pool-indexes", f"pool/{pool}", text, 1.0, summary=summary)
 
 
 def _progress(view: PoolView, height: int, stalled_for: float | None) -> State:

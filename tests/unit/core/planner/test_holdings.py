@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,23 +22,44 @@ from nodegate.common.model import (
     Retention,
     Routing,
     Seconds,
+    ServerState,
 )
-from nodegate.common.model.holdings import LAST_RANK
-from nodegate.common.model.lanes import LaneConfig
+from nodegate.common.model.holdings import (
+    HISTORY,
+    LAST_RANK,
+    STATE_INDEX,
+    Availability,
+    Shortfall,
+    availability,
+    nodes_that_have,
+    nodes_with_more,
+)
+from nodegate.common.model.lanes import LONGEST_HISTORY, LaneConfig
+from nodegate.common.model.runtime_maps import HOLDINGS
+from nodegate.common.model.trust import Trust
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.features import heights_of_pools
 from nodegate.core.planner.holdings import (
     PRUNING_TOLERANCE_HEIGHTS,
     compare,
     holdings_of_pools,
+    with_holdings,
     with_unequal_starts,
 )
+from nodegate.core.planner.shortfalls import shortfalls_of_pools
 from support.daemon.daemon_double import a_server
 from support.daemon.planning import facts_of
 
 
 def node(blocks: int, objects: int | None = None, indexed: int | None = 0) -> Reading:
     features = () if indexed is None else ("indexes",)
-    return Reading(first_block=blocks, first_object=objects, first_indexed=indexed, features=features)
+    return Reading(
+        first_block=blocks,
+        first_object=objects,
+        first_indexed=indexed,
+        features=features,
+        has_state_index=indexed == 0,
+    )
 
 
 def test_nodes_are_ranked_in_each_kind_of_data() -> None:
@@ -49,7 +72,7 @@ def test_nodes_are_ranked_in_each_kind_of_data() -> None:
             "unindexed": node(0, 0, None),
             "unknown": Reading(),
         },
-        (),
+        Trust(),
     )
     assert {name: each.ranks for name, each in holdings.items()} == {
         "without objects": (0, 0, 3),
@@ -59,9 +82,29 @@ def test_nodes_are_ranked_in_each_kind_of_data() -> None:
         "unindexed": (3, 0, 0),
         "unknown": (2, 3, 3),
     }
-    assert holdings["pruned"].exceeds(holdings["without objects"])
-    assert holdings["without objects"].exceeds(holdings["pruned"])
-    assert not holdings["restored"].exceeds(holdings["pruned"])
+    assert nodes_that_have(STATE_INDEX, holdings) == {"without objects", "pruned", "pruned a moment later"}
+    assert availability(HISTORY, ["pruned"], holdings) is Availability.LACKS
+    assert availability(HISTORY, ["pruned", "unindexed"], holdings) is Availability.HAS
+    assert availability(HISTORY, ["new"], holdings) is Availability.UNKNOWN
+    assert availability(HISTORY, ["new"], {}) is Availability.HAS
+
+
+def trust_in(volunteers: Collection[str], *trusted: str) -> Trust:
+    return Trust(
+        trusted=frozenset(trusted), owners={name: name for name in volunteers}, voters=frozenset(volunteers)
+    )
+
+
+@pytest.mark.parametrize(
+    ("archives", "declared", "down", "serving"),
+    [("a", "", "", ""), ("a", "a", "", "a"), ("ab", "", "", "ab"), ("ab", "", "a", "b"), ("a", "a", "a", "")],
+)
+def test_a_volunteers_archive_counts_while_it_is_up_and_declared_or_confirmed(
+    archives: str, declared: str, down: str, serving: str
+) -> None:
+    readings = {"own": node(5000)} | dict.fromkeys(archives, node(0))
+    holdings = compare(readings, trust_in(archives, "own"), declared=set(declared), down=set(down))
+    assert nodes_with_more(HISTORY, ["own"], holdings) == list(serving)
 
 
 starts = st.lists(st.integers(0, 500), min_size=1, max_size=8)
@@ -73,10 +116,10 @@ def test_no_claim_of_a_third_party_changes_the_trusted_nodes_ranks(
 ) -> None:
     trusted = {f"own-{index}": node(first) for index, first in enumerate(own)}
     others = {f"other-{index}": node(first) for index, first in enumerate(claimed)}
-    together = compare(trusted | others, others)
-    assert {name: together[name] for name in trusted} == compare(trusted, ())
+    together = compare(trusted | others, trust_in(others, *trusted))
+    assert {name: together[name] for name in trusted} == compare(trusted, Trust())
     for name, reading in trusted.items():
-        is_best = reading.first_block <= min(own) + PRUNING_TOLERANCE_HEIGHTS
+        is_best = reading.first_block <= (min(own) + PRUNING_TOLERANCE_HEIGHTS if min(own) > 1 else 1)
         assert (together[name].blocks == 0) is is_best
         assert together[name].blocks <= LAST_RANK
 
@@ -90,31 +133,78 @@ def test_the_heights_show_only_differences_that_a_retry_could_use() -> None:
     assert with_unequal_starts(heights, [node(0), pruning]).blocks == Retention(old=5100)
 
 
-def test_a_restarted_daemon_tells_the_nodes_apart_before_it_has_probed_them() -> None:
-    servers = [a_server("archive"), a_server("pruned"), a_server("archive", backend="pool_main:history")]
-    routing = Routing(config_hash="s", servers={(each.backend, each.name): each for each in servers})
-    nodes = [Node(id=name, url="http://192.0.2.1", kind="rebased") for name in ("archive", "pruned")]
-    facts = facts_of(nodes, routing, health=FleetHealth(pools={"main": PoolView(pool="main", height=9000)}))
-    lanes = {"main": {"read": LaneConfig(concurrency=None, queue_timeout=None, partial=("page",))}}
-    holdings = holdings_of_pools(facts, lanes, routing)["main"]
-    assert holdings["archive"].exceeds(holdings["pruned"])
-    assert heights_of_pools(facts, lanes, routing)["main"].blocks == Retention(old=9000)
+LANES = {"main": {"history": LaneConfig(concurrency=None, queue_timeout=None, feature=LONGEST_HISTORY)}}
+HEAD = 900_000
+
+
+def pool_of(
+    readings: dict[str, Reading | None], down: str = "", entries: Mapping[str, str] | None = None
+) -> ReconcileFacts:
+    """The last probe of each node has failed. One without a reading has never been probed."""
+    servers = [
+        replace(a_server(name), state=ServerState.MAINT) if name == down else a_server(name)
+        for name in readings
+    ]
+    routing = Routing(
+        config_hash="s",
+        servers={(each.backend, each.name): each for each in servers},
+        maps={HOLDINGS: entries or {}},
+    )
+    nodes = [Node(id=name, url="http://192.0.2.1", kind="rebased") for name in readings]
+    lost = Observation(
+        node_id="",
+        at=Instant(0),
+        duration=Seconds(0),
+        outcome=Failure(kind=FailureKind.TIMEOUT, text="no response"),
+    )
+    failed = {name: replace(lost, node_id=name, earlier_reading=each) for name, each in readings.items()}
+    health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD)})
+    return facts_of(nodes, routing, health=health, observations=failed)
+
+
+def entries_of(facts: ReconcileFacts) -> Mapping[str, str]:
+    return with_holdings(facts.running, LANES, holdings_of_pools(facts, LANES, facts.running)).maps[HOLDINGS]
+
+
+def shortfall_of(facts: ReconcileFacts) -> Shortfall:
+    return shortfalls_of_pools(facts, LANES, facts.running, {"main": Heights(head=HEAD)})["main"]
+
+
+@pytest.mark.parametrize("down", ["", "archive"])
+def test_a_restarted_daemon_tells_the_nodes_apart_before_it_has_probed_them(down: str) -> None:
+    readings = {"archive": node(0), "pruned": node(5000), "restored": node(5000, indexed=5000)}
+    entries = entries_of(pool_of(readings, down))
+    assert entries == {
+        "main": "unserved" if down else "served",
+        "archive/main": "history,state",
+        "pruned/main": "state",
+    }
+    restarted = pool_of(dict.fromkeys(readings), down, entries)
+    assert entries_of(restarted) == entries
+    assert heights_of_pools(restarted, LANES, restarted.running)["main"].blocks == Retention(old=HEAD)
 
 
 def test_a_failed_probe_does_not_change_what_a_node_is_known_to_lack() -> None:
     readings = {"archive": node(0), "restored": node(0, indexed=4000), "pruned": node(5000, indexed=5000)}
-    servers = [*map(a_server, readings), a_server("archive", backend="pool_main:history")]
-    routing = Routing(config_hash="s", servers={(each.backend, each.name): each for each in servers})
-    nodes = [Node(id=name, url="http://192.0.2.1", kind="rebased") for name in readings]
-    lost = Failure(kind=FailureKind.TIMEOUT, text="no response")
-    failed = {
-        name: Observation(
-            node_id=name, at=Instant(0), duration=Seconds(0), outcome=lost, earlier_reading=each
-        )
-        for name, each in readings.items()
+    facts = pool_of(readings)
+    assert holdings_of_pools(facts, LANES, facts.running)["main"] == compare(readings, Trust())
+    assert heights_of_pools(facts, LANES, facts.running)["main"].blocks == Retention(old=5000)
+
+
+@pytest.mark.parametrize(("kept", "down"), [(400_150, ()), (600_000, ("dead",))])
+def test_a_node_that_has_been_down_for_long_is_missed_only_if_it_keeps_more(
+    kept: int, down: tuple[str, ...]
+) -> None:
+    last = HEAD - 100_000
+    readings = {
+        "dead": replace(node(last - kept), height=last),
+        "other": replace(node(HEAD - 400_000), height=HEAD),
     }
-    health = FleetHealth(pools={"main": PoolView(pool="main", height=9000)})
-    facts = facts_of(nodes, routing, health=health, observations=failed)
-    lanes = {"main": {"read": LaneConfig(concurrency=None, queue_timeout=None, partial=("page",))}}
-    assert holdings_of_pools(facts, lanes, routing)["main"] == compare(readings, ())
-    assert heights_of_pools(facts, lanes, routing)["main"].blocks == Retention(old=5000)
+    assert shortfall_of(pool_of(readings, "dead")).down == down
+
+
+def test_a_pool_lacks_what_its_best_nodes_lack() -> None:
+    restored = {"a": node(5000, 7000, 5000), "b": node(6000, 6000, 6000)}
+    lacks = ("blocks before 5,000", "versions of objects before 6,000", "index entries before 5,000")
+    assert shortfall_of(pool_of(restored)) == Shortfall(lacks=lacks, lacks_state=True)
+    assert shortfall_of(pool_of(restored | {"archive": node(0)})) == Shortfall()

@@ -34,6 +34,7 @@ from nodegate.common.model import (
     Usage,
     Withheld,
 )
+from nodegate.common.model.holdings import Shortfall
 from nodegate.common.model.trust import Trust
 from nodegate.common.settings import AlertsSettings
 from nodegate.monitoring.alerting.condition import (
@@ -127,6 +128,8 @@ WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
     ),
     "pool-doubt": (replace(UP, health=replace(UP.health, pools={"main": DOUBTED})), AlertFacts()),
     "pool-untrusted": (replace(UP, health=replace(UP.health, pools={"main": TAKEN_OVER})), AlertFacts()),
+    "pool-history": (replace(UP, shortfalls={"main": Shortfall(down=("a",))}), AlertFacts()),
+    "pool-indexes": (replace(UP, shortfalls={"main": Shortfall(lacks_state=True)}), AlertFacts()),
     "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), AlertFacts()),
     "withheld": (replace(UP, plan=Plan(withheld=(HELD,))), AlertFacts()),
     "registry-lost": (replace(UP, registry_error="locked"), AlertFacts()),

@@ -1,0 +1,92 @@
+"""What each pool cannot serve, for `nodegate status` and the alerts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+
+from nodegate.common.model import Heights, Reading, Routing
+from nodegate.common.model.holdings import Claim, Data, Holdings, Need, Shortfall, nodes_with_more
+from nodegate.common.model.lanes import HISTORY_FEATURES, Lanes, backend_name
+from nodegate.common.model.probing import INDEXES_FEATURE
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.holdings import (
+    first_block,
+    first_indexed,
+    first_object,
+    holdings_of_pools,
+    is_meant_to_serve,
+    readings_of_pools,
+)
+
+
+def shortfalls_of_pools(
+    facts: ReconcileFacts, lanes: Lanes, routing: Routing, heights: Mapping[str, Heights]
+) -> dict[str, Shortfall]:
+    """By pool, for those with a height."""
+    readings = readings_of_pools(facts, lanes, routing)
+    holdings = holdings_of_pools(facts, lanes, routing)
+    return {
+        pool: _by_holdings(pool, readings[pool], holdings.get(pool, {}), routing, own.head or 0)
+        if pool in readings
+        else _by_lanes(pool, lanes.get(pool, ()), own, facts, routing)
+        for pool, own in heights.items()
+    }
+
+
+def _by_holdings(
+    pool: str, readings: Mapping[str, Reading], holdings: Mapping[str, Holdings], routing: Routing, head: int
+) -> Shortfall:
+    counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
+    up = [node for node in counted if routing.servers[backend_name(pool), node].is_up]
+    # An unconfirmed claim has the rank of the best confirmed one, so the least that an equal node keeps is what clients get.
+    best = {data: _best(data, readings, counted) for data in Data}
+    blocks = max(map(first_block, best[Data.BLOCKS]), default=0)
+    starts = {
+        "blocks": blocks,
+        "versions of objects": max(
+            (first_object(each) for each in best[Data.OBJECTS] if each.first_object), default=0
+        ),
+        "index entries": max(
+            (first_indexed(each) for each in best[Data.INDEXES] if each.has_state_index is not None),
+            default=0,
+        ),
+    }
+    incomplete = [each for each in best[Data.STATE] if each.has_state_index is False]
+    return Shortfall(
+        down=tuple(sorted(nodes_with_more(Need(tuple(Data)), up, counted))) if up else (),
+        lacks=tuple(_before(starts, head)),
+        lacks_state=any(INDEXES_FEATURE in (each.features or ()) for each in incomplete),
+    )
+
+
+def _best(data: Data, readings: Mapping[str, Reading], holdings: Mapping[str, Holdings]) -> list[Reading]:
+    """The readings of the nodes that have most of this data."""
+    if not holdings:
+        return list(readings.values())
+    rank = min(own.rank(data) for own in holdings.values())
+    return [readings[node] for node, own in holdings.items() if own.rank(data) == rank]
+
+
+def _by_lanes(
+    pool: str, lanes: Collection[str], heights: Heights, facts: ReconcileFacts, routing: Routing
+) -> Shortfall:
+    """For a pool whose calls name their blocks, and so start in a lane of the least-pruned nodes."""
+    down: set[str] = set()
+    for lane in HISTORY_FEATURES.keys() & lanes:
+        nodes = [node.id for node in facts.index.pools.get(pool, ()) if is_meant_to_serve(node)]
+        members = [
+            server for node in nodes if (server := routing.servers.get((backend_name(pool, lane), node)))
+        ]
+        if len(members) < len(nodes) and not any(server.is_up for server in members):
+            down.update(server.node_id for server in members)
+    starts = {
+        "blocks": heights.blocks.first,
+        "receipts": heights.receipts.first,
+        "state": heights.state.first,
+    }
+    return Shortfall(down=tuple(sorted(down)), lacks=tuple(_before(starts, heights.head or 0)))
+
+
+def _before(starts: Mapping[str, int], head: int) -> Iterator[str]:
+    """A start beyond the head is unknown."""
+    return (f"{data} before {start:,}" for data, start in starts.items() if 1 < start <= head)
