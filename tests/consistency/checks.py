@@ -115,13 +115,6 @@ def _is_lost_state(operation: Operation, truth: Truth) -> bool:
     )
 
 
-def _is_lost_history(operation: Operation, truth: Truth) -> bool:
-    """True if all nodes that have not pruned the missing data were out of service."""
-    if Exemption.LOST_HISTORY not in truth.exemptions or operation.holders is None:
-        return False
-    return operation.holders <= _absent_nodes(operation, truth)
-
-
 def _is_unnoticed_reorg(operation: Operation, seen: _Seen, truth: Truth) -> bool:
     """True if the response fits a branch that has only just lost, and nothing has shown the gateway that it has.
 
@@ -182,7 +175,7 @@ def _check_operation(
         violation = _violation(Guarantee.READ_YOUR_WRITES, "own write is missing", truth, operation)
         _, accepted = truth.writes.get(operation.missing_write, ("", None))
         return replace(violation, known_since=accepted)
-    if operation.missing is not None and not _is_lost_history(operation, truth):
+    if operation.missing is not None:
         return _check_missing(operation, own, anyone, truth, limits)
     return _check_block(operation, own, truth, limits) or _check_expiry(operation, own, truth, limits)
 

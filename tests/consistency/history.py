@@ -33,7 +33,6 @@ class Exemption(StrEnum):
     LOST_STATE = "Exempt: reads after state whose node died before its head was seen"
     LOST_BLOCK = "Exempt: lookups in a block that only a failed node had"
     LOST_WRITE = "Exempt: missing writes that only a failed node had"
-    LOST_HISTORY = "Exempt: missing old data that only a failed node keeps"
     LATE_EJECTION = "Exempt: findings after the ejection of a node that had just returned"
     PAUSE = "Exempt: findings after the simulated nodes' process was paused"
 
@@ -82,8 +81,6 @@ class Operation:
     """The transport and the cache status, for counterexamples."""
     error: str | None = None
     """Errors are counted, but violate no guarantee."""
-    holders: frozenset[str] | None = None
-    """The nodes that have not pruned what is `missing`, if some have."""
     able_nodes: frozenset[str] | None = None
     """After an error, the nodes that had the data for this call. None: unknown, so all count."""
     needed_nodes: int = 1

@@ -76,12 +76,8 @@ def test_a_result_is_not_valid_long_after_the_last_node_has_moved_on(truth: Trut
     assert broken(truth, call(30, missing="2")) == [Guarantee.VALID]
 
 
-def test_old_data_may_be_missing_only_while_no_node_that_keeps_it_is_in_service(truth: Truth) -> None:
-    old = call(30, missing="1", holders=frozenset({"fast"}))
-    assert broken(truth, old) == [Guarantee.VALID]
+def test_old_data_must_not_be_missing_even_while_the_node_that_keeps_it_is_down(truth: Truth) -> None:
     truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 29, 31))
-    assert broken(truth, old) == []
-    assert exempt(truth, old) == [Exemption.LOST_HISTORY]
     assert broken(truth, call(30, missing="1")) == [Guarantee.VALID]
 
 

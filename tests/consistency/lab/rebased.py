@@ -145,15 +145,12 @@ class RebasedWorkload(LabWorkload):
             raise
         return Response(response.document.get("result"), response.operation)
 
-    def _lacks(self, response: Response, checkpoint: int, kept: int = KEPT_CHECKPOINTS) -> None:
-        """Record that the response lacks data of a checkpoint, which pruned nodes keep for that many."""
+    def _lacks(self, response: Response, checkpoint: int) -> None:
         response.operation.missing = block_id(checkpoint)
-        if checkpoint <= self.height - kept:
-            response.operation.holders = self._archives
 
     @contextmanager
     def _reading(self, client: Client, checkpoint: int, kept: int = KEPT_CHECKPOINTS) -> Iterator[None]:
-        """Around a call for such data: after an error, record that pruned nodes could not have served it."""
+        """Around a call for data that pruned nodes keep for `kept` checkpoints: after an error, record who had it."""
         try:
             yield
         except CallError:
@@ -178,7 +175,8 @@ class RebasedWorkload(LabWorkload):
         await self._checkpoint(client, self.old_height(client))
 
     async def _checkpoint(self, client: Client, number: int) -> None:
-        response = await self._call(client, "iota_getCheckpoint", str(number))
+        with self._reading(client, number):
+            response = await self._call(client, "iota_getCheckpoint", str(number))
         if response.document is None:
             self._lacks(response, number)
             return
@@ -247,9 +245,10 @@ class RebasedWorkload(LabWorkload):
     async def _old_transaction(self, client: Client) -> None:
         checkpoint = self.old_height(client)
         digest = self.ledger.system_digest(checkpoint)
-        response = await self._call(client, "iota_getTransactionBlock", digest, CHANGES)
+        with self._reading(client, checkpoint, KEPT_CHECKPOINTS // 2):
+            response = await self._call(client, "iota_getTransactionBlock", digest, CHANGES)
         if "balanceChanges" not in (response.document or {}):
-            self._lacks(response, checkpoint, KEPT_CHECKPOINTS // 2)
+            self._lacks(response, checkpoint)
 
     async def _next_transactions(self, client: Client) -> None:
         """Pages through the clock's transactions, and now and then starts again."""
@@ -269,7 +268,7 @@ class RebasedWorkload(LabWorkload):
                 client, "iotax_queryTransactionBlocks", query, cursor, PAGE_SIZE, False
             )
         if response.document is None:
-            self._lacks(response, after or first, KEPT_CHECKPOINTS // 2)
+            self._lacks(response, after or first)
             return
         page = response.document["data"]
         if self._is_complete(response, page, range(first, first + len(page))) and page:
@@ -294,7 +293,7 @@ class RebasedWorkload(LabWorkload):
             number for number, each in zip(checkpoints, page, strict=False) if "balanceChanges" not in each
         ]
         if lacking:
-            self._lacks(response, min(lacking), KEPT_CHECKPOINTS // 2)
+            self._lacks(response, min(lacking))
         return not lacking
 
     async def _send(self, client: Client) -> None:
