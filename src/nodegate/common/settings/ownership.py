@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from nodegate.common.model import OWNER_LABEL, Node, Ownership
 from nodegate.common.redaction import without_login
+from nodegate.common.settings.labels import FIELD_PREFIX
 from nodegate.common.spelling import FALSE_WORDS, folded, resembles, says_no, says_third_party, words_of
 
 IN_DOUBT = {"ownership": Ownership.THIRD_PARTY.value}
@@ -78,6 +79,11 @@ def affirms(name: str, text: str) -> bool:
 
 def _resembles_third_party(text: str) -> bool:
     return says_third_party(text) or resembles(text, "thirdparty") or resembles(text, "volunteer")
+
+
+def states_ownership(keys: Collection[str]) -> bool:
+    """True if nodegate's own `keys` among a workload's labels or meta, without their prefix, say whose node it is."""
+    return "ownership" in keys or FIELD_PREFIX + OWNER_LABEL in keys
 
 
 def marks_third_party(pairs: Iterable[tuple[str, str]]) -> bool:

@@ -19,7 +19,7 @@ from nodegate.common.settings.checks import checked_node_url
 from nodegate.common.settings.fabio import FabioSettings
 from nodegate.common.settings.labels import checked_labels, pop_labels
 from nodegate.common.settings.nodes import check_key_usage, checked_headers, checked_key
-from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party, parse_ownership
+from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party, parse_ownership, states_ownership
 from nodegate.nodes.catalog import CRITICAL, Instance
 from nodegate.nodes.fabio import tags
 from nodegate.nodes.fabio.options import UPSTREAM
@@ -417,7 +417,7 @@ def _ownership(instance: Instance) -> Ownership | None:
 def _doubt_labels(instance: Instance, kind: str, pool: str) -> dict[str, str]:
     """The labels that make a node untrusted if only a tag or another meta key marks it as a third party's. Fabio's plain
     services get none, because their tags are for other programs."""
-    if kind == "http" or not own_meta(instance).keys().isdisjoint({"ownership", f"label_{OWNER_LABEL}"}):
+    if kind == "http" or states_ownership(own_meta(instance)):
         return {}
     pairs = (tag.partition("=") for tag in instance.tags if tag != pool)
     tagged = ((name, text if equals else "yes") for name, equals, text in pairs)

@@ -7,10 +7,9 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from nodegate.common.addresses import host_port
-from nodegate.common.model import OWNER_LABEL
 from nodegate.common.settings import SourceSettings
 from nodegate.common.settings.labels import FIELD_PREFIX, pop_labels
-from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party
+from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party, states_ownership
 from nodegate.nodes.kinds import adapters, conventions_of
 
 LABEL_PREFIX = "nodegate."
@@ -74,7 +73,7 @@ def own_labels(labels: Mapping[str, str]) -> dict[str, str]:
 def node_labels_of(labels: Mapping[str, str]) -> dict[str, str]:
     """A workload's `own_labels`. If only another label marks it as a third party's, they make it untrusted."""
     own = own_labels(labels)
-    if own.keys().isdisjoint({"ownership", FIELD_PREFIX + OWNER_LABEL}) and marks_third_party(labels.items()):
+    if not states_ownership(own) and marks_third_party(labels.items()):
         own |= {FIELD_PREFIX + name: value for name, value in IN_DOUBT.items()}
     return own
 
