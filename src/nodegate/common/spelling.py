@@ -41,7 +41,7 @@ def resembles(text: str, word: str) -> bool:
 
 
 def words_of(text: str) -> list[str]:
-    """The words of a text in lower case: `NotOurs (EU)` → `not`, `ours`, `eu`."""
+    """Split `text` into lower-case words: `NotOurs (EU)` → `not`, `ours`, `eu`."""
     spaced = re.sub(r"(?<=[a-z])(?=[A-Z0-9])", " ", unicodedata.normalize("NFKC", text))
     return re.findall(r"[^\W_]+", spaced.casefold())
 
@@ -51,4 +51,5 @@ def says_third_party(text: str) -> bool:
 
 
 def says_no(text: str) -> bool:
+    """True for a plain no. It omits most `FALSE_WORDS`: an owner may be called `N` or `Nee`, and must stay untrusted."""
     return folded(text) in {"", "no", "false", "0", "none"}

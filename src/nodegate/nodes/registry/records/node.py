@@ -66,7 +66,8 @@ class NodeDocument(NodeSettings):
         return _node(self, **others)
 
     def with_trust_labels(self, labels: Mapping[str, str]) -> NodeDocument:
-        """A copy with these labels, which mark a third party. Without room for them, it states that ownership instead."""
+        """A copy with these labels, which mark a third party. If they would exceed `MAX_LABELS`, the copy has the
+        ownership `third-party` instead."""
         merged = {**self.labels, **labels}
         if len(merged) > MAX_LABELS:
             return self.model_copy(update={"ownership": Ownership.THIRD_PARTY})
