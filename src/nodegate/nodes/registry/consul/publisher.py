@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any
 
+from nodegate.common.addresses import has_final_slash
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused
 from nodegate.common.model import Instant, Intent, Node, NodeHealth, Snapshot, Source
 from nodegate.common.settings import RegistrySettings, Settings
@@ -72,6 +74,7 @@ class Publisher:
         self._published: dict[str, tuple[str, str, float]] = {}
         self.faults: tuple[str, ...] = ()
         self._statuses: dict[str, str] = {}
+        self._slashes: dict[str, bool] = {}
         self._lost: dict[str, Instant] = {}
         self._retry_soon = False
         # When Fabio's keys were last read, and the resulting warnings.
@@ -86,7 +89,10 @@ class Publisher:
         self._changed.set()
 
     def published(self, snapshot: Snapshot) -> None:
-        """Sync soon if a node's status in `snapshot` differs from the previous one."""
+        """Sync soon if a node's status in `snapshot`, or the path at which it responds, differs from the previous one."""
+        if (slashes := _final_slashes(snapshot)) != self._slashes:
+            self._slashes = slashes
+            self.wake()
         if not self._settings.registry.publish_verdict:
             return
         statuses = {name: health.status.value for name, health in snapshot.health.nodes.items()}
@@ -117,13 +123,12 @@ class Publisher:
             return ()  # Consul was not read yet, so nothing may be deregistered
         present = await self._present()
         aliases, errors = alias_definitions(self._registry.registers, self._settings, self.gateway)
-        wanted = self._wanted() | aliases
+        wanted = self._wanted(present) | aliases
         jobs = [
             *(
                 self._register(document)
-                for name, document in wanted.items()
-                if name not in present
-                or _meta(present[name]).get(DIGEST_META_KEY) != document["Meta"][DIGEST_META_KEY]
+                for document in wanted.values()
+                if not _is_registered(document, present)
             ),
             *(
                 self._deregister(name)
@@ -165,17 +170,26 @@ class Publisher:
             raise Malformed("the Consul agent's service list is not an object")
         return found
 
-    def _wanted(self) -> dict[str, dict[str, Any]]:
+    def _wanted(self, present: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
         return {
-            service_id(one.node): definition(
-                one.node, adapters().get(one.node.kind), self._settings.registry, self._settings.probe
-            )
+            service_id(one.node): self._definition(one.node, present)
             for one in self._registry.stored.values()
             if one.agent == self._registry.agent
             and one.node.source is Source.REGISTRY
             and one.node.intent is not Intent.REMOVE
             and one.node.key is None  # consumers of the catalogue could not use it without the key
         }
+
+    def _definition(self, node: Node, present: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
+        """The node's service, with a check of the path at which the node responds."""
+        define = partial(
+            definition, node, adapters().get(node.kind), self._settings.registry, self._settings.probe
+        )
+        if not has_final_slash(node.url):
+            return define()
+        # Until the first probe after a restart, the agent has what an earlier probe has found.
+        was_dropped = _is_registered(define(keeps_slash=False), present)
+        return define(keeps_slash=self._slashes.get(node.id, not was_dropped))
 
     def _is_own(self, service: Mapping[str, Any]) -> bool:
         """True if nodegate registered the service: for a record, or as an alias of this gateway."""
@@ -261,6 +275,20 @@ class Publisher:
         await self._client.put(
             f"/v1/agent/check/deregister/{quote_segment(HEALTH_CHECK_PREFIX + name)}", local=True
         )
+
+
+def _final_slashes(snapshot: Snapshot) -> dict[str, bool]:
+    """For each node whose URL has a final slash and that has responded, whether it has done so with the slash."""
+    return {
+        node.id: seen.last_reading.final_slash
+        for node in (snapshot.inventory.nodes if snapshot.inventory else ())
+        if has_final_slash(node.url) and (seen := snapshot.observations.get(node.id)) and seen.last_reading
+    }
+
+
+def _is_registered(document: Mapping[str, Any], present: Mapping[str, Mapping[str, Any]]) -> bool:
+    digest: str = document["Meta"][DIGEST_META_KEY]
+    return _meta(present.get(document["ID"], {})).get(DIGEST_META_KEY) == digest
 
 
 def _meta(service: Mapping[str, Any]) -> Mapping[str, str]:

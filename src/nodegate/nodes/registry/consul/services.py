@@ -48,8 +48,14 @@ def service_id(node: Node) -> str:
 
 
 def definition(
-    node: Node, adapter: Adapter | None, settings: RegistrySettings, probe: ProbeSettings
+    node: Node,
+    adapter: Adapter | None,
+    settings: RegistrySettings,
+    probe: ProbeSettings,
+    *,
+    keeps_slash: bool = True,
 ) -> dict[str, Any]:
+    """The node's service. Its HTTP check `keeps_slash` at the end of the node's path, or drops it."""
     parts = urlsplit(node.url)
     document: dict[str, Any] = {
         "ID": service_id(node),
@@ -61,7 +67,7 @@ def definition(
         "Weights": {"Passing": max(1, node.weight), "Warning": max(1, node.weight // 10)},
         "EnableTagOverride": False,
     }
-    check = _check(node, adapter, settings, probe)
+    check = _check(node, adapter, settings, probe, keeps_slash=keeps_slash)
     if check is not None:
         document["Checks"] = [check]
     return with_digest(document)
@@ -108,7 +114,12 @@ def _fits(key: str, text: str) -> bool:
 
 
 def _check(
-    node: Node, adapter: Adapter | None, settings: RegistrySettings, probe: ProbeSettings
+    node: Node,
+    adapter: Adapter | None,
+    settings: RegistrySettings,
+    probe: ProbeSettings,
+    *,
+    keeps_slash: bool,
 ) -> dict[str, Any] | None:
     if node.headers or node.key is not None:
         return None  # Consul's check would not send them
@@ -148,11 +159,10 @@ def _check(
             "H2PingUseTLS": url.scheme == "https",
             "TLSSkipVerify": not node.tls_verify,
         }
+    base = node.url if keeps_slash and not request.path else without_final_slash(node.url)
     return shared | {
         "Name": f"{node.kind} answers",
-        "HTTP": with_query(
-            without_final_slash(node.url).partition("?")[0] + request.path, urlsplit(node.url).query
-        ),
+        "HTTP": with_query(base.partition("?")[0] + request.path, urlsplit(node.url).query),
         "Method": request.method,
         "Header": {key: [value] for key, value in request.headers.items()},
         "Body": request.body.decode("utf-8", "replace"),

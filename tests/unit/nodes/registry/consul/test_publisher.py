@@ -9,7 +9,19 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import FleetHealth, Instant, Node, NodeHealth, Snapshot, Source, Status
+from nodegate.common.model import (
+    FleetHealth,
+    Instant,
+    Inventory,
+    Node,
+    NodeHealth,
+    Observation,
+    Reading,
+    Seconds,
+    Snapshot,
+    Source,
+    Status,
+)
 from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, StoredNode
@@ -304,3 +316,21 @@ def test_services_without_an_agent_are_taken_over_at_once_and_those_of_a_lost_on
     assert [node.id for node in loop._adoptable()] == ["new", "lost"]
     loop.leads = lambda task: task != "service/lost"
     assert [node.id for node in loop._adoptable()] == ["new"]
+
+
+@pytest.mark.parametrize("path", ["/rpc/", "/rpc"])
+def test_the_check_follows_the_path_that_a_probe_has_found_also_across_a_restart(path: str) -> None:
+    node = Node(id="e", url="http://10.0.0.1/rpc/", kind="evm")
+    reading = Reading(final_slash=path.endswith("/"))
+    probed = replace(
+        snapshot_with(),
+        inventory=Inventory(nodes=(node,), index=1, read_at=Instant(0.0)),
+        observations={"e": Observation(node_id="e", at=Instant(0.0), duration=Seconds(0.0), outcome=reading)},
+    )
+    loop = quiet()
+    assert loop._definition(node, {})["Checks"][0]["HTTP"] == node.url
+    loop.published(probed)
+    assert loop._changed.is_set()
+    service = loop._definition(node, {})
+    assert service["Checks"][0]["HTTP"] == f"http://10.0.0.1{path}"
+    assert quiet()._definition(node, {service["ID"]: service}) == service

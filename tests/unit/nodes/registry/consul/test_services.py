@@ -67,6 +67,19 @@ def test_the_http_check_sends_the_kinds_first_probe_request() -> None:
     assert check["Header"]["X-IOTA-API-Version"] == ["1"]
 
 
+@pytest.mark.parametrize(("keeps_slash", "target"), [(True, "/rpc/?a=1"), (False, "/rpc?a=1")])
+def test_the_http_check_has_the_path_at_which_the_node_responds(keeps_slash: bool, target: str) -> None:
+    node = Node(id="e", url="http://10.0.0.1/rpc/?a=1", kind="evm")
+    found = definition(node, adapters()["evm"], RegistrySettings(), ProbeSettings(), keeps_slash=keeps_slash)
+    assert found["Checks"][0]["HTTP"] == f"http://10.0.0.1{target}"
+    assert found["Meta"]["nodegate-path"] == "/rpc/?a=1"
+
+
+def test_the_http_check_of_a_rest_api_has_one_slash_before_its_route() -> None:
+    (check,) = defined(Node(id="b", url="http://10.0.0.1/cl/", kind="beacon"))["Checks"]
+    assert check["HTTP"].startswith("http://10.0.0.1/cl/eth/")
+
+
 def test_the_http_check_of_an_evm_node_is_not_a_batch_because_some_nodes_refuse_those() -> None:
     (check,) = defined(Node(id="e", url="http://10.0.0.1:8545", kind="evm"))["Checks"]
     assert json.loads(check["Body"])["method"] == "eth_chainId"
