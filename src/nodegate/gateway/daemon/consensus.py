@@ -35,13 +35,17 @@ from nodegate.common.ports import BlockReader
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health.consensus import votes
 from nodegate.core.health.consensus.block_parameter import recent_block
 from nodegate.core.health.consensus.capabilities import IDLE_DELAY, Capabilities, NodeCapabilities, max_steps
 from nodegate.core.health.consensus.disputes import Dispute, Disputes
 from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.log_retention import LogLimit
+from nodegate.core.health.consensus.object_state import Sampling
+from nodegate.core.health.consensus.owner_indexes import IndexTest, OwnerIndex, OwnerIndexes
 from nodegate.core.health.consensus.pool import PoolState, Round, candidates_of
 from nodegate.core.health.consensus.schedule import Candidate
+from nodegate.gateway.daemon import object_checks
 from nodegate.gateway.daemon.chains import MAX_FORMER_POOLS
 from nodegate.nodes.kinds import adapter_of, adapters, conventions_of
 from nodegate.nodes.kinds.adapter import Conversation
@@ -82,6 +86,14 @@ class _Limitation(BaseModel):
     block_parameter: BlockParameter | None
 
 
+class _PartialIndex(BaseModel):
+    """A node whose owner index lacks old objects. After a restart, no other node may be up to show that again."""
+
+    node: str
+    url_digest: str
+    first_indexed: int | None
+
+
 class _PoolRecord(BaseModel):
     chain: str | None
     identity: str | None
@@ -89,6 +101,7 @@ class _PoolRecord(BaseModel):
     finalized: BlockRef | None
     ejections: tuple[_Ejection, ...]
     limitations: tuple[_Limitation, ...] = ()
+    partial_indexes: tuple[_PartialIndex, ...] = ()
 
 
 class _Document(BaseModel):
@@ -103,12 +116,19 @@ class _Pool:
     state: PoolState
     view: PoolView
     capabilities: Capabilities = field(default_factory=Capabilities)
+    sampling: Sampling = field(default_factory=Sampling)
+    indexes: OwnerIndexes = field(default_factory=OwnerIndexes)
     unit: str = ""
+    max_lag: int = 0
     nodes: Sequence[Node] = ()
     candidates: Sequence[Candidate] = ()
     is_probed: bool = False
     idle_providers: Mapping[str, Node] = field(default_factory=dict)
     """As declared, by id. In `nodes` they have the standby quota."""
+
+    def has(self, node: Node) -> bool:
+        """False if the node has left the pool or has a new address."""
+        return any((each.id, each.url) == (node.id, node.url) for each in self.nodes)
 
 
 class ConsensusChecker:
@@ -169,6 +189,7 @@ class ConsensusChecker:
         for pool in self._pools.values():
             pool.state = pool.state.without(node_ids)
             pool.capabilities = pool.capabilities.without(node_ids)
+            pool.indexes = pool.indexes.without(node_ids)
 
     def apply(self, facts: ReconcileFacts, with_clients: Collection[str] = ()) -> ReconcileFacts:
         """Add each pool's consensus to `facts`, whose health must be that from probes alone. `with_clients` are
@@ -185,8 +206,10 @@ class ConsensusChecker:
                 pool = self._restore(view, nodes)
             pool.view = view
             pool.unit = facts.criteria[name].unit
+            pool.max_lag = facts.criteria[name].max_lag or 0
             self._set_nodes(pool, nodes, providers.get(name, ()))
             pool.candidates = candidates_of(pool.nodes, facts, with_clients)
+            pool.indexes = pool.indexes.current(pool.candidates)
             if ejected := pool.state.disputes.ejected:
                 serving = {node.id for node in nodes if node.intent is Intent.SERVE}
                 if len(serving) == 1 and serving <= ejected:  # an operator has chosen this node
@@ -198,6 +221,7 @@ class ConsensusChecker:
                 pool.state.consensus(pool.candidates),
                 first_logs=pool.capabilities.first_logs(view.height),
                 block_parameter=pool.capabilities.block_parameter,
+                state_indexes=pool.indexes.results,
             )
             views[name] = replace(view, consensus=consensus)
         self._pools = pools
@@ -229,6 +253,7 @@ class ConsensusChecker:
         """Run each pool's rounds and probes until cancelled. A slow pool does not delay the others."""
         rounds: dict[str, asyncio.Task[None]] = {}
         probes: dict[str, asyncio.Task[None]] = {}
+        index_tests: dict[str, asyncio.Task[None]] = {}
         async with (
             Exchanger(max_bytes=self._settings.probe.max_bytes) as exchanger,
             asyncio.TaskGroup() as group,
@@ -236,12 +261,15 @@ class ConsensusChecker:
             while True:
                 rounds = {name: task for name, task in rounds.items() if not task.done()}
                 probes = {name: task for name, task in probes.items() if not task.done()}
+                index_tests = {name: task for name, task in index_tests.items() if not task.done()}
                 for name, pool in self._pools.items():
                     if name not in rounds and (planned := self._next_round(name, pool)) is not None:
                         rounds[name] = group.create_task(self._run_round(pool, planned, exchanger))
                     due_by = Instant(self._clock.now() - (IDLE_DELAY if name in self.idle_pools else 0.0))
                     for member in pool.capabilities.due(pool.candidates, probes.keys(), due_by):
                         probes[member.node.id] = group.create_task(self._probe(pool, member, exchanger))
+                    if name not in index_tests and (tests := self._due_index_tests(pool)):
+                        index_tests[name] = group.create_task(self._test_indexes(pool, tests, exchanger))
                 await self._save()
                 await self._pace.sleep(max(TICK_INTERVAL, TICK_INTERVAL_PER_NODE * len(self._addresses)))
 
@@ -268,9 +296,18 @@ class ConsensusChecker:
         reports = {name: report for name, report in found.items() if report.hashes}
         spot = None
         responses = dict[str, dict[Check, Evidence]]()
-        if self._settings.pool(planned.view.pool).checks == "all" and (
-            due := pool.state.spot_check(planned, reports)
-        ):
+        object_results: list[votes.Result] = []
+        has_spot_checks = self._settings.pool(planned.view.pool).checks == "all"
+        if has_spot_checks and pool.nodes[0].kind == object_checks.KIND:
+            responding = tuple(each for each in planned.members if each.node.id in reports)
+            pool.sampling, object_results = await object_checks.check_state(
+                partial(self._ask_all, exchanger),
+                replace(planned, members=responding),
+                pool.sampling,
+                pool.state.disputes,
+                pool.max_lag,
+            )
+        elif has_spot_checks and (due := pool.state.spot_check(planned, reports)):
             spot, members = due
             responses = await self._ask_all(
                 exchanger, members, lambda each, node: evm.data(node, each.reading, due[0])
@@ -279,11 +316,15 @@ class ConsensusChecker:
         # A node whose address changed during the round has no results.
         current = {(node.id, node.url) for node in pool.nodes}
         changed = [each.node.id for each in planned.members if (each.node.id, each.node.url) not in current]
-        pool.state = before.after(planned, pool.nodes, reports, spot, responses).without(changed)
+        pool.state = before.after(planned, pool.nodes, reports, spot, responses, object_results).without(
+            changed
+        )
         old = before.history
         new = pool.state.history
         if old.identity not in {None, new.identity}:
             pool.capabilities = pool.capabilities.after_reset()
+            pool.sampling = Sampling()
+            pool.indexes = OwnerIndexes()
         # After a start, the persistent cache is bypassed until the nodes have confirmed the stored history.
         history_changed = (new.identity, new.is_current) != (old.identity, old.is_current)
         if history_changed or pool.state.disputes.open or before.disputes.open:
@@ -318,12 +359,33 @@ class ConsensusChecker:
             if found is None or found is LogAbsence.FAILED:
                 break
             logs = logs.after(found)
-        if identity in {None, pool.state.history.identity} and any(
-            (each.id, each.url) == (node.id, node.url) for each in pool.nodes
-        ):
+        if identity in {None, pool.state.history.identity} and pool.has(node):
             pool.capabilities = pool.capabilities.after(node, logs, parameter, steps, self._clock.now())
             if (logs.limit, parameter.result) != (before.logs.limit, before.parameter.result):
                 self._wake()
+
+    def _due_index_tests(self, pool: _Pool) -> list[IndexTest]:
+        if not pool.is_probed or pool.nodes[0].kind != object_checks.KIND:
+            return []
+        ejected = pool.state.disputes.ejected
+        sound = [each for each in pool.candidates if each.node.id not in ejected]
+        return list(pool.indexes.due(sound, pool.view.trust, self._clock.now()))
+
+    async def _test_indexes(self, pool: _Pool, tests: Sequence[IndexTest], exchanger: Exchanger) -> None:
+        """Test whether these IOTA Rebased nodes list objects that are older than their indexes."""
+        identity = pool.state.history.identity
+
+        async def run(test: IndexTest) -> None:
+            listed = await object_checks.check_owner_index(
+                partial(self._ask_all, exchanger), test, pool.view.trust
+            )
+            if identity in {None, pool.state.history.identity} and pool.has(test.member.node):
+                before = pool.indexes.results
+                pool.indexes = pool.indexes.after(test, listed, self._clock.now())
+                if pool.indexes.results != before:
+                    self._wake()
+
+        await asyncio.gather(*map(run, tests))
 
     async def _ask_in_turn(
         self, exchanger: Exchanger, node_id: str, conversation: Callable[[Node], Conversation[Result]]
@@ -336,7 +398,7 @@ class ConsensusChecker:
         self,
         exchanger: Exchanger,
         members: Sequence[Candidate],
-        conversation: Callable[[Candidate, Node], Conversation[Result]],
+        conversation: Callable[[Candidate, Node], Conversation[Result | None]],
     ) -> dict[str, Result]:
         """The result of a conversation with each of the nodes, by id."""
         results = await asyncio.gather(
@@ -391,8 +453,18 @@ class ConsensusChecker:
             for each in record.limitations
             if (each.node, each.url_digest) in present
         }
+        indexes = {
+            each.node: OwnerIndex(passes=False, first_indexed=each.first_indexed)
+            for each in record.partial_indexes
+            if (each.node, each.url_digest) in present
+        }
         state = PoolState(history=history, disputes=Disputes(open=disputes))
-        return _Pool(state=state, view=view, capabilities=Capabilities(nodes=capabilities))
+        return _Pool(
+            state=state,
+            view=view,
+            capabilities=Capabilities(nodes=capabilities),
+            indexes=OwnerIndexes(nodes=indexes),
+        )
 
     async def _save(self) -> None:
         """Write the file if it is out of date. A failure is reported in `faults`, and the next call retries."""
@@ -443,6 +515,7 @@ def _record(pool: _Pool) -> _PoolRecord:
         finalized=history.finalized,
         ejections=ejections,
         limitations=tuple(_limitations(pool)),
+        partial_indexes=tuple(_partial_indexes(pool)),
     )
 
 
@@ -455,6 +528,12 @@ def _limitations(pool: _Pool) -> Iterator[_Limitation]:
                 logs=found.logs.limit,
                 block_parameter=found.parameter.result,
             )
+
+
+def _partial_indexes(pool: _Pool) -> Iterator[_PartialIndex]:
+    for node in pool.nodes:
+        if (found := pool.indexes.nodes.get(node.id)) is not None and found.passes is False:
+            yield _PartialIndex(node=node.id, url_digest=_url_digest(node), first_indexed=found.first_indexed)
 
 
 def _url_digest(node: Node) -> str:

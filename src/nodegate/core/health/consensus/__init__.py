@@ -7,5 +7,7 @@ chooses the blocks whose data `spot_checks` compares. `disputes` decides when a 
 Between rounds, `capabilities` learns how far back EVM nodes have logs (`log_retention`), and whether they honour the block
 parameter (`block_parameter`).
 
+On IOTA Rebased, `object_state` is the spot check, and `owner_indexes` learns between rounds which nodes list old objects.
+
 A round fetches the blocks itself, instead of using the probes'. Results of different ages would show a fork after every reorg.
 """

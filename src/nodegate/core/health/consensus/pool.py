@@ -281,8 +281,10 @@ class PoolState:
         reports: Mapping[str, BlockReport],
         spot: SpotCheck | None,
         responses: Mapping[str, Mapping[Check, Evidence]],
+        object_results: Sequence[votes.Result] = (),
     ) -> PoolState:
-        """The state after a round in the pool with these `nodes`, given the block `reports` and spot check `responses`."""
+        """The state after a round in the pool with these `nodes`, given the block `reports` and spot check `responses`.
+        `object_results` are those of `object_state.compare`."""
         trust = planned.view.trust
         reports = votes.with_forgeries(reports, trust)
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
@@ -298,7 +300,7 @@ class PoolState:
             indexed = next((each for each in self.indexed if each.sample == spot.indexed), None)
             lost = indexed.lost_by(responses) if indexed else set()
             compared += spot_checks.compare(spot, responses, self.disputes.ejected, lost, trust)
-        results += compared
+        results += (*compared, *object_results)
         finalized_height = None
         if self.history.is_current and self.history.finalized is not None:
             finalized_height = self.history.finalized.height

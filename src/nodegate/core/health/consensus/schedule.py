@@ -31,6 +31,9 @@ finds the others' sooner."""
 MIN_ROUND_VOTERS = 9
 """Each turn has this many trusted nodes and this many owners, if there are any third parties."""
 
+MAX_WITNESSES = 3
+"""Nodes that are asked for the data with which others are tested. Two of them outvote the third."""
+
 CALLS_PER_ROUND = 12
 """About as many calls as a round sends to one node. A provider is checked that many times less often than it is probed,
 so that checks take as much of its quota as probes do: 1 %."""
@@ -119,6 +122,16 @@ def _voters(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
     trusted = [name for name in by_id if trust.is_trusted(name)]
     delegates = [names[0] for names in trust.by_owner(by_id).values()]
     return [by_id[name] for name in (*trusted[:MIN_ROUND_VOTERS], *delegates[:MIN_ROUND_VOTERS])]
+
+
+def witnesses(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
+    """The first few trusted nodes, or else one each of the first owners; none if they cannot confirm a claim. Nodes whose
+    calls are metered come last."""
+    by_id = {
+        each.node.id: each for each in sorted(candidates, key=lambda each: bool(metered_interval(each.node)))
+    }
+    chosen = list(filter(trust.is_trusted, by_id)) or [names[0] for names in trust.by_owner(by_id).values()]
+    return [by_id[name] for name in chosen[:MAX_WITNESSES]] if trust.confirms(chosen) else []
 
 
 def metered_interval(node: Node) -> Seconds | None:

@@ -1,0 +1,180 @@
+"""Spot checks of IOTA Rebased's state, which cannot be read at a checkpoint.
+
+Versions take the place of heights. If a transaction has left a coin at version 7, every node that has its checkpoint must
+return that version or a later one, and all nodes with one version must agree on its content. An object that a node does not
+find proves nothing, because it may have been deleted since."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from math import inf
+from typing import NamedTuple
+
+from nodegate.common.model import Check, Instant, Mismatch, Seconds
+from nodegate.common.model.objects import (
+    INDEX_MARGIN,
+    Listing,
+    ObjectVersion,
+    StateReport,
+    StateSample,
+    Write,
+)
+from nodegate.common.model.trust import Trust
+from nodegate.core.health.consensus.disputes import INDEX_GRACE, Disputes
+from nodegate.core.health.consensus.votes import Electorate, Result, short_hash
+from nodegate.core.health.formats import format_number
+
+MIN_DEPTH = 50
+"""A sample is this many checkpoints below every node's head, or `max_lag` if that is more. One URL may lead to several
+servers, so its state may lag behind the height that it has reported as much as any node may."""
+
+MAX_SAMPLE_AGE = Seconds(2 * INDEX_GRACE)
+"""Seconds for which disputes can keep a sample in use. Meanwhile it cannot show that another node has become stale."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sampling:
+    """A pool's current `sample`, and when it was taken."""
+
+    sample: StateSample | None = None
+    taken_at: float = -inf
+
+    def next_height(self, low: int, max_lag: int, disputes: Disputes, now: Instant) -> int | None:
+        """The checkpoint of a new sample, if all nodes have reached `low`; None if the current one stays."""
+        height = low - max(MIN_DEPTH, max_lag)
+        if self.sample is not None:
+            disputed = {each.height for (_, check), each in disputes.pending.items() if check is Check.STATE}
+            is_rechecked = self.sample.height in disputed and now - self.taken_at < MAX_SAMPLE_AGE
+            if is_rechecked or height == self.sample.height:
+                return None
+        return height if height > 0 else None
+
+    def after(
+        self, samples: Mapping[str, StateSample], asked: Sequence[str], trust: Trust, now: Instant
+    ) -> Sampling:
+        """The sampling with the sample that most of the `asked` witnesses have returned. The last coin stays in it
+        while nobody pays for gas."""
+        new = trust.elect(samples, asked)
+        if new is None or 2 * sum(each == new for each in samples.values()) <= len(asked):
+            return self
+        coin = self.sample.coin if self.sample else None
+        if new.coin is None and coin is not None and coin.checkpoint <= new.height:
+            new = replace(new, coin=coin)
+        return Sampling(sample=new, taken_at=now)
+
+
+class _Fault(NamedTuple):
+    """What is wrong with one read. If it `may_be_late`, it compares reads of two moments, which a transaction between
+    them can explain. So it counts only if its text stays the same for longer."""
+
+    text: str
+    may_be_late: bool = False
+
+
+_Findings = dict[str, _Fault | None]
+"""By the name of a read: its fault, or None if it is right. A read that tells nothing is absent."""
+
+
+def compare(
+    sample: StateSample, reports: Mapping[str, StateReport], electorate: Electorate
+) -> Iterator[Result]:
+    """The results of a spot check. A node fails a read only if others pass it, and a trusted node only if a trusted one does."""
+    trust = electorate.trust
+    amounts = _agreed_amounts(reports, electorate)
+    findings = {name: _findings(sample, report, amounts) for name, report in reports.items()}
+    passed: dict[str, list[str]] = {}
+    for name, by_read in findings.items():
+        for read, fault in by_read.items():
+            if fault is None:
+                passed.setdefault(read, []).append(name)
+    confirmed = {read for read, names in passed.items() if trust.confirms(names)}
+    trusted = {read for read, names in passed.items() if any(map(trust.is_trusted, names))}
+    for name, by_read in findings.items():
+        binding = trusted if trust.is_trusted(name) else confirmed
+        result = Result(name, Check.STATE, sample.height)
+        if faults := [fault for read, fault in by_read.items() if fault and read in binding]:
+            text, may_be_late = min(faults, key=lambda each: each.may_be_late)
+            yield result._replace(
+                mismatch=Mismatch(check=Check.STATE, text=text),
+                expected=text if may_be_late else None,
+                may_be_late=may_be_late,
+            )
+        elif by_read and not any(by_read.values()):
+            yield result
+
+
+def _coins_of(report: StateReport) -> list[ObjectVersion]:
+    listed = report.coins.objects.values() if report.coins else ()
+    return [each for each in (*report.objects.values(), *listed) if each.amount is not None]
+
+
+def _agreed_amounts(reports: Mapping[str, StateReport], electorate: Electorate) -> dict[tuple[str, int], int]:
+    """The majority's amount by a coin's id and version, where there is one."""
+    claims: dict[tuple[str, int], dict[str, str]] = {}
+    for name, report in reports.items():
+        for coin in _coins_of(report):
+            claims.setdefault((coin.id, coin.version), {})[name] = str(coin.amount)
+    return {key: int(winner) for key, values in claims.items() if (winner := electorate.elect(values))}
+
+
+def _findings(sample: StateSample, report: StateReport, amounts: Mapping[tuple[str, int], int]) -> _Findings:
+    found: _Findings = {}
+    for write in sample.writes:
+        if own := report.objects.get(write.object.id):
+            found[own.id] = _version_fault(own, write, f"object {short_hash(own.id)}")
+    if sample.coin is None:
+        return found
+    for coin in _coins_of(report):
+        if (agreed := amounts.get((coin.id, coin.version))) is not None:
+            found["amounts"] = found.get("amounts") or _amount_fault(coin, agreed)
+    owner = short_hash(sample.coin.object.owner or "")
+    # A restored node's indexes lack older writes, or have the versions of the genesis in their place.
+    is_indexed = report.indexed_by is not None and report.indexed_by + INDEX_MARGIN < sample.coin.checkpoint
+    for read, listing in (("coins", report.coins), ("objects", report.owned)):
+        if listing is not None and (is_indexed or listing.has(sample.coin.object)):
+            found[read] = _listing_fault(listing, sample.coin, report, f"the {read} of {owner}")
+    if report.balance is not None and report.coins is not None and report.coins.is_complete:
+        found["balance"] = _balance_fault(report.balance, report.coins, owner)
+    return found
+
+
+def _version_fault(own: ObjectVersion, write: Write, subject: str) -> _Fault | None:
+    written = write.object
+    source = f"checkpoint {format_number(write.checkpoint)}"
+    if own.version < written.version:
+        return _Fault(
+            f"stale state: {subject} has version {own.version}, but {source} wrote {written.version}"
+        )
+    if own.version == written.version and (
+        own.digest != written.digest or own.owner not in {None, written.owner}
+    ):
+        return _Fault(f"wrong state: version {own.version} of {subject} is not what {source} wrote")
+    return None
+
+
+def _amount_fault(coin: ObjectVersion, agreed: int) -> _Fault | None:
+    if coin.amount == agreed:
+        return None
+    subject = f"version {coin.version} of coin {short_hash(coin.id)}"
+    return _Fault(f"wrong state: {subject} holds {coin.amount}, but {agreed} on other nodes")
+
+
+def _listing_fault(listing: Listing, write: Write, report: StateReport, subject: str) -> _Fault | None:
+    coin = write.object
+    if own := listing.objects.get(coin.id):
+        return _version_fault(own, write, f"{short_hash(coin.id)} among {subject}")
+    current = report.objects.get(coin.id)
+    if listing.omits(coin.id) and current is not None and current.owner == coin.owner:
+        text = f"missing state: {subject} lack version {current.version} of {short_hash(coin.id)}"
+        return _Fault(text, may_be_late=True)
+    return None
+
+
+def _balance_fault(balance: int, coins: Listing, owner: str) -> _Fault | None:
+    total = sum(each.amount or 0 for each in coins.objects.values())
+    if balance == total:
+        return None
+    return _Fault(
+        f"wrong state: the balance of {owner} is {balance}, but its coins hold {total}", may_be_late=True
+    )

@@ -1,0 +1,108 @@
+"""The requests that test an IOTA Rebased node's owner index; see `nodegate.core.health.consensus.owner_indexes`.
+
+In all of them, `first` is the digest of the oldest transaction in the tested node's indexes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+from nodegate.common.model import Reading
+from nodegate.common.model.objects import INDEX_MARGIN, OldObject
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks import rebased_reads as reads
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.checks.rebased_reads import Age, call, items, listing_of, object_of, results
+from nodegate.nodes.kinds.fields import optional_hash
+
+MAX_OWNERS: Final = 3
+OBJECTS_PER_OWNER: Final = 8
+MAX_DATED: Final = 12
+"""Transactions whose checkpoint one test looks up."""
+
+
+def old_owners(reading: Reading, first: str, skipped: int) -> Conversation[list[str]]:
+    """Ask a witness with this `reading` for addresses that were in use before `first`, or as long ago as it knows. The
+    search leaves out the `skipped` windows of checkpoints in which earlier tests have found nothing."""
+    (start,) = yield from reads.ages(first)
+    lowest = reading.first_block or 0
+    offset = skipped * reads.WINDOW_CHECKPOINTS
+    if start.checkpoint is not None and start.checkpoint > lowest:
+        latest = start.checkpoint - 1 - offset % (start.checkpoint - lowest)
+    else:  # well above what it may have pruned since its probe
+        latest = max(lowest, (lowest + (reading.height or 0)) // 2 - offset)
+    owners = yield from _owners_until(max(lowest, latest - INDEX_MARGIN))
+    if not owners:
+        owners = yield from _owners_until(latest)
+    if not owners:  # the index of events reaches across a quiet time
+        cursor = {"txDigest": first, "eventSeq": "0"}
+        (page,) = yield from results(call("iotax_queryEvents", {"All": []}, cursor, reads.MAX_PAGE, True))
+        owners = [sender for each in items(page, "data") if (sender := reads.address_of(dig(each, "sender")))]
+    return [each for each in dict.fromkeys(owners) if each != reads.ZERO_ADDRESS][:MAX_OWNERS]
+
+
+def _owners_until(height: int) -> Conversation[list[str]]:
+    """The owners of what a window of checkpoints has written. Recipients come first: they more often leave it alone."""
+    effects = [each for _, each in (yield from reads.effects_until(height))]
+    entries = (entry for part in ("created", "mutated") for each in effects for entry in items(each, part))
+    return [each.owner for each in map(object_of, entries) if each is not None and each.owner]
+
+
+def old_objects(reading: Reading, first: str, owners: Sequence[str]) -> Conversation[set[OldObject]]:
+    """Ask a witness with this `reading` for objects of the `owners` and of the zero address, without those that it knows to
+    have changed since `first`."""
+    owners = [*owners, reads.ZERO_ADDRESS]
+    # The rebate makes the witness read the objects themselves. Its own index may have outdated entries.
+    query = {"options": {"showPreviousTransaction": True, "showOwner": True, "showStorageRebate": True}}
+    pages = yield from results(
+        *(call("iotax_getOwnedObjects", each, query, None, OBJECTS_PER_OWNER) for each in owners)
+    )
+    entries = [
+        (found, owner, optional_hash(dig(entry, "data", "previousTransaction")))
+        for owner, page in zip(owners, pages, strict=True)
+        for entry in items(page, "data")[:OBJECTS_PER_OWNER]
+        if (found := object_of(entry)) and (found.owner == owner or dig(entry, "data", "owner") is None)
+    ]
+    entries.sort(key=lambda each: each[0].version)  # low versions tend to be old
+    digests = list(dict.fromkeys(digest for _, _, digest in entries if digest))[:MAX_DATED]
+    start, *dated = yield from reads.ages(first, *digests)
+    ages = dict(zip(digests, dated, strict=True))
+    objects = set()
+    for found, owner, digest in entries:
+        age = ages.get(digest, Age()) if digest else Age(is_gone=True)
+        written_by = (reading.first_block or 0) if age.is_gone else age.checkpoint
+        if written_by is None or (age.checkpoint and age.checkpoint >= (start.checkpoint or 0)):
+            continue
+        # A node fills an empty index with the objects of the genesis, so even a restored one lists these.
+        is_proof = age.checkpoint != 0 and written_by + INDEX_MARGIN < (start.checkpoint or 0)
+        objects.add(OldObject(id=found.id, version=found.version, owner=owner, is_proof=is_proof))
+    return objects
+
+
+def listed(objects: Collection[OldObject]) -> Conversation[dict[OldObject, bool]]:
+    """Ask the tested node whether it lists each object. Those of which its responses tell nothing are left out."""
+    owners = sorted({each.owner for each in objects})
+    pages = yield from results(*map(reads.owned_objects, owners))
+    listings = dict(zip(owners, map(listing_of, pages), strict=True))
+    found = {}
+    missing = []
+    for each in sorted(objects, key=lambda each: (each.id, each.owner)):
+        if (listing := listings[each.owner]) is None:
+            continue
+        entry = listing.objects.get(each.id)
+        if listing.omits(each.id) or (entry is not None and entry.version < each.version):
+            missing.append(each)
+        elif entry is not None and entry.version == each.version:
+            found[each] = True
+    # The node may be ahead of the witness, and know that an object has just left its owner.
+    missing = missing[:OBJECTS_PER_OWNER]
+    current = yield from results(*(call("iota_getObject", each.id) for each in missing))
+    return found | {
+        each: False for each, own in zip(missing, current, strict=True) if _knows_no_change(each, own)
+    }
+
+
+def _knows_no_change(old: OldObject, response: Any) -> bool:
+    if (current := object_of(response)) is not None:
+        return current.version <= old.version
+    return bool(dig(response, "error", "code") == "notExists")

@@ -1,0 +1,134 @@
+"""The reads that the checks of IOTA Rebased's state and owner index share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from nodegate.common.model import Answer
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.common.model.objects import Listing, ObjectVersion
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
+from nodegate.nodes.kinds.probe_errors import classify
+
+MAX_PAGE: Final = 50
+"""A node's limit for a page, and for the items of one call."""
+
+WINDOW_CHECKPOINTS: Final = 32
+"""Checkpoints that are searched for users' transactions at once."""
+
+ZERO_ADDRESS: Final = f"0x{0:064x}"
+"""The sender of system transactions. Nobody has its key, so what it receives never changes again."""
+
+_ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
+
+
+class Age(NamedTuple):
+    """What a node knows of a transaction: its `checkpoint`, that it `is_gone` from the node's history, or nothing."""
+
+    checkpoint: int | None = None
+    is_gone: bool = False
+
+
+def call(method: str, *params: object) -> Call:
+    return Call(method=method, params=params)
+
+
+def results(*calls: Call) -> Conversation[list[Any]]:
+    """The results of concurrent calls; None for each that fails."""
+    responses = yield tuple(map(single, calls))
+    return list(map(_result, calls, responses))
+
+
+def _result(asked: Call, response: Answer) -> Any:
+    # A truncated list would look like missing objects.
+    return None if response.partial else parse_single(asked, response).result
+
+
+def items(value: Any, *names: str) -> list[Any]:
+    """The list below these field names; empty if there is none."""
+    found = dig(value, *names)
+    return found if isinstance(found, list) else []
+
+
+def address_of(value: Any) -> str | None:
+    """An address or an object's id in its full length."""
+    if not isinstance(value, str) or _ADDRESS.fullmatch(value) is None:
+        return None
+    return f"0x{int(value, 16):064x}"
+
+
+def object_of(entry: Any) -> ObjectVersion | None:
+    """Parse an object's response, an entry of a transaction's effects, or one of a page of coins."""
+    data = dig(entry, "data") or dig(entry, "reference") or entry
+    object_id = address_of(dig(data, "objectId") or dig(data, "coinObjectId"))
+    version = optional_quantity(dig(data, "version"))
+    digest = optional_hash(dig(data, "digest"))
+    if object_id is None or not version or digest is None:  # a system transaction's gas has the version 0
+        return None
+    return ObjectVersion(
+        id=object_id,
+        version=version,
+        digest=digest,
+        owner=address_of(dig(dig(entry, "owner") or dig(data, "owner"), "AddressOwner")),
+        amount=optional_quantity(dig(dig(data, "content", "fields") or data, "balance")),
+    )
+
+
+def objects_of(entries: Iterable[Any]) -> dict[str, ObjectVersion]:
+    return {each.id: each for each in map(object_of, entries) if each is not None}
+
+
+def listing_of(page: Any) -> Listing | None:
+    if not isinstance(entries := dig(page, "data"), list):
+        return None
+    objects = objects_of(entries[:MAX_PAGE])
+    return Listing(
+        objects=objects, is_complete=dig(page, "hasNextPage") is False and len(objects) == len(entries)
+    )
+
+
+def owned_objects(owner: str) -> Call:
+    """The call for an owner's objects. Without options, the versions come from the index itself."""
+    return call("iotax_getOwnedObjects", owner, None, None, MAX_PAGE)
+
+
+def effects_until(height: int) -> Conversation[list[tuple[int, Any]]]:
+    """The checkpoint and effects of some transactions in the window that ends at `height`, newest first."""
+    (page,) = yield from results(call("iota_getCheckpoints", str(height + 1), WINDOW_CHECKPOINTS, True))
+    listed = [items(each, "transactions") for each in items(page, "data")]
+    # A checkpoint's first transaction sets the clock, and one of those is enough.
+    chosen = (optional_hash(each) for index, digests in enumerate(listed) for each in digests[bool(index) :])
+    if not (wanted := list(dict.fromkeys(filter(None, chosen)))[:MAX_PAGE]):
+        return []
+    (found,) = yield from results(call("iota_multiGetTransactionBlocks", wanted, {"showEffects": True}))
+    # An indexer may return them in another order.
+    by_digest = {optional_hash(dig(each, "digest")): each for each in items(found)}
+    return [
+        (checkpoint, dig(each, "effects"))
+        for each in map(by_digest.get, wanted)
+        if (checkpoint := optional_quantity(dig(each, "checkpoint"))) is not None and checkpoint <= height
+    ]
+
+
+def first_indexed() -> Conversation[str | None]:
+    """The digest of the oldest transaction in the node's indexes."""
+    (page,) = yield from results(call("iotax_queryTransactionBlocks", {}, None, 1, False))
+    return next((optional_hash(dig(each, "digest")) for each in items(page, "data")), None)
+
+
+def ages(*digests: str) -> Conversation[list[Age]]:
+    calls = [call("iota_getTransactionBlock", digest) for digest in digests]
+    responses = yield tuple(map(single, calls))
+    return list(map(_age, calls, responses))
+
+
+def _age(asked: Call, response: Answer) -> Age:
+    if (result := _result(asked, response)) is not None or not response.body:
+        return Age(optional_quantity(dig(result, "checkpoint")))
+    error = classify("rebased", response.status, response.body).error_class
+    return Age(is_gone=error in {ErrorClass.NOT_FOUND, ErrorClass.PRUNED})

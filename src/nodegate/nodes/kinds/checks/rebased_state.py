@@ -1,0 +1,60 @@
+"""The requests of a spot check of IOTA Rebased's state; see `nodegate.core.health.consensus.object_state`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from typing import Final
+
+from nodegate.common.model import INDEXES_FEATURE, Reading
+from nodegate.common.model.objects import StateReport, StateSample, Write
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks import rebased_reads as reads
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.checks.rebased_reads import call, items, listing_of, object_of, objects_of, results
+from nodegate.nodes.kinds.fields import optional_quantity
+
+CLOCK: Final = f"0x{6:064x}"
+
+
+def sample(height: int) -> Conversation[StateSample | None]:
+    """The sample for the checkpoint `height`, which is the same on all correct nodes."""
+    clocks = []
+    coins = []
+    for checkpoint, effects in (yield from reads.effects_until(height)):
+        if clock := objects_of(items(effects, "mutated")).get(CLOCK):
+            clocks.append(Write(object=clock, checkpoint=checkpoint))
+        if (gas := object_of(dig(effects, "gasObject"))) and gas.owner:
+            coins.append(Write(object=gas, checkpoint=checkpoint))
+    # The least busy owner's coins are the most likely to stay the same while they are read.
+    payments = Counter(each.object.owner for each in coins)
+    coin = min(coins, key=lambda each: payments[each.object.owner], default=None)
+    found = StateSample(height=height, clock=next(iter(clocks), None), coin=coin)
+    return found if found.writes else None
+
+
+def report(reading: Reading, wanted: StateSample) -> Conversation[StateReport]:
+    """Read the sample's objects from a node with this `reading`, and what its indexes have for the coin's owner."""
+    ids = [each.object.id for each in wanted.writes]
+    get_objects = call("iota_multiGetObjects", ids, {"showOwner": True, "showContent": True})
+    coin = wanted.coin.object if wanted.coin else None
+    if coin is None or coin.owner is None or INDEXES_FEATURE not in (reading.features or ()):
+        (objects,) = yield from results(get_objects)
+        return StateReport(objects=objects_of(items(objects)))
+    get_coins = call("iotax_getCoins", coin.owner, None, None, reads.MAX_PAGE)
+    before, owned = yield from results(get_coins, reads.owned_objects(coin.owner))
+    (balance,) = yield from results(call("iotax_getBalance", coin.owner))
+    after, objects = yield from results(get_coins, get_objects)
+    found = StateReport(
+        objects=objects_of(items(objects)),
+        coins=listing_of(before),
+        owned=listing_of(owned),
+        balance=optional_quantity(dig(balance, "totalBalance")) if before == after else None,
+    )
+    if all(each is None or each.has(coin) for each in (found.coins, found.owned)):
+        return found
+    # The node may have been restored since the probes last looked where its indexes begin.
+    if (first := (yield from reads.first_indexed())) is None:
+        return found
+    (age,) = yield from reads.ages(first)
+    return replace(found, indexed_by=(reading.first_block or None) if age.is_gone else age.checkpoint)
