@@ -109,7 +109,9 @@ class OwnerIndexes:
         has_gap = not all(listed.values())
         is_conclusive = has_proof != has_gap
         passes = has_proof if is_conclusive else old.passes
-        repeats = old.repeats + 1 if passes == old.passes and old.due_at > -inf else 0
+        # A witness may tell more as soon as the probes have found where its history begins.
+        is_early = passes is None and any(each.reading.may_have_more for each in test.witnesses)
+        repeats = old.repeats + 1 if passes == old.passes and old.due_at > -inf and not is_early else 0
         new = OwnerIndex(
             passes=passes,
             first_indexed=test.member.reading.first_indexed or old.first_indexed,
