@@ -12,6 +12,7 @@ from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.outcomes import Reply
 from nodegate.tools.lab.server import NodeServer
+from support import until
 from support.gateway import Gateway, ids
 
 pytestmark = pytest.mark.scenario
@@ -66,3 +67,12 @@ async def test_blobs_come_from_the_one_node_that_has_them_and_the_others_stay_up
             serve_blobs(complete, status, {"code": status, "message": message})
             assert await statuses(gateway) == {status}
             assert {row["status"] for row in (await gateway.nodes()).values()} == {"up"}
+            if status == 500:
+
+                async def outcomes() -> str:
+                    shown = (await gateway.cli("nodes", "show", lacking[0].id)).out
+                    return shown if "blobs" in shown else ""
+
+                shown = await until(outcomes, what="the node's calls are counted")
+                assert "pruned" in shown
+                assert "internal" not in shown

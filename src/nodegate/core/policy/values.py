@@ -696,7 +696,7 @@ class ChainRules(Section):
     """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/consistency.md#complete-logs)."""
     pruned_results: tuple[Text, ...] = Field((), max_length=8)
     """Strings near the start of a result which mean that the node has pruned the data, for nodes that report this without a
-    JSON-RPC error. The call is then retried as after an error of the class `pruned`."""
+    JSON-RPC error. For REST, they apply to responses with status 500. The call is then retried as after an error of the class `pruned`."""
     id_methods: tuple[MethodName, ...] = ()
     """Methods whose result is the numeric chain id. The head cache does not store another one."""
     subject_fields: Mapping[MethodName, FieldName] = Field(default_factory=dict)

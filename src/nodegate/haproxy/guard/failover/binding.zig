@@ -25,6 +25,8 @@ const toString = api.toString;
 
 // ---- Classification
 
+const internal_error = 500;
+
 const Response = struct {
     policy: ?*const Policy,
     decision: []const u8 = "",
@@ -33,6 +35,8 @@ const Response = struct {
     status: i64,
     /// Null for a REST response, whose status decides.
     body: ?[]const u8,
+    /// That of a REST response, which matters only with the status `internal_error`.
+    rest_body: []const u8 = "",
     /// The body of a batch that `has_batched_null`, for the methods of its calls.
     request: []const u8 = "",
     reading: classify.Reading = .{ .outcome = .ok },
@@ -40,7 +44,10 @@ const Response = struct {
 
     /// A response that causes a panic is passed on as it is.
     fn read(self: *Response) classify.Reading {
-        if (self.body == null) return .{ .outcome = classify.ofStatus(self.status) };
+        if (self.body == null) {
+            const is_pruned = self.status == internal_error and self.saysPruned(self.rest_body);
+            return .{ .outcome = if (is_pruned) .pruned else classify.ofStatus(self.status) };
+        }
         _ = guard.protected(run, self);
         return self.reading;
     }
@@ -93,8 +100,12 @@ const Response = struct {
     }
 
     fn isPrunedResult(self: *const Response) bool {
+        if ((self.policy orelse return false).pruned_results == null) return false;
+        return self.saysPruned(classify.decompressed(self.body.?, .start));
+    }
+
+    fn saysPruned(self: *const Response, body: []const u8) bool {
         const texts = (self.policy orelse return false).pruned_results orelse return false;
-        const body = classify.decompressed(self.body.?, .start);
         const inspected = body[0..@min(body.len, contract.inspected_bytes)];
         for (texts) |text| if (classify.contains(inspected, text)) return true;
         return false;
@@ -311,7 +322,8 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     if (!fetches.server.of(sample)) return 0;
     const server = sample.bytes();
     const is_rpc = decisions.hasCallId(decision);
-    if (is_rpc and !fetches.body.of(sample)) return 0;
+    const has_body = (is_rpc or status == internal_error) and fetches.body.of(sample);
+    if (is_rpc and !has_body) return 0;
     var response: Response = .{
         .policy = policyOf(poolOf(backend)),
         .decision = decision,
@@ -319,6 +331,7 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
         .method = method,
         .status = status,
         .body = if (is_rpc) sample.bytes() else null,
+        .rest_body = if (has_body) sample.bytes() else "",
     };
     var reading = response.read();
     const may_grow = reading.needs_more and sample.flags & may_change != 0;
@@ -353,6 +366,7 @@ fn luaClassify(lua: *Lua) callconv(.c) c_int {
         .method = method,
         .status = status,
         .body = if (decisions.hasCallId(decision)) toString(lua, 4) else null,
+        .rest_body = toString(lua, 4),
     };
     var reading = response.read();
     if (response.has_batched_null) reading = response.readNulls(toString(lua, 5));
