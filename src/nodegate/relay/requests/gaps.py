@@ -101,7 +101,7 @@ class Query(NamedTuple):
         self, server: str, status: int, text: bytes, found: Classification, *, is_whole: bool = True
     ) -> Gaps:
         """Judge a server's response, which the policy's error table has classified as `found`."""
-        is_result = status == HTTPStatus.OK and found.outcome is CallOutcome.OK
+        is_result = status < HTTPStatus.BAD_REQUEST and found.outcome is CallOutcome.OK
         is_empty = is_result and not self.rules.is_partial and _NOT_FOUND.search(text) is not None
         if is_empty or status == HTTPStatus.NOT_FOUND or found.error_class in _LACKS_DATA:
             gaps = Gaps(Worth.NOT_FOUND, need=Need() if self._is_recent else self.need)

@@ -10,10 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from functools import partial
+from http import HTTPStatus
 
-from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.call_stats import CallOutcome, RetryReason
 from nodegate.common.model.holdings import HISTORY, STATE_INDEX, Claim, Data, Need, nodes_with_more
 from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.headers import PICK, SERVER, SOURCE
@@ -114,13 +116,16 @@ async def _fetch_from(case: Case, server: str) -> Response | None:
 
 
 def _gaps(case: Case, server: str, status: int, text: bytes, *, is_whole: bool) -> Gaps:
-    found = case.gateway.classify(case.referral.pool, status, text)
-    gaps = case.query.gaps(server, status, text, found, is_whole=is_whole)
-    if (
-        case.referral.may_hide_gap and not case.rules.is_partial and gaps.worth is Worth.RESULT
-    ):  # by `oldest_first`
-        return gaps._replace(is_in_doubt=True, need=HISTORY, counts=case.query.has(HISTORY, server))
-    return gaps
+    referral = case.referral
+    if referral.form != "rest":
+        found = case.gateway.classify(referral.pool, status, text)
+        return case.query.gaps(server, status, text, found, is_whole=is_whole)
+    if referral.may_hide_gap and status == HTTPStatus.OK:  # it asks for a list of `oldest_first`
+        return Gaps(is_in_doubt=True, need=HISTORY, counts=case.query.has(HISTORY, server))
+    # Only GraphQL says "not found" in its body.
+    return case.query.gaps(
+        server, status, text if referral.verb == "POST" else b"", Classification(outcome=CallOutcome.OK)
+    )
 
 
 async def _cleared(case: Case, gaps: Gaps) -> Gaps:

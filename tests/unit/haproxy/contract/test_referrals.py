@@ -38,7 +38,12 @@ def test_a_damaged_message_is_refused(data: bytes) -> None:
 @given(
     st.lists(ATTEMPTS, min_size=1),
     st.builds(
-        Advice, NAMES | st.just(""), NAMES | st.just(""), st.integers(0), st.sampled_from(["", "0x12ab"])
+        Advice,
+        NAMES | st.just(""),
+        NAMES | st.just(""),
+        st.integers(0),
+        st.sampled_from(["", "0x12ab"]),
+        st.sampled_from([(), ("indexes", "blocks")]),
     ),
 )
 def test_attempts_and_advice_share_a_header(attempts: list[Attempt], advice: Advice) -> None:

@@ -94,7 +94,7 @@ async def test_a_further_attempt_takes_the_cheapest_way_that_reaches_its_node(
 async def test_haproxy_never_retries_a_rejected_attempt_of_the_executor(
     cause: Cause, fields: dict[str, object]
 ) -> None:
-    lane = lane_of(2, floor=HEAD + 1)
+    lane = lane_of(2, floor=HEAD + 1, holdings={"n1": Holdings(blocks=0)}, rules=ResultRules(history=True))
     lane.nodes[1] = SimulatedNode("n1", 0, known=HEAD + 1, is_least_pruned=True, result=LARGE, grades="3")
     instruction = await lane.refer(cause, server="n0", has_executor=True, **fields)
     assert (instruction.action, parse_advice(instruction.advice).server) == (Action.REPEAT, "n1")
