@@ -51,6 +51,8 @@ class ReconcileFacts:
     main: Routing = _NO_ROUTING
     affine: Set[str] = frozenset()
     granted: ProviderState = field(default_factory=ProviderState)
+    stored_readings: Mapping[str, Reading] = field(default_factory=dict)
+    """What the nodes kept before the daemon's start, by id."""
 
     @property
     def index(self) -> NodeIndex:
@@ -75,7 +77,7 @@ class ReconcileFacts:
     def last_reading_of(self, node_id: str) -> Reading | None:
         """A node may serve on after a failed probe, and still lacks what it lacked before."""
         observation = self.observations.get(node_id)
-        return observation.last_reading if observation else None
+        return (observation.last_reading if observation else None) or self.stored_readings.get(node_id)
 
     def trust_of(self, pool: str) -> Trust:
         """Call this after the pool's health has been evaluated."""

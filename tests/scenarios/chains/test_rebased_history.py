@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from typing import Any
 
 import psutil
 import pytest
@@ -261,3 +262,58 @@ async def test_the_official_set_up_works_with_its_proxy_an_indexer_and_a_monitor
                 assert served.keys() == {indexer.id}
                 async with clients[0].session.get(f"{gateway.url}/health?threshold_seconds=60") as response:
                     assert response.status == 200
+
+
+@pytest.mark.parametrize(("form", "failures"), [("single", 3), ("batch", 3), ("unheld", 3), ("single", 100)])
+async def test_an_executed_transaction_is_not_reported_as_failed(form: str, failures: int) -> None:
+    """The node cannot derive a stake's changes until it has the shared object's version."""
+    text = "Could not find the referenced object 0x5 as the asked version SequenceNumber(46) is higher than the latest SequenceNumber(44)"
+    errors = iter([rpc_error_response(1, -32602, text)] * failures)
+    policy = 'kind = "rebased"\n' + "[client]\nmax_concurrent = 10\n" * (form == "unheld")
+    async with quick_lab() as lab:
+        (node,) = await lab.start(1, "rebased")
+        call = rpc("iota_executeTransactionBlock", *WALLET.pay(coin_at(node), RECIPIENT, 5), CHANGES)
+        expected = directly(node, call)
+        intercept(
+            node,
+            lambda each: (
+                next(errors, None) if each["method"] == call["method"] and CHANGES in each["params"] else None
+            ),
+        )
+        async with Gateway([node], policy=policy) as gateway:
+            await gateway.until_serving(node.id)
+            async with clients_of(gateway, [node]) as (client,):
+                response = await client.send([call] if form == "batch" else call)
+    assert response == ([expected] if form == "batch" else expected)
+
+
+@pytest.mark.parametrize("keeps", ["pruned", "reindexed"])
+async def test_wallets_recent_reads_give_the_archive_node_at_most_twice_its_share(keeps: str) -> None:
+    async with still_lab() as lab:
+        archive, *ordinary = nodes = await lab.start(4, "rebased")
+        payments = [pay(archive) for _ in range(3)]
+        extend(archive)
+        for node in ordinary:
+            await lab.fault(node.id, keeps, milestones=KEPT)
+        shown = {"showType": True, "showDisplay": True}
+        reads = [
+            *(
+                rpc(f"iotax_get{name}", WALLET.address)
+                for name in ("Balance", "AllBalances", "Coins", "Stakes")
+            ),
+            rpc("iotax_getOwnedObjects", WALLET.address, {"options": shown}),
+            rpc("iota_getObject", coin_at(archive)["coinObjectId"], shown),
+            rpc("iota_getTransactionBlock", payments[-1], CHANGES),
+            rpc("iota_getEvents", payments[-1]),
+            history(CHANGES, newest_first=True, limit=2),
+            history(CHANGES, newest_first=True),  # where a list ends, only the longest index knows
+        ]
+        received: list[Any] = []
+        intercept(archive, lambda call: received.append(call) if call["id"] == "wallet" else None)
+        async with Gateway(nodes, trusted=True) as gateway:
+            await until_known(gateway, nodes)
+            async with clients_of(gateway, nodes) as clients:
+                for client in clients:
+                    for call in reads:
+                        assert "result" in await client.send(call | {"id": "wallet"})
+    assert len(reads) <= len(received) <= 2 * len(reads)

@@ -23,6 +23,7 @@ from support.nodes.rebased_pool import (
     KEPT,
     RECIPIENT,
     UNKNOWN,
+    VOLUNTEER_ARCHIVE,
     WALLET,
     Client,
     clients_of,
@@ -226,11 +227,8 @@ async def test_every_read_gets_the_truth_or_an_error_where_no_node_could_serve(
     async with still_lab() as lab:
         pool = await pool_of(lab, keeps, feature)
         archive, nodes = pool.archive, [pool.archive, *pool.ordinary]
-        volunteer = (
-            'labels = { volunteer = "anna", probation = "passed" }\noptions = { features = "history" }\n'
-        )
         async with Gateway(
-            pool.ordinary, toml=PATIENT + declared([archive]) + volunteer, policy=policy
+            pool.ordinary, toml=PATIENT + declared([archive]) + VOLUNTEER_ARCHIVE, policy=policy
         ) as gateway:
             await until_known(gateway, nodes)
             async with clients_of(gateway, pool.ordinary[:1]) as (client,):

@@ -26,6 +26,10 @@ UNKNOWN = "1" * 32
 CHANGES = {"showEffects": True, "showInput": True, "showBalanceChanges": True, "showObjectChanges": True}
 EFFECTS = {"showEffects": True, "showInput": True}
 KEPT = 200
+VOLUNTEER_ARCHIVE = (
+    'labels = { volunteer = "anna", probation = "passed" }\noptions = { features = "history" }\n'
+)
+"""Lines for a node's table."""
 
 
 def rpc(method: str, *params: object) -> dict[str, Any]:

@@ -76,15 +76,30 @@ def nodes_with_history(
         {name: _pruned_height(feature, node, facts) for name, node in responding.items()}, able, facts
     )
     lost = {node.id for node in able if node.id not in responding and node.id in present}
+    lost |= absent_archives(feature, able, facts)
     intact = _without_gaps(_least(known), _with_gaps(feature, able, facts), facts)
     unindexed = {name: _unindexed_height(feature, responding[name], facts) for name in intact}
     best = _least(_confirmed(unindexed, able, facts))
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
     nodes_differ = len(best) < len(known) or len(able) < len(serving)
-    if present or nodes_differ:
+    if present or lost or nodes_differ:
         return frozenset(lost | best)
     return frozenset()
+
+
+def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
+    """The trusted nodes that alone have all of this history, and have not served since HAProxy's start."""
+    if not facts.stored_readings:
+        return set()
+    archives = [
+        node for node in nodes if facts.last_reading_of(node.id) and not _pruned_height(feature, node, facts)
+    ]
+    if not any(_pruned_height(feature, node, facts) for node in nodes):
+        return set()
+    if any((backend_name(node.pool), node.id) in facts.running.servers for node in archives):
+        return set()
+    return {node.id for node in archives if node.id in facts.stored_readings and not node.is_third_party}
 
 
 def _confirmed(lacking: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
@@ -171,7 +186,8 @@ def _retention(
     if feature == OLD_RECEIPTS and least:  # within the tolerance, no node may omit logs silently
         best = _least(pruned)
         first = max(first, *(_first_log(node, facts) for node in able if node.id in best))
-    if not any((backend_name(pool, lane), node.id) in outcome.servers for node in nodes):
+    has_lane = any((backend_name(pool, lane), node.id) in outcome.servers for node in nodes)
+    if not has_lane and not absent_archives(feature, able, facts):
         return Retention(old=first, first=first)
     if any(
         _block_parameter(node, facts) is BlockParameter.IGNORED for node in nodes if node.id not in pruned

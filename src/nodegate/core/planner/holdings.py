@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from nodegate.common.model import ARCHIVE_FEATURE, Heights, Intent, Node, Reading, Retention, Routing, Server
+from nodegate.common.model import ARCHIVE_FEATURE, Heights, Intent, Node, Reading, Retention, Routing
 from nodegate.common.model.holdings import (
     HISTORY,
     LAST_RANK,
@@ -48,8 +48,10 @@ def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> 
             continue
         pools[pool] = {}
         for node in facts.index.pools.get(pool, ()):
-            server = routing.servers.get((backend_name(pool), node.id))
-            if server and is_meant_to_serve(node) and (reading := _reading_of(node, server, facts)):
+            has_served = (backend_name(pool), node.id) in routing.servers or node.id in facts.stored_readings
+            if not has_served or not is_meant_to_serve(node):
+                continue
+            if reading := _reading_of(node, facts, is_serving=is_up(routing, pool, node.id)):
                 pools[pool][node.id] = reading
     return pools
 
@@ -58,15 +60,21 @@ def is_meant_to_serve(node: Node) -> bool:
     return node.intent is Intent.SERVE and node.weight > 0 and not node.transactions_only
 
 
-def _reading_of(node: Node, server: Server, facts: ReconcileFacts) -> Reading | None:
+def is_up(routing: Routing, pool: str, node_id: str) -> bool:
+    """A node that has been down since HAProxy's start has no server."""
+    server = routing.servers.get((backend_name(pool), node_id))
+    return server is not None and server.is_up
+
+
+def _reading_of(node: Node, facts: ReconcileFacts, *, is_serving: bool) -> Reading | None:
     view = facts.health.pools.get(node.pool)
     head = view.height if view else None
-    reading = facts.last_reading_of(node.id) or _remembered(node, server, head, facts)
+    reading = facts.last_reading_of(node.id) or _by_lane(node, head if is_serving else None, facts)
     if is_declared_archive(node) and (reading is None or first_block(reading) == _UNKNOWN):
         reading = replace(reading or Reading(), first_block=0)
     if reading is None:
         return None
-    if not server.is_up and head and reading.height:
+    if not is_serving and head and reading.height:
         reading = _after_pruning(reading, max(0, head - reading.height))
     # A node that has failed either test lacks some entries.
     compared = facts.consensus_of(node.pool).state_indexes.get(node.id)
@@ -75,27 +83,17 @@ def _reading_of(node: Node, server: Server, facts: ReconcileFacts) -> Reading | 
     return reading
 
 
-def _remembered(node: Node, server: Server, head: int | None, facts: ReconcileFacts) -> Reading | None:
-    """What HAProxy's map says about a node that a restarted daemon has not probed yet."""
-    entries = facts.running.maps.get(HOLDINGS, {})
-    if node.pool not in entries:
-        return None
-    kept = entries.get(_map_key(server, node.pool), "")
-    known = Reading(first_block=head, has_state_index=HAS_STATE in kept or None)
-    if HAS_HISTORY not in kept:
-        return known if server.is_up or kept else None
-    # It has had no more than the other nodes with that entry.
-    for other in facts.index.pools[node.pool]:
-        theirs = facts.running.servers.get((server.backend, other.id))
-        reading = facts.last_reading_of(other.id)
-        if (
-            theirs
-            and reading
-            and not other.is_third_party
-            and entries.get(_map_key(theirs, node.pool)) == kept
-        ):
-            return reading
-    return replace(known, first_block=0)
+def _by_lane(node: Node, head: int | None, facts: ReconcileFacts) -> Reading | None:
+    """What the lane of the least-pruned nodes says about one that has neither been probed nor stored, as after an upgrade."""
+    lane = backend_name(node.pool, HISTORY_LANE)
+    if (lane, node.id) in facts.running.servers:
+        return Reading(first_block=0)
+    others = facts.index.pools[node.pool] if head else ()
+    return (
+        Reading(first_block=head)
+        if any((lane, each.id) in facts.running.servers for each in others)
+        else None
+    )
 
 
 def _after_pruning(reading: Reading, missed: int) -> Reading:
@@ -126,7 +124,7 @@ def holdings_of_pools(
             readings,
             trust,
             declared={node.id for node in third_parties if is_declared_archive(node)},
-            down={name for name in readings if not routing.servers[backend_name(pool), name].is_up},
+            down={name for name in readings if not is_up(routing, pool, name)},
         )
         if len({(own.ranks, own.state, own.features) for own in holdings.values()}) > 1:
             pools[pool] = holdings
@@ -195,9 +193,10 @@ def with_holdings(wanted: Routing, lanes: Lanes, pools: Mapping[str, Mapping[str
             continue
         entries[pool] = UNSERVED
         for node, own in holdings.items():
-            server = wanted.servers[backend_name(pool), node]
+            if (server := wanted.servers.get((backend_name(pool), node))) is None:
+                continue
             if kept := [word for word, nodes in having.items() if node in nodes]:
-                entries[_map_key(server, pool)] = ",".join(kept)
+                entries[f"{server.host or server.name}/{pool}"] = ",".join(kept)
             if HAS_HISTORY in kept and server.is_up and own.claim is not Claim.UNCONFIRMED:
                 entries[pool] = SERVED
     return replace(wanted, maps={**wanted.maps, HOLDINGS: dict(sorted(entries.items()))})
@@ -212,16 +211,12 @@ def with_volunteer_archives(
         serving = {
             node: own
             for node, own in holdings.items()
-            if own.claim is not Claim.UNCONFIRMED and wanted.servers[backend_name(pool), node].is_up
+            if own.claim is not Claim.UNCONFIRMED and is_up(wanted, pool, node)
         }
         best = nodes_that_have(Need((Data.BLOCKS,)), serving)
         if best and all(serving[node].claim is Claim.CONFIRMED for node in best):
             lanes[backend_name(pool, HISTORY_LANE)] = frozenset(best)
     return lanes
-
-
-def _map_key(server: Server, pool: str) -> str:
-    return f"{server.host or server.name}/{pool}"
 
 
 def with_unequal_starts(heights: Heights, readings: Collection[Reading]) -> Heights:

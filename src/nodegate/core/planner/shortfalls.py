@@ -9,12 +9,14 @@ from nodegate.common.model.holdings import Claim, Data, Holdings, Need, Shortfal
 from nodegate.common.model.lanes import HISTORY_FEATURES, Lanes, backend_name
 from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.features import absent_archives
 from nodegate.core.planner.holdings import (
     first_block,
     first_indexed,
     first_object,
     holdings_of_pools,
     is_meant_to_serve,
+    is_up,
     readings_of_pools,
 )
 
@@ -37,7 +39,7 @@ def _by_holdings(
     pool: str, readings: Mapping[str, Reading], holdings: Mapping[str, Holdings], routing: Routing, head: int
 ) -> Shortfall:
     counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
-    up = [node for node in counted if routing.servers[backend_name(pool), node].is_up]
+    up = [node for node in counted if is_up(routing, pool, node)]
     # An unconfirmed claim has the rank of the best confirmed one, so the least that an equal node keeps is what clients get.
     best = {data: _best(data, readings, counted) for data in Data}
     blocks = max(map(first_block, best[Data.BLOCKS]), default=0)
@@ -73,9 +75,10 @@ def _by_lanes(
     """For a pool whose calls name their blocks, and so start in a lane of the least-pruned nodes."""
     down: set[str] = set()
     for lane in HISTORY_FEATURES.keys() & lanes:
-        nodes = [node.id for node in facts.index.pools.get(pool, ()) if is_meant_to_serve(node)]
+        nodes = [node for node in facts.index.pools.get(pool, ()) if is_meant_to_serve(node)]
+        down |= absent_archives(HISTORY_FEATURES[lane], nodes, facts)
         members = [
-            server for node in nodes if (server := routing.servers.get((backend_name(pool, lane), node)))
+            server for node in nodes if (server := routing.servers.get((backend_name(pool, lane), node.id)))
         ]
         if len(members) < len(nodes) and not any(server.is_up for server in members):
             down.update(server.node_id for server in members)

@@ -439,7 +439,7 @@ class ConsensusChecker:
         now = self._clock.now()
         if record is None or record.chain != view.chain:
             return _Pool(state=PoolState(), view=view)
-        present = {(node.id, _url_digest(node)) for node in nodes}
+        present = {(node.id, url_digest(node)) for node in nodes}
         disputes = {
             (each.node, each.mismatch.check): Dispute(
                 mismatch=each.mismatch, height=0, since=now, failed_at=now, confirmed=True
@@ -504,7 +504,7 @@ def _record(pool: _Pool) -> _PoolRecord:
     disputes = pool.state.disputes
     nodes: Mapping[str, Node] = {node.id: node for node in pool.nodes} if disputes.open else {}
     ejections = tuple(
-        _Ejection(node=name, url_digest=_url_digest(nodes[name]), mismatch=dispute.mismatch)
+        _Ejection(node=name, url_digest=url_digest(nodes[name]), mismatch=dispute.mismatch)
         for (name, _), dispute in disputes.open.items()
         if dispute.ejects and name in nodes
     )
@@ -524,7 +524,7 @@ def _limitations(pool: _Pool) -> Iterator[_Limitation]:
         if (found := pool.capabilities.nodes.get(node.id)) is not None and found.is_limited:
             yield _Limitation(
                 node=node.id,
-                url_digest=_url_digest(node),
+                url_digest=url_digest(node),
                 logs=found.logs.limit,
                 block_parameter=found.parameter.result,
             )
@@ -533,9 +533,9 @@ def _limitations(pool: _Pool) -> Iterator[_Limitation]:
 def _partial_indexes(pool: _Pool) -> Iterator[_PartialIndex]:
     for node in pool.nodes:
         if (found := pool.indexes.nodes.get(node.id)) is not None and found.passes is False:
-            yield _PartialIndex(node=node.id, url_digest=_url_digest(node), first_indexed=found.first_indexed)
+            yield _PartialIndex(node=node.id, url_digest=url_digest(node), first_indexed=found.first_indexed)
 
 
-def _url_digest(node: Node) -> str:
+def url_digest(node: Node) -> str:
     """Identifies a node's URL without storing it: it may contain an API key."""
     return hashlib.blake2b(without_final_slash(node.url).encode(), digest_size=8).hexdigest()

@@ -51,6 +51,7 @@ from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.config_builder import DesiredConfigBuilder
 from nodegate.gateway.daemon.consensus import ConsensusChecker
 from nodegate.gateway.daemon.first_probes import probe_once
+from nodegate.gateway.daemon.histories import HistoryMemory
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.pools import (
     criteria_of_pools,
@@ -105,6 +106,7 @@ class Reconciler:
     policies: Policies
     quotas: Quotas
     chains: ChainMemory
+    histories: HistoryMemory
     cache: CacheService
     members: MembersPublisher
     sharing: Callable[[], Sharing] = Sharing
@@ -361,6 +363,7 @@ class Reconciler:
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
         nodes = () if known.awaits_cluster else shared.inventory.nodes
         facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))
+        facts = replace(facts, stored_readings=self.histories.recall(facts))
         plan = plan_changes(facts, static_config, self._settled)
         outcome = applied(running.routing, plan.changes)
         await self.members.publish(facts, outcome, static_config.lanes)
@@ -371,6 +374,7 @@ class Reconciler:
         await driver.set_heights(await self.cache.update(facts, heights))
         await driver.set_node_heights(node_heights(facts, static_config.lanes, outcome))
         await driver.set_pools(seen_pools(facts), cacheable_of(facts.inventory.nodes, facts.health))
+        await self.histories.save(facts, static_config.lanes, outcome)
         if self.snapshot.registry_error is None:
             await self._forget_removed(facts)
         return replace(

@@ -40,7 +40,10 @@ def members_of(facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> dict[st
             backups=backups,
             spares_calls=pool in providers and _spares_calls(nodes, view, facts, routing),
             holdings={
-                server_name(routing.servers[backend, node]): own
+                # A node that has been down since HAProxy's start has no server.
+                server_name(routing.servers[backend, node])
+                if (backend, node) in routing.servers
+                else node: own
                 for node, own in holdings.get(pool, {}).items()
             },
             indexing_blocks=indexing_blocks(view.step) if view.step else MIN_INDEXING_BLOCKS,

@@ -32,6 +32,7 @@ from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
+from nodegate.gateway.daemon.histories import HistoryMemory
 from nodegate.gateway.daemon.outliers import Outliers, direct_sender
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.policy_history import VersionedPolicies
@@ -198,6 +199,7 @@ class Daemon:
     def _make_reconciler(self) -> Reconciler:
         self.quotas = Quotas(self.directory.path / "provider-usage.json", self.driver.provider_counters)
         self.chains = ChainMemory(self.directory.path / "chains.json")
+        self.histories = HistoryMemory(self.directory.path / "histories.json")
         self.outliers = Outliers(
             clock=self.clock,
             snapshot=self.context.snapshot,
@@ -210,6 +212,7 @@ class Daemon:
             policy_of=self.policies.of_pool,
         )
         return Reconciler(
+            histories=self.histories,
             ejections=lambda: self.outliers.ejections,
             call_stats=lambda: self.outliers.stats,
             rescues=lambda: self.outliers.rescues,
@@ -331,7 +334,7 @@ class Daemon:
 
     def _storage_faults(self) -> tuple[str, ...]:
         faults = [*self.driver.storage_faults(), *self.quotas.faults, *self.api_keys.faults]
-        faults += (*self.chains.faults, *self.replay.faults)
+        faults += (*self.chains.faults, *self.histories.faults, *self.replay.faults)
         if self.shared_registrations:
             faults += self.shared_registrations.faults
         faults += (*self.reconciler.consensus.faults, *self.reconciler.members.faults)
@@ -377,6 +380,7 @@ class Daemon:
         if self.cluster is not None:
             await self.cluster.start()
         await asyncio.to_thread(self.chains.load)
+        await asyncio.to_thread(self.histories.load)
         await asyncio.to_thread(self.reconciler.consensus.load)
         await self.sourced.start()
         await self.reconciler.read_registry()

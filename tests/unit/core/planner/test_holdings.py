@@ -137,9 +137,7 @@ LANES = {"main": {"history": LaneConfig(concurrency=None, queue_timeout=None, fe
 HEAD = 900_000
 
 
-def pool_of(
-    readings: dict[str, Reading | None], down: str = "", entries: Mapping[str, str] | None = None
-) -> ReconcileFacts:
+def pool_of(readings: dict[str, Reading | None], down: str = "") -> ReconcileFacts:
     """The last probe of each node has failed. One without a reading has never been probed."""
     servers = [
         replace(a_server(name), state=ServerState.MAINT) if name == down else a_server(name)
@@ -148,7 +146,7 @@ def pool_of(
     routing = Routing(
         config_hash="s",
         servers={(each.backend, each.name): each for each in servers},
-        maps={HOLDINGS: entries or {}},
+        maps={HOLDINGS: {}},
     )
     nodes = [Node(id=name, url="http://192.0.2.1", kind="rebased") for name in readings]
     lost = Observation(
@@ -179,9 +177,17 @@ def test_a_restarted_daemon_tells_the_nodes_apart_before_it_has_probed_them(down
         "archive/main": "history,state",
         "pruned/main": "state",
     }
-    restarted = pool_of(dict.fromkeys(readings), down, entries)
-    assert entries_of(restarted) == entries
-    assert heights_of_pools(restarted, LANES, restarted.running)["main"].blocks == Retention(old=HEAD)
+    restarted = pool_of(dict.fromkeys(readings), down)
+    assert entries_of(replace(restarted, stored_readings=readings)) == entries
+
+    # An earlier release has stored nothing.
+    member = a_server("archive", backend="pool_main:history")
+    running = replace(
+        restarted.running, servers={**restarted.running.servers, (member.backend, member.name): member}
+    )
+    upgraded = replace(restarted, running=running)
+    assert entries_of(upgraded).keys() == {"main", "archive/main"}
+    assert heights_of_pools(upgraded, LANES, running)["main"].blocks == Retention(old=HEAD)
 
 
 def test_a_failed_probe_does_not_change_what_a_node_is_known_to_lack() -> None:

@@ -37,6 +37,7 @@ from nodegate.common.settings import CacheSettings, Settings
 from nodegate.core.health.outliers import after_test
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.gateway.daemon.histories import HistoryMemory
 from nodegate.gateway.daemon.pools import MAX_NODES_UNTIL_RELOAD, MAX_NODES_WITH_LANES, pools_of
 from nodegate.gateway.daemon.reconciler import Reconciler, only_adds
 from nodegate.gateway.relay.cache_service import CacheService
@@ -158,6 +159,7 @@ class Bed:
             policies=self.data,
             quotas=self.data,
             chains=chains,
+            histories=HistoryMemory(Path("/nowhere/histories.json")),
             cache=cache,
             members=MembersPublisher(Path("/nowhere/members.json")),
         )

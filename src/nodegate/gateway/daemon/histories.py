@@ -1,0 +1,133 @@
+"""What each node keeps, stored across restarts.
+
+After a power cut, the gateway is usually back before its archive node. It must still know that the other nodes lack old data."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Reading, Routing
+from nodegate.common.model.lanes import HISTORY_FEATURES, HISTORY_LANE, Lanes, backend_name
+from nodegate.common.model.runtime_maps import HOLDINGS
+from nodegate.common.systemfile.private import read_private, set_aside, write_private
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.holdings import is_up
+from nodegate.gateway.daemon.consensus import url_digest
+
+log = logging.getLogger("nodegate.daemon")
+
+MAX_NODES = 10_000
+"""Those that were stored first are forgotten first. A removed node stays, because its source may only be late."""
+
+SAVE_INTERVAL = 600.0
+"""Seconds between two writes while the nodes only go on pruning."""
+
+
+class _History(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The fields of a `Reading` that say what its node keeps."""
+
+    height: int | None = None
+    features: tuple[str, ...] | None = None
+    pruned: int | None = None
+    first_block: int | None = None
+    first_receipt: int | None = None
+    first_indexed: int | None = None
+    first_object: int | None = None
+    has_state_index: bool | None = None
+    may_have_more: bool = False
+
+    @property
+    def outline(self) -> tuple[object, ...]:
+        """What ordinary pruning does not change."""
+        starts = (self.pruned, self.first_block, self.first_receipt, self.first_indexed, self.first_object)
+        return (*map(bool, starts), self.has_state_index, self.may_have_more)
+
+
+class _Record(msgspec.Struct, frozen=True):
+    url_digest: str
+    history: _History
+
+
+class _Document(msgspec.Struct):
+    version: Literal[1]
+    nodes: dict[str, _Record]
+
+
+class HistoryMemory:
+    """The histories of the nodes in pools whose nodes differ. `faults` explains why the file cannot be written."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._records: dict[str, _Record] = {}
+        self._saved_at = -math.inf
+        self.faults: tuple[str, ...] = ()
+
+    def load(self) -> None:
+        """Read the file; blocks. An unreadable one is set aside."""
+        try:
+            if (text := read_private(self._file)) is not None:
+                self._records = msgspec.json.decode(text, type=_Document).nodes
+        except (Unavailable, ValueError) as error:
+            log.error(
+                "%s cannot be read (%s); what a node keeps is unknown until it responds", self._file, error
+            )
+            with suppress(OSError):
+                set_aside(self._file)
+
+    def recall(self, facts: ReconcileFacts) -> Mapping[str, Reading]:
+        """The stored readings of the nodes that have not responded or served since the start, by id."""
+        return {
+            node.id: Reading(**msgspec.structs.asdict(record.history))
+            for node in (facts.inventory.nodes if self._records else ())
+            if (record := self._records.get(node.id))
+            if facts.last_reading_of(node.id) is None
+            or (backend_name(node.pool), node.id) not in facts.running.servers
+            if record.url_digest == url_digest(node)
+        }
+
+    async def save(self, facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> None:
+        """Write the file if it is out of date. After a failure, the next call retries."""
+        is_due = not 0 <= facts.now - self._saved_at < SAVE_INTERVAL
+        changed = {}
+        for pool, own in lanes.items():
+            nodes = facts.index.pools.get(pool, ())
+            backends = [
+                backend_name(pool, lane)
+                for lane in (HISTORY_LANE, *HISTORY_FEATURES)
+                if lane in own and own[lane].feature
+            ]
+            is_unequal = pool in routing.maps.get(HOLDINGS, ()) or any(
+                (backend, node.id) in routing.servers for backend in backends for node in nodes
+            )
+            for node in nodes if backends else ():
+                known = self._records.get(node.id)
+                if (
+                    (is_unequal or known)
+                    and is_up(routing, pool, node.id)
+                    and (reading := facts.reading_of(node.id))
+                ):
+                    history = msgspec.convert(reading, _History, from_attributes=True)
+                    if is_due or known is None or known.history.outline != history.outline:
+                        changed[node.id] = _Record(url_digest(node), history)
+        if changed:
+            await self._write(dict(list((self._records | changed).items())[-MAX_NODES:]))
+            if is_due and not self.faults:
+                self._saved_at = facts.now
+
+    async def _write(self, records: dict[str, _Record]) -> None:
+        try:
+            await asyncio.to_thread(write_private, self._file, msgspec.json.encode(_Document(1, records)))
+        except Unavailable as error:
+            self.faults = (str(error),)
+        else:
+            self._records = records
+            self.faults = ()

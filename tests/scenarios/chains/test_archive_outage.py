@@ -1,0 +1,164 @@
+"""While a trusted archive node is down, calls for old data fail instead of misleading, in every kind of pool."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from itertools import cycle
+
+import pytest
+from aiohttp import ClientSession
+
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, number
+from support import until
+from support.gateway import QUICK, Gateway, declared, ids
+from support.nodes.rebased_pool import (
+    CHANGES,
+    KEPT,
+    RECIPIENT,
+    UNKNOWN,
+    VOLUNTEER_ARCHIVE,
+    WALLET,
+    clients_of,
+    coin_at,
+    directly,
+    extend,
+    intercept,
+    rpc,
+    still_lab,
+    until_known,
+)
+
+pytestmark = pytest.mark.scenario
+
+FOUND, MISSING, REFUSED = "found", "missing", "refused"
+LEDGER = "/iota.grpc.v1.ledger_service.LedgerService"
+
+
+async def rebased_block(session: ClientSession, height: int) -> str:
+    async with session.post("/", json=rpc("iota_getCheckpoint", str(height))) as response:
+        if response.headers.get("X-Nodegate-Rule") == "block-unavailable":
+            return REFUSED
+        return FOUND if "result" in await response.json() else MISSING
+
+
+async def hornet_block(session: ClientSession, height: int) -> str:
+    async with session.get(f"/api/core/v2/milestones/by-index/{height}") as response:
+        return {200: FOUND, 404: MISSING, 503: REFUSED}[response.status]
+
+
+async def grpc_call(session: ClientSession, method: str, message: bytes) -> str:
+    body = len(message).to_bytes(GRPC_PREFIX_BYTES) + message
+    async with session.post(
+        f"{LEDGER}/{method}", data=body, headers={"content-type": "application/grpc-web"}
+    ) as response:
+        await response.read()
+        return {None: FOUND, "5": MISSING, "14": REFUSED}[response.headers.get("grpc-status")]
+
+
+async def grpc_block(session: ClientSession, height: int) -> str:
+    return await grpc_call(session, "GetCheckpoint", number(2, height))
+
+
+async def cometbft_block(session: ClientSession, height: int) -> str:
+    async with session.post("/", json=rpc("block", str(height))) as response:
+        if response.headers.get("X-Nodegate-Rule") == "no-node":
+            return REFUSED
+        return FOUND if "result" in await response.json() else MISSING
+
+
+READERS: dict[str, Callable[[ClientSession, int], Awaitable[str]]] = {
+    "rebased": rebased_block,
+    "hornet": hornet_block,
+    "rebased-grpc": grpc_block,
+    "cometbft": cometbft_block,
+}
+
+
+@pytest.mark.parametrize("is_trusted", [True, False], ids=["trusted", "volunteer"])
+@pytest.mark.parametrize("kind", READERS)
+async def test_old_data_is_refused_only_while_a_trusted_archive_node_is_down(
+    kind: str, is_trusted: bool
+) -> None:
+    async with still_lab() as lab:
+        archive, *pruned = await lab.start(3, kind)
+        for node in pruned:
+            await lab.fault(node.id, "pruned", milestones=10)
+        head = archive.simulated.height(lab.now())
+        toml = QUICK + declared([archive]) + ("" if is_trusted else VOLUNTEER_ARCHIVE)
+        async with Gateway(pruned, toml=toml, trusted=True) as gateway, ClientSession(gateway.url) as session:
+            unread = cycle(range(head - 20, head - 60, -1))  # a cache may have those that were found
+
+            async def old_block_is(outcome: str) -> bool:
+                return await READERS[kind](session, next(unread)) == outcome
+
+            await gateway.until_serving(*ids(lab.nodes))
+            await gateway.until_history(archive.id, lane="blocks" if kind == "cometbft" else "history")
+            await until(lambda: old_block_is(FOUND))
+            await lab.fault(archive.id, "refuse")
+            await gateway.until_out(archive.id)
+            assert [await READERS[kind](session, height) for height in (head, head + 500)] == [FOUND, MISSING]
+            if is_trusted:
+                await gateway.until_fault("refuses calls for old data", archive.id, "draining or removing")
+                assert await old_block_is(REFUSED)
+                await gateway.restart()
+                await gateway.until_serving(*ids(pruned))
+                assert await old_block_is(REFUSED)
+                await gateway.down()
+                await gateway.ended()
+                await gateway.start()
+                await gateway.until_serving(*ids(pruned))
+                assert await old_block_is(REFUSED)
+                await gateway.intend(archive.id, "drain")
+            await until(lambda: old_block_is(MISSING))
+            status = await gateway.until_status(
+                lambda each: each["pools"][0]["lacks"], "knows what the pool lacks"
+            )
+            assert "old data" not in str(status["faults"])
+            assert "pool main cannot serve blocks before" in (await gateway.cli("status")).out
+
+
+async def test_polling_for_a_transaction_that_was_just_sent_needs_no_archive_node() -> None:
+    async with still_lab() as lab:
+        archive, pruned = nodes = await lab.start(2, "rebased")
+        await lab.fault(pruned.id, "pruned", milestones=KEPT)
+        async with Gateway(nodes, trusted=True) as gateway:
+            await until_known(gateway, nodes)
+            await lab.fault(archive.id, "refuse")
+            await gateway.until_out(archive.id)
+            async with clients_of(gateway, [pruned]) as (client,):
+                sent = await client.send(
+                    rpc("iota_executeTransactionBlock", *WALLET.pay(coin_at(pruned), RECIPIENT, 5))
+                )
+                digest = sent["result"]["digest"]
+                polls = [
+                    *(rpc("iota_getTransactionBlock", digest, options) for options in (None, CHANGES)),
+                    rpc("iota_isTransactionIndexedOnNode", digest),
+                    rpc("iota_getEvents", digest),
+                ]
+                has_it = False
+                intercept(
+                    pruned,
+                    lambda call: (
+                        None
+                        if has_it or digest not in call["params"]
+                        else directly(archive, json.loads(json.dumps(call).replace(digest, UNKNOWN)))
+                    ),
+                )
+                for stage in ("unknown", "executed", "in a checkpoint"):
+                    has_it = stage != "unknown"
+                    extend(pruned, stage == "in a checkpoint")
+                    for call in polls:
+                        assert await client.send(call) == directly(pruned, call), (stage, call)
+                assert "oldest data" in str(await client.send(rpc("iota_getTransactionBlock", UNKNOWN)))
+
+
+async def test_a_pool_of_only_restored_nodes_reports_its_wrong_balances() -> None:
+    async with still_lab() as lab:
+        (node,) = await lab.start(1, "rebased")
+        await lab.fault(node.id, "restored", milestones=KEPT)
+        async with Gateway([node]) as gateway:
+            await gateway.until_fault("incomplete balances")
+            async with clients_of(gateway, [node]) as (client,):
+                call = rpc("iotax_getBalance", WALLET.address)
+                assert await client.send(call) == directly(node, call)
