@@ -221,6 +221,8 @@ class Traffic:
     """The pool has or expects some."""
     audited: bool = False
     """Their responses are sampled."""
+    audits_writes: bool = False
+    """That sample has all responses of the lane `write`."""
     responses: Responses | None = field(default_factory=Responses)
     """What a third party may return; None if the kind has no API of its own."""
     chosen_nodes: frozenset[str] = frozenset()

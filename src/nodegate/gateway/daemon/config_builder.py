@@ -92,6 +92,7 @@ class DesiredConfigBuilder:
             paid=pool in self._paid,
             third_parties=pool in self._open_to_third_parties,
             audited=pool in self._open_to_third_parties and bool(audits_of(kind).rules),
+            audits_writes=audits_of(kind).submission is not None,
             chosen_nodes=self._chosen_nodes.get(pool, frozenset()),
             coded_errors=coded_errors(),
             tells_server=pool in self._headers and (routed or not self._driver.names_nodes(pool)),

@@ -93,12 +93,27 @@ class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         return next(filter(None, (_compiled(pattern).fullmatch(call) for pattern in self.calls)), None)
 
 
+class Submission(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A `method` that executes a transaction. It is never repeated: its result counts as one of the `lookup`, in which
+    `{digest}` is computed from the request."""
+
+    method: str
+    names: tuple[str, ...]
+    """Those of its first argument, which is the transaction in base64."""
+    digest_prefix: str
+    """The digest is the BLAKE2b-256 hash of this text and the transaction, in base58."""
+    lookup: Lookup
+    unsettled: frozenset[str] = frozenset()
+    """The fields of the result that its node cannot know yet."""
+
+
 class KindAudits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     rules: tuple[Rule, ...] = ()
     fields: dict[str, frozenset[str]] = {}
     block: Lookup | None = None
     """Finds a block's hash, which shows whether two nodes are on the same chain."""
     state: StateProof | None = None
+    submission: Submission | None = None
     is_case_sensitive: bool = False
     """Results may have names that differ only in case. Otherwise these are read as one, as clients in Go read them."""
     identity: Lookup | None = None

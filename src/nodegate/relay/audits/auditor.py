@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from random import Random, SystemRandom
@@ -20,6 +21,7 @@ from nodegate.common.placeholders import dig
 from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
 from nodegate.relay.audits import retries
 from nodegate.relay.audits.audit import Audit, Verdict
+from nodegate.relay.audits.backlog import Backlog
 from nodegate.relay.audits.comparison import Stance, excerpt
 from nodegate.relay.audits.examination import Testimony
 from nodegate.relay.audits.items import items_of
@@ -34,6 +36,7 @@ from nodegate.relay.audits.samples import (
     inflated,
     parse_sample,
 )
+from nodegate.relay.audits.submissions import as_lookup
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
 from nodegate.relay.http.server import Request
@@ -56,6 +59,8 @@ MAX_STATE_AGE = 30.0
 
 _MAX_COMPRESSION = 1000
 
+_UNDECIDED = frozenset({Outcome.INCONCLUSIVE, Outcome.DISPUTED})
+
 
 class Auditor:
     """All limits apply per owner, so that one owner's responses cannot displace the audits of the others."""
@@ -72,6 +77,7 @@ class Auditor:
         self._credits: dict[str, float] = {}
         self._excuses = retries.Excuses()
         self._held_bytes: Counter[str] = Counter()
+        self._backlog = Backlog(self._random)
         self._tasks = BackgroundTasks()
 
     async def close(self) -> None:
@@ -96,9 +102,18 @@ class Auditor:
         owners = {owner for pool in pools for owner in self._members_of(pool).trust.owners.values()}
         self._credits = {owner: credit for owner, credit in self._credits.items() if owner in owners}
         self._excuses.retain(owners)
+        # One per exchange, so that a node which has just returned gets no burst.
+        if sample := self._backlog.take(self._has_trusted_witness):
+            self._tasks.start(self.audit(sample))
         findings = self._findings
         self._findings = Findings()
         return findings
+
+    def _has_trusted_witness(self, sample: Sample) -> bool:
+        members = self._members_of(sample.pool)
+        healthy = self._pools[sample.pool].nodes if sample.pool in self._pools else {}
+        has_witness = any(node in members.servers and node in healthy for node in members.trust.trusted)
+        return has_witness and bool(members.node_of(sample.server))
 
     async def audit(self, sample: Sample) -> None:
         members = self._members_of(sample.pool)
@@ -120,9 +135,12 @@ class Auditor:
 
     async def _audit_calls(self, sample: Sample, owner: str, audit: Audit) -> None:
         claims = await offload(audit.size, claims_of, sample, audit.pool.kind, audit.pool.method_key)
+        claims = [as_lookup(claim, audit.pool.kind) for claim in claims]
+        if submissions := [claim for claim in claims if claim.is_submission]:
+            await self._audit_submissions(sample, owner, audit, submissions)
         postponed = []
         for claim in claims:
-            if self._random.randrange(sample.weight):
+            if claim.is_submission or self._random.randrange(sample.weight):
                 continue
             self._add_credit(owner, CREDIT_PER_CALL)
             choice = self._random.random()
@@ -143,12 +161,28 @@ class Auditor:
                 verdict = Verdict(Outcome.INCONCLUSIVE)
             self._record(sample.pool, owner, claim, verdict)
 
+    async def _audit_submissions(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> None:
+        """Audit each execution, and keep the sample for a trusted node unless the witnesses decide. They take no credit, so
+        that neither they nor the owner's other audits can displace each other."""
+        audit = replace(audit, ask=partial(self._ask, sample, audit.pool, None))
+        is_undecided = False
+        for claim in claims:
+            choice = self._random.random()
+            verdict = await self._first_verdict(sample, owner, audit, claims, claim, choice)
+            if verdict.testimony and self._may_retry(owner, verdict):
+                later = await retries.later(audit, lambda: self._pools.get(sample.pool, audit.pool))
+                verdict = await later.run(claim, choice)
+            is_undecided |= verdict.outcome in _UNDECIDED and not verdict.contested
+            self._record(sample.pool, owner, claim, verdict)
+        if is_undecided:
+            self._backlog.add(owner, sample)
+
     async def _first_verdict(
         self, sample: Sample, owner: str, audit: Audit, claims: list[Claim], claim: Claim, choice: float
     ) -> Verdict:
         if not await offload(audit.size, audit.can_check, claim):
             return Verdict(Outcome.UNCHECKABLE)
-        if self._credits.get(owner, 0) <= 0 or owner in self._findings.lies:
+        if (self._credits.get(owner, 0) <= 0 and not claim.is_submission) or owner in self._findings.lies:
             return Verdict(Outcome.SKIPPED)
         if claim.result is not UNREADABLE:
             return await audit.run(claim, choice)
@@ -199,17 +233,21 @@ class Auditor:
         finally:
             self._held_bytes -= Counter({owner: held})
 
-    async def _ask(self, sample: Sample, pool: AuditedPool, owner: str, node: str, query: Query) -> Any:
+    async def _ask(
+        self, sample: Sample, pool: AuditedPool, owner: str | None, node: str, query: Query
+    ) -> Any:
         body = await self._fetch(sample, pool, owner, node, query)
         return None if body is None else await offload(len(body), _result_of, body, pool)
 
     async def _fetch(
-        self, sample: Sample, pool: AuditedPool, owner: str, node: str, query: Query
+        self, sample: Sample, pool: AuditedPool, owner: str | None, node: str, query: Query
     ) -> bytes | None:
+        """The call counts against the credit of the `owner`, if there is one."""
         server = self._members_of(sample.pool).servers.get(node)
         if server is None:
             return None
-        self._add_credit(owner, -1)
+        if owner is not None:
+            self._add_credit(owner, -1)
         body = ""
         if pool.method_key == "method":
             body = compact({"jsonrpc": "2.0", "id": 1, "method": query.method, "params": query.params})

@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec.structs import replace
+
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.audits import Lookup, Rule, audits_of
 from nodegate.nodes.kinds.differences import differences_of, normal
@@ -91,7 +93,8 @@ def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
         if rule.fields not in found and (match := rule.match(call)):
             fields = audits.fields.get(rule.fields, frozenset())
             found[rule.fields] = Items(
-                rule=rule,
+                # A bare id is then no "not found", but says that this transaction was executed.
+                rule=replace(rule, subject="") if claim.is_submission else rule,
                 comparison=Comparison(differences_of(pool.kind, pool.chain), fields),
                 height=optional_quantity(match.groupdict().get("height")),
                 named_anchor=match.groupdict().get("anchor"),

@@ -35,7 +35,8 @@ _MAX_GZIP_MEMBERS = 16
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
     """A request and its response. It was `weight` times as likely to be copied as a single call. `expects_json`: an
-    honest node's response with this status, to this request, is JSON. `is_truncated`: it was too large to keep."""
+    honest node's response with this status, to this request, is JSON. `is_truncated`: it was too large to keep.
+    `deferrals` counts how often it has waited for a trusted node."""
 
     pool: str
     server: str
@@ -46,14 +47,16 @@ class Sample:
     response: bytes
     expects_json: bool = True
     is_truncated: bool = False
+    deferrals: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A node's `result` for one call."""
+    """A node's `result` for one call. If it `is_submission`, the `query` looks up the transaction that the call has executed."""
 
     query: Query
     result: Any
+    is_submission: bool = False
 
     @property
     def call(self) -> str:

@@ -19,7 +19,7 @@ do
 
   -- Without an instance, HAProxy runs the request as if the backend had no filter.
   function Sample:new()
-    if math.random(Sample.watched) == 1 then return setmetatable({ size = 0 }, Sample) end
+    if math.random(self.watched) == 1 then return setmetatable({ size = 0, sampled = self.sampled }, Sample) end
   end
 
   function Sample:release()
@@ -56,9 +56,9 @@ do
     local f = txn.f
     if channel:is_resp() or not CLIENT_FRONTENDS[f:fe_name()] then return end
     local body = f:req_body() or ""
-    local _, calls = string.gsub(body, '"method"', "", Sample.sampled)
+    local _, calls = string.gsub(body, '"method"', "", self.sampled)
     self.weight = math.max(1, calls)
-    if math.random(Sample.sampled) > self.weight then return end
+    if math.random(self.sampled) > self.weight then return end
     self.line = f:method() .. " " .. (f:pathq() or "/")
     self.accept = f:req_fhdr("accept")
     self.chunks = { body }
@@ -105,8 +105,8 @@ do
 
   core.register_filter("nodegate_sample", Sample, function(class, arguments)
     Sample.destination = "unix@" .. arguments[1]
-    Sample.watched = tonumber(arguments[2])
-    Sample.sampled = tonumber(arguments[3])
+    class.watched = tonumber(arguments[2]) -- each backend has its own copy of the class
+    class.sampled = tonumber(arguments[3])
     Sample.max_bytes = tonumber(arguments[4])
     return class
   end)

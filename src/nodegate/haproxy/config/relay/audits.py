@@ -7,6 +7,7 @@ it, and its client does not depend on the relay.
 from __future__ import annotations
 
 from nodegate.common.model.lanes import UPGRADE_LANE
+from nodegate.haproxy.config.backend.writers import WRITE_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE, MAX_SAMPLE_BYTES
@@ -20,6 +21,8 @@ def sampling_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     if not gateway.traffic_of(pool).audited or gateway.guarded.of(pool) is None or lane == UPGRADE_LANE:
         return ()
     rates = (REQUESTS_PER_WATCHED, CALLS_PER_SAMPLE // REQUESTS_PER_WATCHED)
+    if lane == WRITE_LANE and gateway.traffic_of(pool).audits_writes:
+        rates = (1, 1)
     return (
         words("filter", "lua.nodegate_sample", gateway.paths.subscriptions_socket, *rates, MAX_SAMPLE_BYTES),
     )

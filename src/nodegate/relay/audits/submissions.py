@@ -1,0 +1,42 @@
+"""Turns the result of an executed transaction into a claim that a witness can look up. Pure."""
+
+from __future__ import annotations
+
+import base64
+from hashlib import blake2b
+from typing import Any
+
+from nodegate.common.base58 import base58
+from nodegate.nodes.kinds.audits import Submission, audits_of
+from nodegate.relay.audits.items import query_of
+from nodegate.relay.audits.samples import Claim
+
+
+def as_lookup(claim: Claim, kind: str) -> Claim:
+    """The claim about the transaction that the client has sent; any other claim as it is.
+
+    The digest in the result does not count, because a node could name another transaction, which has succeeded."""
+    submission = audits_of(kind).submission
+    if submission is None or claim.query.method != submission.method:
+        return claim
+    query = query_of(submission.lookup, {"digest": _digest_of(submission, claim.query.params)})
+    if query is None:
+        return claim
+    result = claim.result
+    if isinstance(result, dict):
+        result = {name: value for name, value in result.items() if name not in submission.unsettled}
+    return Claim(query, result, is_submission=True)
+
+
+def _digest_of(submission: Submission, params: Any) -> str | None:
+    """None if nodes may read the arguments differently, with which a client could frame an honest one."""
+    if isinstance(params, dict):
+        given = [params[name] for name in submission.names if name in params]
+    else:
+        given = params[:1] if isinstance(params, list) else []
+    try:
+        (text,) = given
+        transaction = base64.b64decode(text, validate=True)
+    except (TypeError, ValueError):
+        return None
+    return base58(blake2b(submission.digest_prefix.encode() + transaction, digest_size=32).digest())
