@@ -66,6 +66,7 @@ def compile_policy(
         monotonic=policy.monotonic is not None,
         logs_method=policy.chain.logs_method,
         hash_lookups=policy.hash_lookups,
+        has_writing_queries=any(method.preferring_words for method in policy.methods.values()),
     )
 
 

@@ -136,7 +136,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         if not key.disabled:
             identity = {"name": name, "hash": key.hash, "methods": key.methods, "quorum": key.quorum}
             limits = {"numbers": _account_limits(policy, name), "has_rate_limit": key.bounded}
-            yield {"t": "key", **identity, **limits}
+            yield {"t": "key", **identity, **limits, "trusted_only": key.trusted_only}
     for name, rule in RULES.items():
         refusal = {"status": status_of(name, policy.form), "code": rule.code, "say": _hex(rule.text)}
         yield {"t": "text", "rule": name, **refusal}
@@ -233,6 +233,7 @@ _COPIED_FIELDS = {
     "nodes",
     "registrations",
     "quorum",
+    "trusted_only",
     "websocket",
     "token",
     "without_pow",
@@ -259,6 +260,8 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "lane": policy.lane(name, method),
         "old_lane": policy.old_lane(name, method),
         "idem": method.idempotent,
+        "prefer_trusted": method.prefer_trusted is True,
+        "preferring_words": method.preferring_words,
         "comparable": is_comparable(name, method),
         "ms": milliseconds(method.timeout),
         "cache": policy.cached(name, method),

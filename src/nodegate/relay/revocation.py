@@ -1,4 +1,5 @@
-"""Ends long-lived connections whose API key is no longer valid, whether it is stored or a policy declares it."""
+"""Ends long-lived connections whose API key is no longer valid or now excludes third parties, whether it is stored or a
+policy declares it."""
 
 from __future__ import annotations
 
@@ -11,9 +12,12 @@ from typing import NamedTuple
 from aiohttp import web
 
 from nodegate.common.model.api_keys import KEY_PREFIX
+from nodegate.haproxy.contract.decision import TrustNeed
 from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.guard.library import Guard, key_refusal, refresh_keys
 from nodegate.relay.guards import Guards
+from nodegate.relay.http.messages import encode
+from nodegate.relay.members import MembersFile
 
 CHECK_INTERVAL = 0.2
 """Seconds. A check takes about 5 µs for each key in use."""
@@ -27,12 +31,14 @@ class _Use(NamedTuple):
     pool: str
     origin: str
     opened_under: Guard | None
+    excluded_third_parties: bool = False
 
 
 class Revocations:
     """`file` has the stored keys, and `guards` those of policies. They are polled only while a connection uses a key."""
 
-    def __init__(self, file: Path, guards: Guards) -> None:
+    def __init__(self, file: Path, guards: Guards, members: MembersFile) -> None:
+        self._members = members
         self._file = file
         self._guards = guards
         self._open: dict[_Use, set[Close]] = {}
@@ -49,6 +55,10 @@ class Revocations:
             return
         pool = headers[ROUTE].partition("/")[0]
         use = _Use(secret, pool, headers.get("origin", ""), self._guards.for_pool(pool))
+        refresh_keys(self._file)
+        use = use._replace(
+            excluded_third_parties=self._is_mixed(pool) and _is_trusted_only(use, use.opened_under)
+        )
         close = close or (lambda _: transport.abort())
         self._open.setdefault(use, set()).add(close)
         self._schedule()
@@ -59,6 +69,9 @@ class Revocations:
             if not self._open[use]:
                 del self._open[use]
 
+    def _is_mixed(self, pool: str) -> bool:
+        return bool(self._members.of(pool).trust.owners)
+
     def _schedule(self) -> None:
         if self._timer is None and self._open:
             self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL, self._check)
@@ -68,10 +81,24 @@ class Revocations:
         self._schedule()
         refresh_keys(self._file)
         guards = {pool: self._guards.for_pool(pool) for pool in {use.pool for use in self._open}}
+        mixed = set(filter(self._is_mixed, guards))
         for use, connections in self._open.items():
             if rule := _refusal(use, guards[use.pool]):
                 for close in connections:
                     close(f"the API key is no longer valid (rule {rule})")
+            elif (
+                use.pool in mixed
+                and not use.excluded_third_parties
+                and _is_trusted_only(use, guards[use.pool])
+            ):
+                for close in connections:
+                    close("the API key is now limited to trusted nodes, connect again")
+
+
+def _is_trusted_only(use: _Use, guard: Guard | None) -> bool:
+    """Any decision on a request with the key says so, even a refusal."""
+    headers = [("x-api-key", encode(use.secret)), ("origin", encode(use.origin))]
+    return guard is not None and guard.validate("GET", b"/", headers, b"").call.trust is TrustNeed.ONLY
 
 
 def _refusal(use: _Use, guard: Guard | None) -> str:

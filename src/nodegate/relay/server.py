@@ -135,7 +135,7 @@ class Server:
             HaproxyGateway(paths, self._gateway, self._budget, self._dispatcher.guards)
         )
         self._grpc = GrpcProxy(paths, self._budget)
-        self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
+        self._revocations = Revocations(paths.api_keys, self._dispatcher.guards, MembersFile(paths.members))
         self._admission = Admission(paths, self._admitted, self._recheck, self._dispatcher.guards.policy_of)
         self._auditor = Auditor(Nodes(paths.evidence_socket), MembersFile(paths.members).of)
         self.http = HttpServer(self._handle, self._take_over)

@@ -325,3 +325,16 @@ async def test_the_peers_port_takes_requests_only_with_the_clusters_certificate(
             None,
             None,
         ]
+
+
+async def test_a_forwarded_call_for_trusted_nodes_only_does_not_reach_a_third_party(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as (a, b):
+        for member in (a, b):
+            await member.put(f"{POLICY}[methods.eth_sendRawTransaction]\ntrusted_only = true\n")
+        await a.set_owners(a="eve")
+
+        async def is_forwarded() -> bool:
+            return await b.served_by() == "a"
+
+        await until(is_forwarded)
+        assert rule(await b.ask(encoded(SEND), WALLET)) == "no-node"

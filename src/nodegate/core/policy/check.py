@@ -147,6 +147,15 @@ def _quorums(policy: Policy) -> Iterable[RawFinding]:
             yield _error(("keys", name, "quorum"), "only JSON-RPC calls can go to several nodes")
 
 
+def _preferences(policy: Policy) -> Iterable[RawFinding]:
+    methods = {("methods", name): method for name, method in _open_methods(policy)}
+    for key, method in (*methods.items(), (("unlisted",), policy.unlisted)):
+        if method.preferring_words and policy.form != "rest":
+            yield _error((*key, "prefer_trusted"), "only a REST method takes a list of words; use true")
+        if method.prefer_trusted and (method.subscription or method.token):
+            yield _error((*key, "prefer_trusted"), "it has no effect with subscription or token")
+
+
 def _error_table(policy: Policy) -> Iterable[RawFinding]:
     if policy.form == "jsonrpc":
         return
@@ -422,6 +431,7 @@ _RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _arguments,
     _limits,
     _quorums,
+    _preferences,
     _error_table,
     _unreachable,
     _open_access,

@@ -136,6 +136,12 @@ def _open_method(before: Policy, after: Policy, old: Method, new: Method) -> Ite
     )
     yield from _compare("nodes that must agree", str(old.quorum), str(new.quorum))
     yield from _compare(
+        "trusted nodes only", _format_value(old.trusted_only), _format_value(new.trusted_only)
+    )
+    yield from _compare(
+        "trusted nodes first", _format_value(old.prefer_trusted), _format_value(new.prefer_trusted)
+    )
+    yield from _compare(
         "concurrency per node", _format_concurrency(before, old), _format_concurrency(after, new)
     )
     yield from _arguments(old, new)

@@ -68,6 +68,13 @@ RULES: Mapping[str, Rule] = {
     "key-expired": Rule(401, "the API key has expired"),
     "key-pool": Rule(403, "the API key is not valid for this pool"),
     "key-origin": Rule(403, "the API key is not valid for this origin"),
+    # After "the method ... does not exist", ethers polls for logs instead of using a filter.
+    "trusted-only": _call(
+        403,
+        "the method for a subscription or filter does not exist with trusted nodes only, poll instead",
+        NO_SUCH_METHOD,
+        "methods.METHOD.trusted_only",
+    ),
     "token": Rule(401, "a token of a node of this pool is required", key="methods.METHOD.token"),
     "key-method": _call(403, "the method {} does not exist for this API key", NO_SUCH_METHOD, "keys"),
     "body-size": Rule(413, "the body is longer than {} bytes", INVALID_REQUEST, key="body.max_bytes"),
@@ -187,6 +194,7 @@ GATEWAY_RESPONSES = {
     **LIMITS,
     "key-quota-day": GatewayResponse(429, "the daily quota of this API key is exhausted until 00:00 UTC", 60),
     "key-quota-month": GatewayResponse(429, "the monthly quota of this API key is exhausted", 60),
+    "trusted-only": GatewayResponse(status_of("trusted-only", "jsonrpc"), RULES["trusted-only"].text),
     "key-quota-size": GatewayResponse(
         413, "the request is larger than a whole quota of this API key, so a retry cannot succeed"
     ),

@@ -330,6 +330,11 @@ class Method(Section):
     quorum: Quorum = 1
     """Number of nodes that must return the same result ([quorum reads](concepts/failover.md#quorum-reads)).
     Idempotent JSON-RPC methods only."""
+    trusted_only: bool = False
+    """Send the call [only to trusted nodes](concepts/trust.md#trusted-nodes-only), and fail with `no-node` if none serves."""
+    prefer_trusted: bool | tuple[FieldName, ...] = False
+    """Send the call [to a trusted node](concepts/trust.md#payments), and to a third party only while none can take it. For
+    a query language, list words instead of `true`: it then applies if the body has one of them. A list is for REST only."""
     cache: int = Field(0, ge=0, le=86_400)
     """Seconds for which a response may be served from the [response cache](concepts/caching.md); 0 disables caching."""
     final: bool = False
@@ -492,6 +497,10 @@ class Method(Section):
     @property
     def is_lookup(self) -> bool:
         return bool(self.lookup) and self.idempotent
+
+    @property
+    def preferring_words(self) -> tuple[str, ...]:
+        return () if isinstance(self.prefer_trusted, bool) else self.prefer_trusted
 
     @property
     def is_resendable(self) -> bool:
@@ -792,6 +801,9 @@ class ApiKey(Rate):
     quorum: Quorum = 1
     """Number of nodes that must agree on the key's reads ([quorum reads](concepts/failover.md#quorum-reads)), for
     the methods whose results can be compared."""
+    trusted_only: bool = False
+    """Send the key's calls [only to trusted nodes](concepts/trust.md#trusted-nodes-only), and fail with `no-node` if none
+    serves."""
     disabled: bool = False
     """Refuse the key."""
 

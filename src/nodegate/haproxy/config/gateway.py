@@ -74,6 +74,16 @@ class GatewaySpec:
 
     @cached_property
     def with_trusted_backends(self) -> frozenset[str]:
+        """The pools whose lanes each have a second backend, with only their trusted nodes."""
+        return self.hiding_credentials.union(self.mixed)
+
+    @cached_property
+    def mixed(self) -> tuple[str, ...]:
+        """The pools that have both third parties and a policy, so that a call may need a trusted node. Sorted by name."""
+        return tuple(name for name in sorted(self.guarded.names) if self.traffic_of(name).third_parties)
+
+    @cached_property
+    def hiding_credentials(self) -> frozenset[str]:
         """The pools that keep clients' credentials from their third parties. A plain HTTP service may need them on every
         node, so its pool does that only if it has `credential_headers`."""
         mixed = (name for name, each in self.traffic.items() if each.third_parties)

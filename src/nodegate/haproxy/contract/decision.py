@@ -138,6 +138,13 @@ class Rules(StrEnum):
     KEY_AND_ENCODING = "b"
 
 
+class TrustNeed(StrEnum):
+    """The log field `trust`: which nodes may serve a request. Without it, all may."""
+
+    PREFERRED = auto()  # a third party only while no trusted node can take it
+    ONLY = auto()
+
+
 class Part(StrEnum):
     """What HAProxy's rules extract from a decision, each with the converter `lua.nodegate_PART`."""
 
@@ -180,6 +187,7 @@ class Part(StrEnum):
     SPLITTABLE = auto()  # it is a batch of reads with cacheable calls
     IDEMPOTENT = auto()  # it may be retried
     NEWEST = auto()  # `DecisionField.NEWEST_BLOCK`, unless that is 0
+    TRUST = auto()  # its `TrustNeed`
 
 
 class RefusalField(IntEnum):
@@ -246,6 +254,7 @@ class CallSummary(Struct, frozen=True, kw_only=True):
     lane: str = "-"
     calls: str = ""
     traceparent: str = ""
+    trust: TrustNeed | None = None
     cost: int = 0
 
 
@@ -355,6 +364,23 @@ class Decision(Struct, frozen=True, kw_only=True):
         allowed = self.allowed and replace(self.allowed, other_lane=True)
         return replace(self, allowed=allowed, call=replace(self.call, lane=lane))
 
+    def for_follow_up(self, other: Decision) -> Self:
+        """For a free call that completes this one's result, and so needs the same trust. `other` is the decision on its body."""
+        call = replace(
+            other.call, trust=other.call.trust if other.call.trust is TrustNeed.ONLY else self.call.trust
+        )
+        outcome = Outcome.EXTRA_RULES if other.allowed else other.outcome
+        follow_up = replace(
+            self,
+            outcome=outcome,
+            route=Route.NODE,
+            allowed=other.allowed,
+            refusal=other.refusal,
+            id=other.id,
+            call=call,
+        )
+        return follow_up.without_cost().as_second_trip()
+
     def _without_rates(self) -> Self:
         return replace(self, allowed=self.allowed and replace(self.allowed, rate_limited=False))
 
@@ -384,6 +410,7 @@ def _parse_log_fields(text: str) -> tuple[str, CallSummary]:
         lane=fields["lane"],
         calls=fields.get("calls", ""),
         traceparent=fields.get("traceparent", ""),
+        trust=TrustNeed(fields["trust"]) if "trust" in fields else None,
         cost=fields["cost"],
     )
     return fields["key"], call
@@ -402,6 +429,8 @@ def _log_fields(key: str, call: CallSummary, cost: int) -> str:
     if call.traceparent:
         fields["trace"] = call.traceparent.split("-")[1]
         fields["traceparent"] = call.traceparent
+    if call.trust:
+        fields["trust"] = call.trust
     fields["cost"] = cost
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))[1:-1]
 

@@ -96,6 +96,12 @@ RESENT = "x-nodegate-resent"
 ONCE = "x-nodegate-once"
 """From the relay: its own call must not be retried, because it has to know whether a node has got it."""
 
+BALANCED = "x-nodegate-balanced"
+"""From the relay: its own call goes where load balancing sends `CLIENT`, even if that has just written to another node."""
+
+TRUSTED_ONLY = "x-nodegate-trusted-only"
+"""From the relay, in a pool with third parties: none of them may get its own call, even after a refused connection."""
+
 QUORUM = "x-nodegate-quorum"
 """How the nodes of a quorum read have disagreed, for an event."""
 

@@ -58,6 +58,9 @@ class Var(StrEnum):
 
     # `backend.credentials`.
     LANE = "txn.lane"  # the lane in the guard's decision
+    TRUST = "txn.trust"  # the decision's `TrustNeed`, in a pool with third parties
+
+    OWN_KEY = "txn.own_key"  # `retries.preference`: `HASH_KEY` before a retry was steered to a trusted node
 
     # `relay.handover`.
     PEER = "txn.peer"  # the address of the connection that the original request came on
@@ -149,6 +152,7 @@ class Var(StrEnum):
     # `affinity`.
     HASH_KEY = "txn.hash_key"  # the value hashed to pick a node: the client's network, or a random number
     AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
+    BALANCED = "txn.balanced"  # the request ignores `WRITTEN_TO`
     WRITING_KEY = "txn.writing_key"  # `Part.UNCROWDED_KEY` of a transaction
     WRITTEN_TO = "txn.written_to"  # the server that has just taken a transaction from the client
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not

@@ -44,6 +44,7 @@ local DECISION_PARTS = {
   "splittable",
   "idempotent",
   "newest",
+  "trust",
 }
 
 local Var = {
@@ -80,6 +81,8 @@ local Var = {
   CHARGED = "txn.charged",
   TUNNEL = "txn.tunnel",
   LANE = "txn.lane",
+  TRUST = "txn.trust",
+  OWN_KEY = "txn.own_key",
   PEER = "txn.peer",
   CONNECTION = "txn.connection",
   HOME_KEY = "txn.home_key",
@@ -144,6 +147,7 @@ local Var = {
   ANNOUNCED = "txn.announced",
   HASH_KEY = "txn.hash_key",
   AHEAD = "txn.ahead",
+  BALANCED = "txn.balanced",
   WRITING_KEY = "txn.writing_key",
   WRITTEN_TO = "txn.written_to",
   SERVING = "txn.serving",
@@ -231,6 +235,8 @@ local Header = {
   WAITED = "x-nodegate-waited",
   RESENT = "x-nodegate-resent",
   ONCE = "x-nodegate-once",
+  BALANCED = "x-nodegate-balanced",
+  TRUSTED_ONLY = "x-nodegate-trusted-only",
   QUORUM = "x-nodegate-quorum",
   SOURCE = "x-nodegate-source",
   DECISION = "x-nodegate-decision",

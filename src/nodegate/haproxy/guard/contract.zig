@@ -103,6 +103,7 @@ pub const Part = enum(usize) {
     splittable,
     idempotent,
     newest,
+    trust,
 };
 
 pub const Span = struct { start: usize, length: usize };

@@ -20,6 +20,20 @@ pub const Flag = enum(u8) {
     }
 };
 
+/// `TrustNeed` of contract/decision.py, from the weakest to the strongest.
+pub const TrustNeed = enum {
+    none,
+    preferred,
+    only,
+
+    /// What precedes the value of its log field.
+    pub const label = "\",\"trust\":\"";
+
+    pub inline fn max(self: TrustNeed, other: TrustNeed) TrustNeed {
+        return if (@backingInt(other) > @backingInt(self)) other else self;
+    }
+};
+
 pub const Output = struct {
     buffer: []u8,
     used: usize = 0,
@@ -206,6 +220,10 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     }
     if (part == .id) return if (line.len == 0) "null" else line;
     if (part == .call or part == .client or part == .route) return line;
+    if (part == .trust) {
+        const label_start = std.mem.indexOf(u8, line, TrustNeed.label) orelse return "";
+        return std.mem.sliceTo(line[label_start + TrustNeed.label.len ..], '"');
+    }
     var start: usize = 0;
     for (labels[0 .. 1 + @backingInt(part) - @backingInt(Part.api_key)]) |label| {
         start = (find(line, start, '"') orelse return "-") + label.len;

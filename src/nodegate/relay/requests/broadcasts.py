@@ -12,8 +12,8 @@ from typing import Any
 
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.common.model.trust import Trust
-from nodegate.haproxy.contract.decision import NO_ID, Decision
-from nodegate.haproxy.contract.headers import RESENT
+from nodegate.haproxy.contract.decision import NO_ID, Decision, TrustNeed
+from nodegate.haproxy.contract.headers import RESENT, TRUSTED_ONLY
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import OVER_BUDGET, result_of
 from nodegate.relay.members import Members, MembersFile
@@ -56,9 +56,11 @@ class Broadcasts:
         reservation = sender.reservation.budget.reserve(sender.reservation.client)
         reached: set[str] = set()
         if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
-            send = partial(reads.send, body, once=True, extra=trace_headers(sender.request))
             members = self._members.of(sender.pool)
-            servers = _servers_for_copies(members)[: MAX_ATTEMPTS_PER_NODE * nodes]
+            trusted_only = decision.call.trust is TrustNeed.ONLY and bool(members.trust.owners)
+            extra = trace_headers(sender.request) | ({TRUSTED_ONLY: TrustNeed.ONLY} if trusted_only else {})
+            send = partial(reads.send, body, once=True, extra=extra)
+            servers = _servers_for_copies(members, trusted_only=trusted_only)[: MAX_ATTEMPTS_PER_NODE * nodes]
             copies = self._copies.start(
                 _send_copies(send, servers, decision.id, nodes, members.trust, accepted, reached)
             )
@@ -85,9 +87,9 @@ class Broadcasts:
         )
 
 
-def _servers_for_copies(members: Members) -> list[str]:
+def _servers_for_copies(members: Members, *, trusted_only: bool) -> list[str]:
     """In random order, but trusted nodes first: an owner must not get more transactions by adding nodes."""
-    nodes = members.first_tier(members.servers)
+    nodes = members.first_tier(members.trust.trusted if trusted_only else members.servers)
     random.shuffle(nodes)
     nodes.sort(key=lambda node: not members.trust.is_trusted(node))
     return [members.servers[node] for node in nodes]

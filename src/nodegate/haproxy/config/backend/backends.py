@@ -38,7 +38,15 @@ from nodegate.haproxy.config.language.conditions import any_of, cond, if_found, 
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.relay.audits import sampling_lines
-from nodegate.haproxy.config.retries import failover, history, monotonic, pruned, status_retries, transactions
+from nodegate.haproxy.config.retries import (
+    failover,
+    history,
+    monotonic,
+    preference,
+    pruned,
+    status_retries,
+    transactions,
+)
 from nodegate.haproxy.config.retries.hedging import hedging_of
 from nodegate.haproxy.config.retries.referrals import has_referrals, keeping_lines, referrals_of
 from nodegate.haproxy.contract import errors
@@ -88,7 +96,11 @@ class _LaneRules:
         self.config = gateway.guarded.lanes(name).get(lane)
         self.sticky = has_affinity(gateway.settings.pool(name), self.traffic)
         self.once = self.config is not None and self.config.once
-        self.resends = _resends_transactions(self.config, self.traffic)
+        # A pool without lanes spares its requests that check, except those that depend on its few trusted nodes.
+        self.resends_by_trust = (
+            name in gateway.guarded.crowded and name in gateway.mixed and self.traffic.method_key is not None
+        )
+        self.resends = self.resends_by_trust or _resends_transactions(self.config, self.traffic)
         self.historic = history.methods_of(gateway, name, lane)
         self.repeatable = self._repeatable()
         self.refers = has_referrals(gateway, name, lane)
@@ -206,7 +218,7 @@ class _LaneRules:
             yield from _method_lines(self.traffic)
         yield from rules.lane_lines(self.policy, self.lane)
         if self.resends:
-            yield transactions.request_line()
+            yield transactions.request_line(*(if_found(Var.TRUST) if self.resends_by_trust else ()))
         if self.historic and self.config is not None:
             yield from history.request_lines(self.name, self.config, is_rest=self.traffic.method_key is None)
         yield from _retry_lines(self.repeatable)
@@ -217,6 +229,8 @@ class _LaneRules:
         subject = self.name
         if self.lane in HISTORY_FEATURES:
             subject += f", nodes with {HISTORY_FEATURES[self.lane]}"
+        if self.is_trusted:
+            subject += ", trusted nodes"
         policy_name = "" if self.policy is None else self.policy.name
         return error_responses.http_errors(
             error_responses.style_of(self.traffic), pool=subject, policy=policy_name
@@ -277,6 +291,8 @@ class _LaneRules:
         if self.historic and self.config is not None and self.config.partial:
             undecided.append(if_found(Var.MAY_HIDE_GAP))
         yield from selection_lines(self.gateway, self.name, self.referrals, undecided)
+        if not self.is_trusted:
+            yield from preference.request_lines(self.gateway, self.name)
 
     def _response_headers(self) -> Iterator[Words]:
         # The node's keep-alive time does not apply to our connection: IRI promises 500 s.

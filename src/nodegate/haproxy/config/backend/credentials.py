@@ -1,39 +1,69 @@
-"""Clients' credentials for nodes: a request that has some goes to trusted nodes only, and no third party gets them.
+"""The backends without third parties, for requests that have a client's credentials or the option `trusted_only`.
 
 HAProxy cannot change headers between attempts, and may retry on any server of a backend. So in a pool with third parties,
 each lane has a second backend with only its trusted nodes. A request with credentials takes that one while it has a server.
-Otherwise it takes the lane's usual backend, which removes them. See docs/concepts/trust.md.
+Otherwise it takes the lane's usual backend, which removes them. A request with `trusted_only` takes it in any case, so
+neither a retry nor the relay's choice of a node can reach a third party. See docs/concepts/trust.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import BACKEND_PREFIX, ISSUER_LANE, MAIN_LANE, TRUSTED_SUFFIX
+from nodegate.common.model.lanes import (
+    BACKEND_PREFIX,
+    ISSUER_LANE,
+    MAIN_LANE,
+    SUBSCRIPTIONS_LANE,
+    TRUSTED_SUFFIX,
+)
+from nodegate.common.model.refusals import NO_SUCH_METHOD
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
     from_guard,
     if_clause,
     if_equals,
+    if_found,
+    if_lane,
+    if_pools,
     set_var,
+    stop_if_refused,
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.contract.decision import Part
+from nodegate.haproxy.contract.decision import Part, TrustNeed
 from nodegate.haproxy.contract.variables import Var
 
 _AUTHORIZATION = "authorization"
 
 _ACL = "has_credentials"
 
+_IS_TRUSTED_ONLY = if_equals(Var.TRUST, TrustNeed.ONLY)
+
+
+def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Read which nodes may serve a request. Must follow the client's limits, and precede the caches."""
+    if not gateway.mixed:
+        return
+    for here in [()] if gateway.mixed == gateway.pools else if_pools(gateway.mixed):
+        yield set_var(Var.TRUST, from_guard(Part.TRUST), *here)
+    # An entry of the head cache, or the identical call that this one would wait for, may be a third party's.
+    yield words("http-request", "set-header", "Cache-Control", "no-cache", "if", *if_found(Var.TRUST))
+    if any(policy.subscriptions for policy in gateway.policies):
+        # All clients share one feed, which follows third parties while no trusted node serves.
+        yield set_var(Var.RULE, "str(trusted-only)", *_IS_TRUSTED_ONLY, *if_lane(SUBSCRIPTIONS_LANE))
+        yield set_var(Var.CODE, f"int({NO_SUCH_METHOD})", *if_found(Var.RULE))
+        yield stop_if_refused()
+
 
 def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Declare the ACL of `lane_rules`. It is evaluated after the gateway has taken its own API keys out of the request."""
-    if gateway.with_trusted_backends:
+    all_hide = gateway.hiding_credentials == gateway.with_trusted_backends
+    if gateway.hiding_credentials and all_hide:
         yield words("acl", _ACL, f"req.fhdr({_AUTHORIZATION})", "-m", "found")
-    for pool in sorted(gateway.with_trusted_backends):
-        for name in gateway.pool(pool).credential_headers:
+    for pool in sorted(gateway.hiding_credentials):
+        for name in gateway.pool(pool).credential_headers if all_hide else _headers_of(gateway, pool):
             yield words("acl", _ACL, f"req.fhdr({name}),length,concat(|,{Var.POOL})", "-m", "end", f"|{pool}")
 
 
@@ -50,7 +80,9 @@ def lane_rules(gateway: GatewaySpec, main_backend: str, lane: str | None, *when:
         suffix = "" if lane == MAIN_LANE else f":{lane}"
         name_lane = ()
         trusted_backend = f"{of_pool},concat({suffix}{TRUSTED_SUFFIX})"
-    if gateway.with_trusted_backends:
+    if gateway.mixed:
+        yield words("use_backend", f"%[{trusted_backend}]", "if", *_IS_TRUSTED_ONLY, *when, *name_lane)
+    if gateway.hiding_credentials:
         has_server = cond(f"{trusted_backend},nbsrv", "-m", "bool")
         applies = (_ACL, *when, *unless_found(Var.PINNED_THIRD_PARTY), *name_lane, *has_server)
         # The name is dynamic because some pools lack this backend, and HAProxy would reject a static one.
@@ -60,7 +92,7 @@ def lane_rules(gateway: GatewaySpec, main_backend: str, lane: str | None, *when:
 
 def removal_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
     """Remove the credentials in a backend that may have third parties."""
-    if pool not in gateway.with_trusted_backends:
+    if pool not in gateway.hiding_credentials:
         return
     for name in _headers_of(gateway, pool):
         # A token in the issuer's lane is for the node that it goes to.

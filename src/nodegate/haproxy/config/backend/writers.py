@@ -21,8 +21,12 @@ _LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
 def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
     """For a sticky lane, after its other `use-server` rules. A request that is spread has another key, or none."""
     policy = gateway.guarded.of(pool)
+    if policy is None:
+        return ()
+    # Such a query has left its client's node for a trusted one, and may have been a transaction.
+    follows_queries = policy.has_writing_queries and pool in gateway.mixed
     # Outside EVM any read may show a transaction that is not in a block yet.
-    if policy is None or not (lane in _LANES or policy.monotonic):
+    if not (lane in _LANES or policy.monotonic or follows_queries):
         return ()
     of_pool = f"concat(|,{Var.POOL})"
     written_to = (
@@ -30,14 +34,23 @@ def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...
         f"lua.nodegate_server_name({backend_name(pool, lane)}),set-var({Var.WRITTEN_TO})"
     )
     # The hash key stays the client's, so that it returns to its own node if this one fails.
-    stay = words("use-server", f"%[var({Var.WRITTEN_TO})]", "if", *cond(written_to, "-m", "found"))
-    if lane != WRITE_LANE:
+    stay = words(
+        "use-server",
+        f"%[var({Var.WRITTEN_TO})]",
+        "if",
+        *cond(written_to, "-m", "found"),
+        *unless_found(Var.BALANCED),
+    )
+    if lane != WRITE_LANE and not follows_queries:
         return (stay,)
+    is_write = () if lane == WRITE_LANE else if_found(Var.TRUST)
 
     def record(client: Var, *when: str) -> Words:
         sample = f"srv_id,concat(|,{client}),{of_pool},lua.nodegate_record_write"
         # The copies of a broadcast would move the client to whichever node responds last.
-        return words("http-response", f"set-var({Var.STORED})", sample, "if", *when, *unless_found(Var.PICK))
+        return words(
+            "http-response", f"set-var({Var.STORED})", sample, "if", *is_write, *when, *unless_found(Var.PICK)
+        )
 
     return (
         stay,

@@ -82,6 +82,8 @@ class EnforcedPolicy:
     """The method for EVM logs, if the policy has one."""
     hash_lookups: tuple[str, ...] = ()
     """The methods of `retries.pruned`."""
+    has_writing_queries: bool = False
+    """Some method prefers trusted nodes by the words in its body, which is all that marks its transactions."""
 
     @property
     def kind(self) -> str:

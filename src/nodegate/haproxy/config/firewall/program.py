@@ -35,6 +35,7 @@ PARTS = (
     ("nodegate.haproxy.config.retries", "attempts.lua"),
     ("nodegate.haproxy.config.retries", "servers.lua"),
     ("nodegate.haproxy.config.retries", "record.lua"),
+    ("nodegate.haproxy.config.retries", "preference.lua"),
     ("nodegate.haproxy.config.retries", "failover.lua"),
     ("nodegate.haproxy.config.retries", "referrals.lua"),
     ("nodegate.haproxy.config.retries", "reviews.lua"),

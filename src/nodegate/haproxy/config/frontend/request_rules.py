@@ -98,6 +98,7 @@ def _admission_lines(
         yield from grpc.relay_lines(gateway)
     if gateway.policies:
         yield from rules.limit_lines(gateway)
+        yield from credentials.trust_lines(gateway)
     if late:
         yield (*wait, "if", *grpc.if_grpc_pool(gateway), *grpc.if_admitted())
 

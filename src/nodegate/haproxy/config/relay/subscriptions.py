@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE, UPGRADE_LANE
+from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE, TRUSTED_SUFFIX, UPGRADE_LANE
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_SHORT
@@ -33,6 +33,7 @@ from nodegate.haproxy.contract.decision import Outcome, Part, internal_call_line
 from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
     ANSWERED,
+    BALANCED,
     CLIENT,
     CLIENT_NETWORK,
     NODE,
@@ -41,6 +42,7 @@ from nodegate.haproxy.contract.headers import (
     POOL,
     SERVER,
     SUBSCRIPTION_LIMIT,
+    TRUSTED_ONLY,
     WORKER,
 )
 from nodegate.haproxy.contract.variables import Var
@@ -144,10 +146,13 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             set_var(Var.AHEAD, f"req.hdr({SERVER})"),
             # Unlike the line above, this also works in pools that do not route by height.
             set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
+            set_var(Var.BALANCED, f"req.hdr({BALANCED})"),
+            set_var(Var.TRUST, f"req.hdr({TRUSTED_ONLY})"),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
             words("http-after-response", "set-header", NODE, f"%[{gateway.node}]"),
             words("http-after-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]"),
             words("use_backend", f"{pool}:{UPGRADE_LANE}", "if", *upgrade, *crowded),
+            words("use_backend", pool + TRUSTED_SUFFIX, "if", *if_found(Var.TRUST)),
             words("use_backend", pool),
         ),
     )

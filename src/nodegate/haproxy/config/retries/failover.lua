@@ -70,13 +70,13 @@ do
   -- An untried server that can serve the request, if there is one. A third party could invent a result where correct nodes fail,
   -- so it serves only if `takes_third_party`. One that is known to have the client's floor comes first.
   function failover.next_server(txn, takes_third_party)
+    if takes_third_party and preference.applies(txn) and failover.next_server(txn, false) then takes_third_party = false end
     local _, tried = attempts.of(txn)
-    local serving, ranks, current, best = txn:get_var(Var.SERVING), floor_ranks(txn), txn.f:srv_name(), nil
+    local ranks, current, best = floor_ranks(txn), txn.f:srv_name(), nil
     for _, server in ipairs(servers.ranked(txn:get_var(Var.POOL), servers.balanced(txn.f:be_name()), math.random(1000))) do
       local name = server.name
       local is_eligible = name ~= current and not tried[name] and (takes_third_party or is_trusted(txn, server.id))
-      local can_serve = has_block(txn, name) and (not serving or string.find("," .. serving .. ",", "," .. name .. ",", 1, true))
-      if is_eligible and can_serve and (not best or (ranks[name] or 0) > (ranks[best.name] or 0)) then best = server end
+      if is_eligible and can_serve(txn, name) and (not best or (ranks[name] or 0) > (ranks[best.name] or 0)) then best = server end
     end
     return best, best and ranks[best.name]
   end
@@ -113,8 +113,10 @@ do
       return
     end
     if not is_unavailable and has_timed_out(txn) then return end
+    if preference.applies(txn) then
+      preference.steer(txn, current)
     -- A dead third party's clients are spread over the ring, or they would overload the few trusted nodes.
-    if not takes_any_node(txn) and (failover.has_discarded_response(txn) or not has_third_parties(txn)) then
+    elseif not takes_any_node(txn) and (failover.has_discarded_response(txn) or not has_third_parties(txn)) then
       local server = failover.next_server(txn, true)
       if server then servers.steer(txn, server.id) end
     end
@@ -178,6 +180,7 @@ do
     if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.AHEAD) then return 0 end
     if txn.f:srv_name() == txn:get_var(Var.PINNED) then return 0 end
     if failover.may_detour_to_third_party(txn) then return 0 end
+    if preference.applies(txn) and txn:get_var(Var.OWN_KEY) and txn:get_var(Var.HASH_KEY) == txn:get_var(Var.OWN_KEY) then return 0 end -- no trusted node was left
     for _, attempt in ipairs((attempts.of(txn))) do
       if not TRANSPORT[attempt.reason] then return attempt.server == txn.f:srv_name() and 0 or 1 end
     end

@@ -62,7 +62,7 @@ do
     referral.verb = f:method()
     referral.request_id = f:unique_id()
     referral.client = txn:get_var(Var.CLIENT) or txn:get_var(Var.SESS_CLIENT)
-    referral.affinity = match(tostring(txn:get_var(Var.HASH_KEY) or ""), ".*%D.*") -- a random number is none
+    referral.affinity = match(tostring(txn:get_var(Var.OWN_KEY) or txn:get_var(Var.HASH_KEY) or ""), ".*%D.*") -- a random number is none
     referral.ticket = txn:get_var(Var.FLOOR)
     if referral.server then referral.body = txn:get_var(Var.RESEND) end
     referral.is_just_sent = txn:get_var(Var.HISTORIC) and referral.lookups and guard.is_just_sent(referral.lookups)

@@ -144,10 +144,12 @@ do
     local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) and not reads_pending(txn)
     local is_worth_retry = is_older_worth_retry or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
     local server = referral.can_retry and is_worth_retry and failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault))
+    local own = not server and referral.can_retry and (cause == "fault" or is_miss) and preference.passed_over(txn)
+    server = server or own
     if server then
       local attempt = referral.server .. "=" .. (referral.fault or (is_miss and "behind" or "older"))
       local tried = (txn:get_var(Var.TRIED) or "") .. " " .. attempt
-      return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
+      return { action = "retry", server_id = server.id, ahead = own and own.name, tried = tried, is_blameless = not referral.fault }
     end
     if cause ~= "older" and cause ~= "range" and not (cause == "lookup" and referral.lacks_old_item) then return { action = "proceed" } end
     return { action = "repeat", refusal = referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE }

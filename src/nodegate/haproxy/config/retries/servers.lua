@@ -22,6 +22,12 @@ local function has_block(txn, name)
   return not block or name == txn:get_var(Var.AHEAD) or guard.has_block(txn:get_var(Var.POOL), block, name)
 end
 
+-- The same, and false if the server does not offer the request's method.
+local function can_serve(txn, name)
+  local serving = txn:get_var(Var.SERVING)
+  return has_block(txn, name) and (not serving or string.find("," .. serving .. ",", "," .. name .. ",", 1, true) ~= nil)
+end
+
 local servers = {}
 
 do
@@ -78,10 +84,12 @@ do
     return all
   end
 
-  -- The lanes of a crowded pool share its main backend.
+  -- The lanes of a crowded pool share its main backend. backend/credentials.py explains the trusted one.
   local function backend_of(pool, decision)
     local lane = "pool_" .. pool .. ":" .. (guard.cut(decision, "lane") or "")
-    return core.backends[lane] and lane or "pool_" .. pool
+    local backend = core.backends[lane] and lane or "pool_" .. pool
+    local trusted = backend .. "::trusted"
+    return guard.cut(decision, "trust") == "only" and core.backends[trusted] and trusted or backend
   end
 
   -- The names of the servers in the decision's lane, as `servers.ranked` orders them.

@@ -33,9 +33,9 @@ def attempt_lines() -> tuple[Words, ...]:
     )
 
 
-def request_line() -> Words:
+def request_line(*when: str) -> Words:
     """It must precede the rules that read `IS_TRANSACTION`."""
-    return set_var(Var.TRANSACTION, "lua.nodegate_transaction")
+    return set_var(Var.TRANSACTION, "lua.nodegate_transaction", *when)
 
 
 def review_rule(referrals: Referrals) -> Words:

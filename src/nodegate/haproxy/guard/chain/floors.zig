@@ -339,7 +339,7 @@ pub const Client = struct {
     pub fn update(self: *Client, pool: *Pool, now: i64) void {
         if (self.trust_revision != pool.trust.revision) { // a third party must not keep a client that has moved
             self.trust_revision = pool.trust.revision;
-            self.home = 0;
+            if (now >= self.writing_until or !pool.trust.includes(self.home)) self.home = 0;
             self.partial_lane_home = 0;
         }
         if (self.floor.at < pool.rewound_at and self.floor.block.height > pool.rewound_to) self.reopenFloor(pool);

@@ -16,6 +16,7 @@ pub const Key = struct {
     revoked: i64 = 0,
     expires: i64 = 0,
     has_plan: i64 = 0,
+    trusted_only: i64 = 0,
     /// When the secret that was replaced by rotation stops working.
     previous_expires: i64 = 0,
 

@@ -30,7 +30,7 @@ const optional_columns = .{
     "units_per_day",      "units_per_month",
     "other_units_of_day", "other_units_of_month",
     "address_per_10s",    "address_per_1m",
-    "has_plan",
+    "has_plan",           "trusted_only",
 };
 
 pub const Table = struct {

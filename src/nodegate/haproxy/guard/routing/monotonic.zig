@@ -247,7 +247,10 @@ const Options = packed struct(OptionBits) {
     null_lacks_block: bool = false,
     /// It is a single call that a pruned node may fail. No node with the floor could replace what another has found.
     may_be_pruned: bool = false,
-    unused: u14 = 0,
+    /// It prefers trusted nodes, and its client's own node may be a third party. That could claim a block which they
+    /// lack, so the floor only delays their responses: see relay/routing/preference.py.
+    leaves_third_party: bool = false,
+    unused: u13 = 0,
 
     /// True if a null result or an error is checked differently from any other response.
     fn dependsOnNull(self: Options) bool {
@@ -399,6 +402,10 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
         options.is_checked = false;
     }
     options.follows_open_reads = options.is_sticky or is_pinned or pool.isForked(now);
+    if (pool.trust.has_third_parties and !is_pinned and prefersTrusted(decision)) {
+        const client = node_heights.client(pool, floors.keyOf(request.pool, session), now);
+        options.leaves_third_party = !pool.trust.includes(client.home);
+    }
     const routed = pool.stamp(now);
     var ticket: Ticket = .{
         .flags = @as(OptionBits, @bitCast(options)),
@@ -419,6 +426,10 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     try lines.writeFields(out, &ticket);
 }
 
+fn prefersTrusted(decision: []const u8) bool {
+    return eql(u8, decisions.extract(decision, .trust), @tagName(decisions.TrustNeed.preferred));
+}
+
 /// True for the affinity of a client that is spread over the nodes. That of any other is its session.
 fn isRandomNumber(affinity: []const u8) bool {
     for (affinity) |byte| if (!std.ascii.isDigit(byte)) return false;
@@ -437,6 +448,10 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
         const may_differ = pool.isForked(now) or node.history.highest(at).height == ticket.height;
         const has_floor = ticket.floor().allows(pool, .{ .node = node.id, .started = at }, null, now);
         if (is_open_elsewhere or (may_differ and !has_floor)) ticket.route = .ask;
+        return;
+    }
+    if (ticket.options().leaves_third_party and pool.trust.count > 0 and (ticket.height > 0 or open_reads > 0)) {
+        ticket.route = .ask;
         return;
     }
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;
@@ -632,7 +647,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
     const has_found_hash = options.is_lookup and shown != null and shown.?.block.hash == 0;
     const is_history = options.may_be_pruned and ((response.is_after_pruned and !is_error) or has_found_hash);
-    if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan and !is_history) {
+    const is_checked = options.is_checked and !(options.leaves_third_party and pool.trust.includes(id));
+    if (is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan and !is_history) {
         const floor = ticket.floorFor(id, pool, now) orelse return false;
         if (node.has_backends) {
             if (shown != null and ticket.provesBlock(shown.?.block, node)) {

@@ -114,6 +114,10 @@ pub const Method = struct {
     /// Number of nodes that must agree. An API key's quorum applies if the method is `comparable`.
     quorum: i64,
     comparable: bool,
+    trusted_only: bool,
+    prefer_trusted: bool,
+    /// REST: it prefers trusted nodes if its body has one of these.
+    preferring_words: []const []const u8,
     cost: i64,
     items: []const Price,
     prices: []const Price,
@@ -344,6 +348,9 @@ const Reader = struct {
         .part_of = null,
         .quorum = 1,
         .comparable = false,
+        .trusted_only = false,
+        .prefer_trusted = false,
+        .preferring_words = &[0][]const u8{},
         .persist = null,
         .lookup = false,
         .lookup_ids = &[0]Path{},
@@ -487,6 +494,7 @@ const Reader = struct {
             .name = try self.field([]const u8, value, "name"),
             .methods = try self.field(?[]const []const u8, value, "methods"),
             .quorum = try self.field(i64, value, "quorum"),
+            .trusted_only = @intFromBool(try self.field(bool, value, "trusted_only")),
         };
         if (try self.field(bool, value, "has_rate_limit")) {
             const limits = try self.field(AccountLimits, value, "numbers");

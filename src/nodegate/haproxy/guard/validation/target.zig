@@ -85,6 +85,13 @@ fn relaysWebsockets(policy: *const policies.Policy) bool {
     return false;
 }
 
+/// True if a client could call a method with `trusted_only` inside a WebSocket that goes to a node unchecked.
+pub fn tunnelsTrustedOnly(policy: *const policies.Policy) bool {
+    if (relaysWebsockets(policy)) return false;
+    for (policy.methods) |*method| if (method.trusted_only) return true;
+    return policy.unlisted.?.trusted_only;
+}
+
 /// HAProxy strips any other protocol that a client offers.
 fn wantsWebsocket(self: *const Validator) bool {
     var values = self.headers.values("upgrade");

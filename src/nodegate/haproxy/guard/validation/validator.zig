@@ -24,6 +24,7 @@ const target = @import("target.zig");
 const trace = @import("trace.zig");
 const Output = @import("../decision.zig").Output;
 const Flag = @import("../decision.zig").Flag;
+const TrustNeed = @import("../decision.zig").TrustNeed;
 const Tally = @import("../keys/usage.zig").Tally;
 const Outcome = contract.Outcome;
 const Route = contract.Route;
@@ -83,6 +84,13 @@ pub const Call = struct {
     may_have_gaps: bool = false,
     /// Number of nodes that must agree on its response.
     quorum: i64 = 1,
+    /// Its body may have one of its method's `preferring_words`.
+    has_preferring_word: bool = false,
+
+    fn trust(self: Call) TrustNeed {
+        if (self.method.trusted_only) return .only;
+        return if (self.method.prefer_trusted or self.has_preferring_word) .preferred else .none;
+    }
 
     /// True if it may be sent to a node in a batch with other calls.
     pub fn isBatchable(self: Call) bool {
@@ -120,6 +128,7 @@ pub const Totals = struct {
     large: ?*const Method = null,
     has_other_large: bool = false,
     count: i64 = 0,
+    trust: TrustNeed = .none,
 
     /// True if the relay is to see the whole response: it may have gaps, or often exceeds HAProxy's buffer.
     fn isHeld(self: *const Totals) bool {
@@ -241,8 +250,15 @@ pub const Validator = struct {
             .cost = effective.cost,
             .blocks = try blocks.blocksOfPath(self, effective),
             .route = restRouteOf(effective),
+            .has_preferring_word = mayHaveAny(effective.preferring_words, request.body, size),
             .finalized = finalized.isPath(self, effective, request.verb, for_node.target),
         });
+    }
+
+    /// The word may be in the part of a large body that has not arrived yet.
+    fn mayHaveAny(words: []const []const u8, body: []const u8, size: u64) bool {
+        for (words) |word| if (size > body.len or std.mem.indexOf(u8, body, word) != null) return true;
+        return false;
     }
 
     fn restRouteOf(method: *const Method) Route {
@@ -279,7 +295,7 @@ pub const Validator = struct {
             }
             out.put(part);
         }
-        self.writeTail(self.method_name orelse "-", "-", "-", 0, .node);
+        self.writeTail(self.method_name orelse "-", "-", "-", 0, .node, .none);
     }
 
     /// Write the outcome and the account's limits.
@@ -296,6 +312,7 @@ pub const Validator = struct {
         lane: []const u8,
         cost: i64,
         route: Route,
+        of_calls: TrustNeed,
     ) void {
         const out = &self.out;
         const client = &self.client;
@@ -309,6 +326,11 @@ pub const Validator = struct {
         inline for (parts) |part| out.put(part);
         if (client.key != null and class[0] != '-') self.tally.write(out);
         trace.writeField(out, &self.headers);
+        const trust: TrustNeed = if (client.key != null and client.key.?.trusted_only != 0) .only else of_calls;
+        if (trust != .none) {
+            out.put(TrustNeed.label);
+            out.put(@tagName(trust));
+        }
         out.put("\",\"cost\":");
         out.number(cost);
         out.put("\n");
@@ -323,13 +345,14 @@ pub const Validator = struct {
     pub fn writeOutcome(self: *Validator, outcome: Outcome) void {
         verify(outcome != .refused and outcome != .allowed); // those have fields of their own
         self.writePrefix(outcome);
-        self.writeTail("-", "-", "-", 0, if (outcome == .split or outcome == .single) .batch else .node);
+        const trust: TrustNeed = if (outcome == .upgrade and target.tunnelsTrustedOnly(self.policy)) .only else .none;
+        self.writeTail("-", "-", "-", 0, if (outcome == .split or outcome == .single) .batch else .node, trust);
     }
 
     /// Hand a call in a URL to the relay. Its translation comes back, and is validated and charged then.
     pub fn writeUrlCall(self: *Validator) void {
         self.writePrefix(.large);
-        self.writeTail("-", "-", "-", 0, .url_call);
+        self.writeTail("-", "-", "-", 0, .url_call, .none);
     }
 
     // ---- Access to parsed values
@@ -417,6 +440,7 @@ pub const Validator = struct {
         if (self.client.key != null) self.tally.add(method.name, call.cost);
         totals.count += 1;
         totals.cost += call.cost;
+        totals.trust = totals.trust.max(call.trust());
         totals.idempotent = totals.idempotent and method.idem;
         const cached = method.cached_for != .nothing and !call.uncached;
         totals.all_cached = totals.all_cached and cached;
@@ -477,7 +501,7 @@ pub const Validator = struct {
         out.put(self.policy.name);
         out.put("/");
         out.put(method.name);
-        self.writeTail(method.name, method.class, lane, totals.cost, route);
+        self.writeTail(method.name, method.class, lane, totals.cost, route, totals.trust);
         const notify = self.on_write orelse return;
         if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
     }

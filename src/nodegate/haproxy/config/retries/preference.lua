@@ -1,0 +1,54 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: the nodes for calls that prefer trusted ones. preference.py has the rule.
+--
+--   lua.nodegate_prefer_trusted   an action: sets txn.ahead to a trusted node, and directs the first retry to another
+
+local preference = {}
+
+do
+  function preference.applies(txn) return txn:get_var(Var.TRUST) == "preferred" end
+
+  local function home_id(txn) return guard.home_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION)) end
+
+  -- The untried trusted servers that can serve the request, apart from `except`. A client always gets the same order.
+  local function trusted_servers(txn, except)
+    local _, tried = attempts.of(txn)
+    local backend, key = txn.f:be_name(), txn:get_var(Var.OWN_KEY)
+    local seed = key and txn.c:crc32(tostring(key), 1) or math.random(1000)
+    return servers.ranked(txn:get_var(Var.POOL), servers.balanced(backend), seed, function(server)
+      local name = server.name
+      if name == except or tried[name] or not is_trusted(txn, server.id) then return false end
+      return servers.is_up(txn.f, backend, name) and can_serve(txn, name)
+    end)
+  end
+
+  -- Have the retry after the attempt at `current` go to another trusted node. Without one, it goes where the client's other
+  -- calls do.
+  function preference.steer(txn, current)
+    local server, own_key = trusted_servers(txn, current)[1], txn:get_var(Var.OWN_KEY)
+    if server then servers.steer(txn, server.id) elseif own_key then txn:set_var(Var.HASH_KEY, own_key) end
+  end
+
+  -- The client's own node, if the request has passed that over and may still go there.
+  function preference.passed_over(txn)
+    if not preference.applies(txn) then return end
+    local id, _, tried = home_id(txn), attempts.of(txn)
+    for _, server in ipairs(servers.balanced(txn.f:be_name())) do
+      if server.id == id and server.name ~= txn.f:srv_name() and not tried[server.name] then return server end
+    end
+  end
+
+  core.register_action("nodegate_prefer_trusted", { "http-req" }, function(txn)
+    if txn:get_var(Var.HASH_KEY) then txn:set_var(Var.OWN_KEY, txn:get_var(Var.HASH_KEY)) end
+    local list, id, chosen, own = trusted_servers(txn), home_id(txn), nil, nil
+    for _, server in ipairs(list) do
+      if server.name == txn:get_var(Var.AHEAD) then chosen = server end
+      if server.id == id then own = server end
+    end
+    local first = chosen or own or list[1]
+    if not first then return end
+    txn:set_var(Var.AHEAD, first.name)
+    preference.steer(txn, first.name) -- no rule runs after a refused connection
+  end)
+end

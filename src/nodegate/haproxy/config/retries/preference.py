@@ -1,0 +1,29 @@
+"""Calls with `prefer_trusted`: they go to a trusted node, and to a third party only if none can take them.
+
+Such a call stays in its lane's usual backend, where only its node is chosen differently. So HAProxy's own retry can reach a
+third party when the last trusted node dies, and no node gets more connections than its lanes allow.
+"""
+
+from __future__ import annotations
+
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import if_equals, unless_found
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract.decision import TrustNeed
+from nodegate.haproxy.contract.variables import Var
+
+
+def request_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
+    """Must follow all other rules that set `Var.AHEAD`. A node that the relay has pinned or advised keeps the request."""
+    if pool not in gateway.mixed:
+        return ()
+    is_open = (*unless_found(Var.PINNED), *unless_found(Var.STEERED_TO))
+    return (
+        words(
+            "http-request",
+            "lua.nodegate_prefer_trusted",
+            "if",
+            *if_equals(Var.TRUST, TrustNeed.PREFERRED),
+            *is_open,
+        ),
+    )
