@@ -95,6 +95,7 @@ class Limits(BaseModel):
         (), max_length=50, description="for the Origin header; * is anything"
     )
     quorum: int = Field(1, ge=1, le=5, strict=True, description="nodes that must agree on a read")
+    trusted_only: bool = Field(False, strict=True, description="no third party's node may serve its calls")
 
 
 LIMITS = tuple(Limits.model_fields)
@@ -222,7 +223,7 @@ class KeyRecord(BaseModel):
         return self.created_at == other.created_at and self._order > other._order
 
     def restricts(self, older: KeyRecord) -> bool:
-        """True if this is a later version that ends a secret, now or sooner, or allows fewer pools, methods or origins.
+        """True if this is a later version that ends a secret, now or sooner, or allows fewer pools, methods, origins or nodes.
         Copying state must not replace it with `older`. Rate limits and quotas do not count."""
         if not self.supersedes(older):
             return False
@@ -265,6 +266,7 @@ class KeyRecord(BaseModel):
             units_per_day=settings.units_per_day or 0,
             units_per_month=settings.units_per_month or 0,
             has_plan=int(settings.plan is not None),
+            trusted_only=int(settings.trusted_only),
         )
 
 
@@ -283,6 +285,8 @@ def has_lost_access(old: EnforcedKey, then: float, new: EnforcedKey | None, now:
 
 
 def _is_narrower(new: EnforcedKey | Limits, old: EnforcedKey | Limits) -> bool:
+    if new.trusted_only and not old.trusted_only:
+        return True
     lists = zip((old.pools, old.methods, old.origins), (new.pools, new.methods, new.origins), strict=True)
     return any(after and not (before and set(before) <= set(after)) for before, after in lists)
 

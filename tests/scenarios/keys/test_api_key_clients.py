@@ -130,10 +130,12 @@ async def test_an_operator_adds_and_revokes_a_key_in_the_dashboard_that_a_browse
         for label, text in (("Name", "acme"), ("Note", "<b>Acme</b>"), ("Calls per day", "1000")):
             await dialog.get_by_label(label, exact=True).fill(text)
         await expect(dialog.get_by_role("status")).to_contain_text("no restriction")
+        await dialog.get_by_role("checkbox", name="Trusted nodes only").click()
         await window.screenshot("key-dialog")
         await dialog.get_by_role("button", name="Add", exact=True).click()
         url = f"{gateway.url}/{await page.get_by_label('Secret', exact=True).input_value()}"
         await page.get_by_role("button", name="Done").click()
+        assert "trusted only" in (await gateway.cli("keys", "show", "acme")).out
 
         client = await window.context.new_page()
         assert await client.evaluate(SOCKET, url.replace("http", "ws")) == CHAIN_ID

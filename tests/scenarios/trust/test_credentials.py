@@ -2,104 +2,24 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
 from typing import Any
 
-import aiohttp
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import RawTestServer
 
 from support import until
-from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
-from support.gateway import QUICK, Gateway, ids, quick_lab
-from support.nodes.volunteer import CLIENT, Volunteer
+from support.dataplane.rpc_nodes import NONCE, rpc
+from support.nodes.mixed_pool import CLIENTS, FORMS, mixed_pool
+from support.nodes.volunteer import CLIENT
 
 pytestmark = pytest.mark.scenario
 
 LOGIN = {"Authorization": "Bearer letmein"}
 TENANT = {"X-Tenant": "letmein"}
-CLIENTS = [f"192.0.2.{number}" for number in range(1, 21)]
-SETTINGS = '[gateway]\ntrusted_proxies = ["127.0.0.1"]\n' + QUICK + 'credential_headers = ["X-Tenant"]\n'
-
-
-@dataclass
-class Recorder(Volunteer):
-    """Records for each request of a client whether it has credentials, and fails them while `is_failing`."""
-
-    seen: list[bool] = field(default_factory=list)
-    is_failing: bool = False
-
-    async def handle(self, request: web.BaseRequest) -> web.Response:
-        has_credentials = "letmein" in str(request.headers)
-        if has_credentials or request.headers.get("User-Agent") == CLIENT["User-Agent"]:
-            self.seen.append(has_credentials)
-            if self.is_failing:
-                return web.Response(status=502)
-        return await super().handle(request)
-
-
-@dataclass
-class Pool:
-    gateway: Gateway
-    session: aiohttp.ClientSession
-    own: list[Recorder]
-    volunteer: Recorder
-    servers: list[RawTestServer]
-
-    async def served(self, headers: Mapping[str, str], body: Any = NONCE, path: str = "/") -> int:
-        """Forget what the nodes have seen, send a request from each client, and count the successes."""
-        for node in (*self.own, self.volunteer):
-            node.seen.clear()
-        count = 0
-        for client in CLIENTS:
-            sent = {**CLIENT, **headers, "X-Forwarded-For": client}
-            verb = "POST" if body else "GET"
-            async with self.session.request(verb, self.gateway.url + path, json=body, headers=sent) as reply:
-                count += reply.ok and '"error"' not in await reply.text()
-        return count
-
-    @property
-    def seen(self) -> tuple[set[bool], set[bool]]:
-        """What the own nodes have recorded, and what the volunteer has."""
-        return {each for node in self.own for each in node.seen}, set(self.volunteer.seen)
-
-
-@asynccontextmanager
-async def mixed_pool(kind: str = "evm", toml: str = "") -> AsyncIterator[Pool]:
-    async with quick_lab() as lab, aiohttp.ClientSession() as session, AsyncExitStack() as stack:
-        upstream = await lab.add("hornet" if kind == "http" else kind)
-        nodes = [Recorder(name, kind, upstream.url, session) for name in ("own-1", "own-2", "volunteer")]
-        servers = [await stack.enter_async_context(RawTestServer(node.handle)) for node in nodes]
-        gateway = await stack.enter_async_context(Gateway(toml=f'{SETTINGS}kind = "{kind}"\n{toml}'))
-        for node, server in zip(nodes, servers, strict=True):
-            fields: dict[str, Any] = {"id": node.id, "kind": kind, "url": f"http://127.0.0.1:{server.port}"}
-            if kind == "http":
-                fields["options"] = {"path": "/health"}
-            if node.id == "volunteer":
-                fields |= {"ownership": "third-party", "labels": {"probation": "passed"}, "weight": 256}
-            await gateway.api("POST", "/api/v1/nodes", fields)
-        await gateway.until_serving(*ids(nodes))
-        yield Pool(gateway, session, nodes[:2], nodes[2], servers)
 
 
 async def test_a_request_with_credentials_goes_to_own_nodes_in_every_form() -> None:
-    forms = {
-        "call": NONCE,
-        "cacheable": rpc("eth_chainId"),
-        "finalized": rpc("eth_getBlockByNumber", "0x5", False),
-        "held": rpc("eth_getBlockByNumber", "latest", True),
-        "logs": rpc("eth_getLogs", {}),
-        "batch": [NONCE, rpc("eth_blockNumber", call_id=2)],
-        "large batch": [NONCE | {"id": number} for number in range(110)],
-        "large body": rpc("eth_call", {"to": ADDRESS, "data": "0x" + "ab" * 50_000}, "latest"),
-        "transaction": rpc("eth_sendRawTransaction", "0x02" + os.urandom(110).hex()),
-    }
     async with mixed_pool() as pool:
-        for name, body in forms.items():
+        for name, body in FORMS.items():
             for headers in (LOGIN, TENANT):
                 assert await pool.served(headers, body) == len(CLIENTS), name
                 assert pool.seen == ({True}, set()), name

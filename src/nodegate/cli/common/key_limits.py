@@ -86,6 +86,13 @@ class LimitOptions:
         int | None,
         Option("--quorum", help="Number of nodes that must agree on a read; 1 disables quorum reads."),
     ] = None
+    trusted_only: Annotated[
+        bool | None,
+        Option(
+            "--trusted-only/--no-trusted-only",
+            help="Fail a call rather than send it to a third party's node.",
+        ),
+    ] = None
 
     def document(self) -> dict[str, Any]:
         """The given limits and note, as the admin API takes them. Raises BadDocument."""
@@ -94,7 +101,7 @@ class LimitOptions:
 
 
 def _setting(name: str, value: Any) -> Any:
-    if name in {"note", "quorum"}:
+    if name in {"note", "quorum", "trusted_only"}:
         return value
     if name in _LISTS:
         return [] if value == [NONE] else comma_separated(value)
@@ -124,4 +131,5 @@ def limit_facts(limits: Limits) -> dict[str, object]:
         "methods": ", ".join(limits.methods) or "all",
         "origins": ", ".join(limits.origins) or "all",
         "quorum": limits.quorum if limits.quorum > 1 else None,
+        "nodes": "trusted only" if limits.trusted_only else None,
     }

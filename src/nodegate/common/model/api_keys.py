@@ -45,6 +45,7 @@ class EnforcedKey(NamedTuple):
     units_per_day: int = 0
     units_per_month: int = 0
     has_plan: int = 0
+    trusted_only: int = 0
 
 
 class CallTotals(NamedTuple):

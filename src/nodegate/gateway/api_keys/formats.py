@@ -5,13 +5,15 @@ Gateways of 0.4.0 read and write the same keys. They know no plans, no quotas in
 - A key's `settings` are complete, with a copy of its plan's limits.
 - A quota in units is also stored as one of as many calls, unless the key has its own, and is then listed under `implied`.
 - Such a gateway drops the fields that it does not know when it changes a key. `with_dropped_fields` puts them back.
+
+Gateways up to 0.7.0 likewise drop `trusted_only`, from keys and plans. `with_dropped_trust` puts it back.
 """
 
 from __future__ import annotations
 
 import json
 from contextlib import suppress
-from typing import Literal
+from typing import Literal, TypeVar
 
 from pydantic import ValidationError
 
@@ -20,12 +22,25 @@ from nodegate.core.api_keys import LIMITS, KeyRecord, KeySettings, PlanRecord
 PREFIX = "nodegate/api-keys/"
 PLANS_PREFIX = "nodegate/key-plans/"
 
-_NEWER_SETTINGS = ("plan", "address_per_10s", "address_per_1m", "units_per_day", "units_per_month")
+_NEWER_SETTINGS = (
+    "plan",
+    "address_per_10s",
+    "address_per_1m",
+    "units_per_day",
+    "units_per_month",
+    "trusted_only",
+)
+
+_Record = TypeVar("_Record", KeyRecord, PlanRecord)
 
 
 def encode(record: KeyRecord | PlanRecord) -> bytes:
     """Defaults are left out: Kubernetes has little room for 50,000 keys."""
     document = {"format": record.format} | record.model_dump(mode="json", exclude_defaults=True)
+    if record.revision > 1:
+        document["settings"]["trusted_only"] = (
+            record.settings.trusted_only
+        )  # even if false: see `with_dropped_trust`
     if isinstance(record, KeyRecord):
         document["overrides"] = record.overrides  # even if empty: see `with_dropped_fields`
         if implied := _implied_quotas(record.settings):
@@ -81,6 +96,21 @@ def with_dropped_fields(known: KeyRecord, stored: KeyRecord) -> KeyRecord:
     if known.settings.plan is not None:
         overrides = tuple(name for name in LIMITS if name in known.overrides or name in changes)
     return stored.changed(settings=known.settings.model_copy(update=changes), overrides=overrides)
+
+
+def with_dropped_trust(known: _Record, stored: _Record) -> _Record:
+    """`stored`, or a further version of it if an earlier release has made it from `known` and dropped `trusted_only`."""
+    is_stated = "trusted_only" in stored.settings.model_fields_set
+    if is_stated or not known.settings.trusted_only or stored.created_at != known.created_at:
+        return stored
+    settings = stored.settings.model_copy(update={"trusted_only": True})
+    if isinstance(known, KeyRecord):
+        is_inherited = known.settings.plan is not None and "trusted_only" not in known.overrides
+        if is_inherited and stored.settings.plan is not None:
+            return stored
+        if stored.settings.plan is not None and "trusted_only" not in stored.overrides:
+            return stored.changed(settings=settings, overrides=(*stored.overrides, "trusted_only"))
+    return stored.changed(settings=settings)
 
 
 def _implied_quotas(settings: KeySettings) -> dict[str, int]:

@@ -148,6 +148,7 @@ def _line(key: EnforcedKey, others: CallTotals) -> str:
         key.address_per_10s,
         key.address_per_1m,
         key.has_plan,
+        key.trusted_only,
     )
     return "\t".join(map(str, columns)) + "\n"
 

@@ -38,6 +38,7 @@ _LABELS = {
     "plan": "Plan",
     **_NUMBERS,
     **_LISTS,
+    "trusted_only": "Trusted nodes only",
     "expires_at": "Expires, in UTC",
 }
 
@@ -51,6 +52,7 @@ def parse_form(texts: dict[str, str], *, is_new: bool) -> KeyChanges | str:
     values |= {name: values[name].replace(",", " ").split() for name in _LISTS}
     values |= {
         "plan": values["plan"] or None,
+        "trusted_only": bool(values["trusted_only"]),
         "quorum": values["quorum"] or 1,
         "expires_at": f"{values['expires_at']}Z" if values["expires_at"] else None,
     }
@@ -83,6 +85,12 @@ def _text_of(value: object) -> str:
     return str(value or "")
 
 
+def _field(name: str, text: str, on_change: Callable[[], None]) -> ui.input | ui.checkbox:
+    if name == "trusted_only":
+        return ui.checkbox(_LABELS[name], value=bool(text), on_change=on_change).props("dense")
+    return ui.input(_LABELS[name], value=text, on_change=on_change).props("outlined dense")
+
+
 async def ask_settings(frame: Frame, row: KeyRow | None) -> None:
     """Show the dialog for a new key, or for an existing one, and do what the operator chooses."""
     if not may_open_dialog(frame):
@@ -99,10 +107,7 @@ async def ask_settings(frame: Frame, row: KeyRow | None) -> None:
 
     with open_dialog(frame, "Add a key" if row is None else f"Change {row.name}") as dialog:
         with ui.element("div").classes("fields"):
-            fields = {
-                name: ui.input(_LABELS[name], value=text, on_change=check).props("outlined dense")
-                for name, text in before.items()
-            }
+            fields = {name: _field(name, text, check) for name, text in before.items()}
         for name in fields.keys() - {"plan", *_NUMBERS}:
             fields[name].classes("wide")
         fields["expires_at"].props("type=datetime-local stack-label")

@@ -18,7 +18,7 @@ from nodegate.common.model import Instant
 from nodegate.common.model.api_keys import CallTotals
 from nodegate.core.api_keys import KeyRecord, KeySettings, PlanSettings, day_of
 from nodegate.gateway.api_keys import notices, plans
-from nodegate.gateway.api_keys.formats import PREFIX, decode_key, encode
+from nodegate.gateway.api_keys.formats import PLANS_PREFIX, PREFIX, decode_key, encode
 from nodegate.gateway.api_keys.notices import KeyNotices
 from nodegate.gateway.api_keys.plans import PlanService
 from nodegate.gateway.api_keys.store import KeyStore
@@ -209,6 +209,32 @@ async def test_the_fields_that_an_old_gateway_drops_are_written_back_with_its_ch
         )
         assert gateway.acme.overrides == ("per_10s", "address_per_1m")
         assert gateway.acme.revoked_at
+
+
+@pytest.mark.parametrize("name", [PREFIX + "acme", PLANS_PREFIX + "basic"])
+async def test_only_a_gateway_that_knows_trusted_only_can_remove_it(cluster: Cluster, name: str) -> None:
+    a = await cluster.start("a")
+    await a.plans.add("basic", PlanSettings())
+    await a.add_key(plan="basic")
+
+    async def set_option(value: bool) -> None:
+        if name.startswith(PREFIX):
+            await a.set_key(trusted_only=value)
+        else:
+            await a.plans.update("basic", {"trusted_only": value})
+
+    await set_option(True)
+    record = json.loads((await cluster.shared.get(name)).value)
+    del record["settings"]["trusted_only"]
+    record |= {"revision": record["revision"] + 1, "overrides": []}
+    await cluster.shared.put(name, json.dumps(record).encode())
+    await a.sync()
+    b = await cluster.start("b")
+    assert b.acme.settings.trusted_only
+
+    await set_option(False)
+    await b.sync()
+    assert not b.acme.settings.trusted_only
 
 
 async def test_a_key_that_has_left_its_plan_does_not_get_it_back(cluster: Cluster) -> None:

@@ -111,6 +111,6 @@ async def test_counter_files_become_usage_and_earlier_days_count_towards_the_mon
     assert list((tmp_path / "haproxy").glob("key-usage-*")) == [file]
     row = (await api.patch(f"{KEYS}/acme", json={"calls_per_day": 9})).json()
     assert (row["calls_today"], row["calls_this_month"]) == (2, 42)
-    assert (tmp_path / "haproxy" / "api-keys").read_text().endswith("\t0\t40\t0\t0\t0\t0\t0\t0\t0\n")
+    assert (tmp_path / "haproxy" / "api-keys").read_text().endswith("\t0\t40\t0\t0\t0\t0\t0\t0\t0\t0\n")
     assert (await api.get("/api/v1/usage", params={"key": "nobody"})).status_code == 404
     assert (await api.get("/api/v1/usage", params={"since": "9999-01-01"})).status_code == 422

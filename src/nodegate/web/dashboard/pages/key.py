@@ -134,6 +134,7 @@ def _facts(frame: Frame, key: KeyRow) -> dict[str, str]:
         "Methods": ", ".join(key.methods) or "all",
         "Origins": ", ".join(key.origins),
         "Nodes that must agree": str(key.quorum) if key.quorum > 1 else "",
+        "Nodes": "trusted only" if key.trusted_only else "",
         "Used today": f"{key.calls_today:,} calls, {key.units_today:,} units",
         "Used this month": f"{key.calls_this_month:,} calls, {key.units_this_month:,} units",
         "Secret": f"ends with {key.ends_with}" if key.source == "store" else "in a policy",
