@@ -1,0 +1,98 @@
+"""Policy: a call with `prefer_trusted` waits briefly for a trusted node, and returns to its client's own if those fail it.
+
+For example, a wallet has read a coin at its own node V, a volunteer's, and asks for a dry run. The relay asks V for its head,
+and waits until the trusted node T has that checkpoint. If that takes too long, T gets the call anyway: V may have invented its
+lead to attract the call. Only if T is still behind and does not know the coin, or if it fails, V gets the call.
+
+`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, and after a lost connection."""
+
+from __future__ import annotations
+
+import asyncio
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import Advice
+from nodegate.haproxy.contract.decision import TrustNeed
+from nodegate.haproxy.contract.headers import BALANCED, CLIENT
+from nodegate.haproxy.contract.referrals import Cause, Instruction
+from nodegate.relay.routing import faults, floors, steps
+from nodegate.relay.routing.case import PROBE_INTERVAL, PROBE_TIMEOUT, Case
+from nodegate.relay.routing.probes import block_requests
+
+CATCH_UP_WAIT = 1.4
+"""Seconds: as long as any client waits for a block that only a third party has shown."""
+
+_NOT_TAKEN = frozenset(
+    {RetryReason.INTERNAL, RetryReason.ELSEWHERE, RetryReason.REFUSED, RetryReason.UNSUPPORTED}
+)
+"""Faults that say nothing about the chain. Where a trusted node finds data missing, a third party must not invent it."""
+
+
+async def select_first(case: Case) -> Instruction | None:
+    """The instruction for the first attempt of a third party's client; None if the usual selection applies."""
+    referral = case.referral
+    has_other_needs = referral.required or referral.logs_method or referral.may_hide_gap
+    if referral.cause is not Cause.UNDECIDED or case.attempts or has_other_needs or not _applies(case):
+        return None
+    if not _trusted(case) or ((home := floors.home_of(case)) and home.is_trusted):
+        return None
+    await floors.close_reads(case)
+    if not (server := await _caught_up(case)):
+        return None
+    case.ticket = case.record.ticket
+    return steps.with_variables(case, Instruction(ahead=server))
+
+
+async def fall_back(case: Case) -> Instruction | None:
+    """The instruction for a trusted node's fault after which no other trusted node is left; None if the client gets it."""
+    referral = case.referral
+    if referral.fault not in _NOT_TAKEN or not _applies(case) or not case.responder.is_trusted:
+        return None
+    if len(case.attempts) >= referral.retries or faults.candidates(case):
+        return None
+    own = await _own_server(case)
+    if (
+        not own and referral.fault == RetryReason.ELSEWHERE
+    ):  # a kind without heads, and a node that is unavailable
+        own = next((node.server for node in faults.candidates(case, takes_third_party=True)), "")
+    if own in {"", referral.server} or case.is_tried(own):
+        return None
+    return await steps.take(case, steps.Step(RetryReason(referral.fault), Advice(own)))
+
+
+async def _own_server(case: Case) -> str:
+    """Where load balancing sends the client; "" if unknown. `Case.find_own_node` would follow its last transaction."""
+    requests, _, _ = block_requests(case.referral, None)
+    client = {CLIENT: case.referral.affinity or str(case.turn), BALANCED: "1"}
+    response = await case.read(client, requests[0], PROBE_TIMEOUT) if requests else None
+    return response.server if response else ""
+
+
+def _applies(case: Case) -> bool:
+    if not case.record.text.has_third_parties or case.referral.pinned:
+        return False
+    return case.decision.call.trust is TrustNeed.PREFERRED
+
+
+def _trusted(case: Case) -> list[str]:
+    """A few of the trusted servers that are not on standby. Those that are known to have the floor come first."""
+    nodes = [node for node in floors.usable_nodes(case) if node.is_trusted and node.is_preferred]
+    start = case.turn % len(nodes) if nodes else 0
+    ranked = sorted(nodes[start:] + nodes[:start], key=lambda node: not node.has_floor)
+    return [node.server for node in ranked if case.offers_method(node.server)][: floors.MAX_ASKS]
+
+
+async def _caught_up(case: Case) -> str:
+    """A trusted server that has the client's floor in time, else any; "" if none responds."""
+    # The floor keeps rising if the client reads on at its own node.
+    height = case.record.height
+    for delay in case.delays(CATCH_UP_WAIT, shortest=PROBE_INTERVAL):
+        await case.pause(delay)
+        if not (servers := _trusted(case)):
+            break
+        if any(node.has_floor and node.server == servers[0] for node in case.record.by_floor):
+            return servers[0]
+        for server, asked in zip(servers, await asyncio.gather(*map(case.ask, servers)), strict=True):
+            if asked.height is not None and asked.height >= height:
+                return server
+    return next(iter(_trusted(case)), "")
