@@ -20,6 +20,7 @@ from nodegate.relay.routing import (
     logs,
     lookups,
     nonces,
+    preference,
     selection,
     steps,
 )
@@ -37,12 +38,13 @@ TRANSACTION_TIMEOUT = 10.0
 async def decide(case: Case) -> Instruction:
     """Raises OSError if HAProxy does not respond."""
     _note_refused_connection(case)
+    policy = _POLICIES[case.referral.cause]
     try:
-        instruction = await _POLICIES[case.referral.cause](case)
-    except Unavailable as refusal:
         instruction = (
-            steps.refuse(str(refusal)) if case.referral.server else Instruction(refusal=str(refusal))
+            await preference.select_first(case) or await policy(case) or await preference.fall_back(case)
         )
+    except Unavailable as error:
+        instruction = steps.refuse(str(error)) if case.referral.server else Instruction(refusal=str(error))
     return replace(instruction or Instruction(), log_check=case.log_check, waited=case.waited_ms)
 
 
