@@ -280,22 +280,25 @@ class Executor:
 
     async def _fetch(self, job: Job, body: bytes) -> bytes | None:
         """The response to another call for the job's client; None if the gateway refuses it, or there is none."""
-        return (await self._call(job, body, None))[1]
+        return (await self._call(job, body))[1]
 
     async def _fetch_old(self, job: Job, need: Need, body: bytes) -> bytes | None:
-        """The response of a node with the needed data, which may be behind, to a call like the job's."""
-        if not (self._query and (decision := job.decision or decision_in(self._lanes_decision))):
-            return None
-        server, text = await self._call(job, body, decision.without_cost().in_lane(HISTORY_LANE))
-        return text if self._query.has(need, server) else None
+        """The same from a node with the needed data, which may be behind."""
+        server, text = await self._call(job, body, HISTORY_LANE)
+        return text if self._query and self._query.has(need, server) else None
 
-    async def _call(self, job: Job, body: bytes, decision: Decision | None) -> tuple[str, bytes | None]:
+    async def _call(self, job: Job, body: bytes, lane: str = "") -> tuple[str, bytes | None]:
+        """The server and its response. The call carries a decision, so it keeps the job's trust and gets no executor of its own."""
+        decision = job.decision or decision_in(self._lanes_decision)
+        if decision is None or (guard := self._guard()) is None:
+            return "", None
+        decision = decision.for_follow_up(guard.validate_body(body))
         fields = [field for field in job.fields if field[0] not in {CHARGED, RESENT, TRIED}]
         call = Job(
             target=job.target,
             fields=fields,
             body=body,
-            decision=decision,
+            decision=decision.in_lane(lane) if lane else decision,
             read=Read.WHOLE,
             waited_ms=self.waited_ms,
         )
