@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 
+@lru_cache(maxsize=4096)
 def base58(raw: bytes) -> str:
     """Encode in base58, with a 1 for each leading zero byte."""
     number = int.from_bytes(raw)

@@ -11,7 +11,7 @@ from consistency.audits.kind import Edit, Request, batch, rewritten, rpc
 from consistency.lab.rebased import CLOCK_OWNER, KEPT_CHECKPOINTS, RebasedWorkload, pruned, unindexed
 from consistency.volunteers.workload import FORGED
 from consistency.workload import Run
-from nodegate.tools.lab.rebased_transaction import base58
+from nodegate.common.base58 import base58
 from nodegate.tools.lab.server import NodeServer
 
 TRANSACTION = dict.fromkeys(

@@ -22,12 +22,12 @@ from consistency.volunteers import iota_lies
 from consistency.volunteers.plan import LIAR, Lie, Plan
 from consistency.volunteers.workload import Calls, caller_of
 from consistency.workload import Run, client_session
+from nodegate.common.base58 import base58
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab.chain import ChainNode
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.outcomes import Reply, Work
-from nodegate.tools.lab.rebased_transaction import base58
 from nodegate.tools.lab.server import NodeServer
 from nodegate.tools.lab.stardust_blocks import Block, TaggedData
 from nodegate.tools.lab.transaction import GENESIS, fake_trytes

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import parse_qs
 
+from nodegate.common.base58 import base58
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab import (
     rebased_checkpoints,
@@ -24,7 +25,7 @@ from nodegate.tools.lab.outcomes import Rejected, Reply, non_post_reply, rpc_err
 from nodegate.tools.lab.rebased_calls import INVALID_REQUEST, Method, Params, State
 from nodegate.tools.lab.rebased_ledger import Ledger
 from nodegate.tools.lab.rebased_releases import DEFAULT_RELEASE, RELEASES
-from nodegate.tools.lab.rebased_transaction import Document, base58
+from nodegate.tools.lab.rebased_transaction import Document
 
 PATHS: Final = ("/", "/json-rpc", "/public")
 VERSION: Final = RELEASES[DEFAULT_RELEASE].version

@@ -7,10 +7,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
 
+from nodegate.common.base58 import base58
 from nodegate.tools.lab.outcomes import Rejected, Reply, rpc_rejection
 from nodegate.tools.lab.rebased_ledger import Executed, Ledger
 from nodegate.tools.lab.rebased_releases import Release
-from nodegate.tools.lab.rebased_transaction import Document, base58, from_base58
+from nodegate.tools.lab.rebased_transaction import Document, from_base58
 
 CHECKPOINTS_PER_EPOCH: Final = 500
 MAX_PAGE: Final = 50

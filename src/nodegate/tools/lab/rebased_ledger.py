@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, Final
 
+from nodegate.common.base58 import base58
 from nodegate.common.errors import Refused
 from nodegate.common.model import Instant
 from nodegate.tools.lab.chain import Chain
@@ -22,7 +23,6 @@ from nodegate.tools.lab.rebased_transaction import (
     Input,
     ObjectRef,
     Transaction,
-    base58,
     digest_of,
     from_base58,
 )

@@ -8,15 +8,15 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any, Final, TypeVar
 
+from nodegate.common.base58 import ALPHABET, base58
 from nodegate.common.errors import Malformed
 
 MAX_TRANSACTION_BYTES: Final = 131_072
 SYSTEM_PACKAGE: Final = f"0x{3:064x}"
 _ID_BYTES: Final = 32
-_BASE58: Final = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
+
 
 Document = dict[str, Any]
 Item = TypeVar("Item")
@@ -27,22 +27,11 @@ def digest_of(kind: str, raw: bytes) -> str:
     return base58(hashlib.blake2b(f"{kind}::".encode() + raw, digest_size=_ID_BYTES).digest())
 
 
-@lru_cache(maxsize=4096)
-def base58(raw: bytes) -> str:
-    """Encode in base58, with a 1 for each leading zero byte."""
-    number = int.from_bytes(raw)
-    text = ""
-    while number:
-        number, digit = divmod(number, 58)
-        text = _BASE58[digit] + text
-    return "1" * (len(raw) - len(raw.lstrip(b"\0"))) + text
-
-
 def from_base58(digest: str) -> bytes:
     """Decode a digest to its 32 bytes."""
     number = 0
     for letter in digest:
-        number = number * 58 + _BASE58.index(letter)
+        number = number * 58 + ALPHABET.index(letter)
     return number.to_bytes(_ID_BYTES)
 
 

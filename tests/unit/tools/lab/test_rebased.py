@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from nodegate.common.base58 import base58
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Instant, Node, Reading, Seconds
 from nodegate.nodes.kinds.rebased import Rebased
@@ -24,7 +25,7 @@ from nodegate.tools.lab.rebased import METHODS, VERSION, RebasedNode
 from nodegate.tools.lab.rebased_calls import MAX_PAGE
 from nodegate.tools.lab.rebased_checkpoints import MAX_CHECKPOINTS
 from nodegate.tools.lab.rebased_ledger import GENESIS_BALANCE, GENESIS_COINS, Ledger
-from nodegate.tools.lab.rebased_transaction import base58, decode, from_base58, length_prefixed
+from nodegate.tools.lab.rebased_transaction import decode, from_base58, length_prefixed
 
 NOW = Instant(1_780_000_000.0)
 LATER = Instant(NOW + 2)
