@@ -238,23 +238,20 @@ class Executor:
     async def _gaps(self, job: Job, response: HttpResponse) -> Gaps | None:
         """What a node's response lacks. None unless the method's results may have gaps, or if the lane has found a fault."""
         headers = response.headers
-        if (
-            not (self._query and self._results and (guard := self._guard()))
-            or RULE in headers
-            or ANSWERED not in headers
-        ):
+        if not (self._query and self._results and (guard := self._guard())):
             return None
-        if any(each.reason is not RetryReason.BEHIND for each in parse_attempts(headers.get(TRIED, ""))[-1:]):
+        rejected = parse_attempts(headers.get(TRIED, ""))
+        is_fault = bool(rejected) and rejected[-1].reason is not RetryReason.BEHIND
+        if is_fault or RULE in headers or ANSWERED not in headers:
             return None
         text = _text_of(response)
         found = guard.classify(response.status, text[:INSPECTED_BYTES])
         is_whole = response.rest is None and len(text) < MAX_HELD_BYTES
         gaps = self._query.gaps(_server_of(response), response.status, text, found, is_whole=is_whole)
-        archive = partial(self._fetch_old, job, gaps.need)
         if is_whole:
-            gaps = await self._results.doubts.cleared(
-                self._query, gaps, text, partial(self._fetch, job), archive
-            )
+            node = partial(self._fetch, job)
+            archive = partial(self._fetch_old, job, gaps.need)
+            gaps = await self._results.doubts.cleared(self._query, gaps, text, node, archive)
         self._judged.append(gaps)
         return gaps
 

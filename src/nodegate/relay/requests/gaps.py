@@ -135,6 +135,13 @@ class Query(NamedTuple):
         return Need(HISTORY.data, Data.INDEXES if rules.cursor else None)
 
     @property
+    def listing_need(self) -> Need:
+        """The data from which a node lists the result's items. Nothing in the result shows a gap there."""
+        if not self.rules.history or self.rules.cursor_is_height:
+            return self.need
+        return self.need._replace(data=(Data.INDEXES,))
+
+    @property
     def since(self) -> str:
         """The height or the transaction with which the call's data begins; empty if it names none."""
         values = (argument(self.params, path) for path in self.rules.since)
@@ -212,12 +219,10 @@ class Query(NamedTuple):
         if rules.is_dated and (has_parts or not rules.cursor):
             gaps = gaps._replace(undated=self._count_undated(text))
         is_in_doubt = self._is_page_in_doubt(text) or (has_parts and bool(_matches(rules.index_texts, text)))
-        need = self.need
-        if not (gaps.pruned or gaps.undated or (gaps.unfound and not rules.live and not self._is_recent)):
-            need = need._replace(
-                data=need.data[:1] if is_in_doubt else ()
-            )  # the first is what the node lists
-        return gaps._replace(is_in_doubt=is_in_doubt, need=need)
+        may_be_old = bool(gaps.unfound) and not rules.live and not self._is_recent
+        if gaps.pruned or gaps.undated or may_be_old:
+            return gaps._replace(is_in_doubt=is_in_doubt, need=self.need)
+        return gaps._replace(is_in_doubt=True, need=self.listing_need) if is_in_doubt else gaps
 
     def _count_undated(self, text: bytes) -> int:
         are_dated = [self.rules.height_field in item for item in items_of(text)]

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 from http import HTTPStatus
+from itertools import islice
 
 from nodegate.common.model.call_stats import CallOutcome, RetryReason
 from nodegate.common.model.holdings import HISTORY, STATE_INDEX, Claim, Data, Need, nodes_with_more
@@ -72,11 +73,9 @@ async def find_indexes(case: Case) -> Instruction | None:
     """The instruction after all untried trusted nodes have failed a call for want of indexes. Raises Unavailable."""
     need = STATE_INDEX if case.rules.state_index else Need((Data.INDEXES,))
     has_indexes = INDEXES_FEATURE in case.holdings_of(case.referral.server).features
-    if (
-        has_indexes
-        or not (case.rules.history or case.rules.state_index)
-        or not await _choose(case, need, [case.referral.server])
-    ):
+    if has_indexes or not (case.rules.history or case.rules.state_index):
+        return None
+    if not await _choose(case, need, [case.referral.server]):
         return None
     return await steps.take(case, Step(RetryReason.PRUNED, Advice(case.ahead)))
 
@@ -86,9 +85,9 @@ async def _fetch_more(case: Case, own: Gaps) -> Instruction | None:
     asked = [case.referral.server]
     is_optional = case.rules.live or _is_just_sent(case)
     case.discard(RetryReason.BEHIND)
-    for server in await _candidates(case, own.need, asked, only_trusted=is_optional):
-        if server not in nodes_with_more(own.need, asked, case.holdings):
-            continue
+    servers = await _candidates(case, own.need, asked, only_trusted=is_optional)
+    useful = (each for each in servers if each in nodes_with_more(own.need, asked, case.holdings))
+    for server in islice(useful, floors.MAX_ASKS):
         if (response := await _fetch_from(case, server)) is None or not steps.is_result(response):
             continue
         if response.is_whole and case.query.is_unproven(own, response.server, response.start):
@@ -122,10 +121,8 @@ def _gaps(case: Case, server: str, status: int, text: bytes, *, is_whole: bool) 
         return case.query.gaps(server, status, text, found, is_whole=is_whole)
     if referral.may_hide_gap and status == HTTPStatus.OK:  # it asks for a list of `oldest_first`
         return Gaps(is_in_doubt=True, need=HISTORY, counts=case.query.has(HISTORY, server))
-    # Only GraphQL says "not found" in its body.
-    return case.query.gaps(
-        server, status, text if referral.verb == "POST" else b"", Classification(outcome=CallOutcome.OK)
-    )
+    body = text if referral.verb == "POST" else b""  # only GraphQL says "not found" in its body
+    return case.query.gaps(server, status, body, Classification(outcome=CallOutcome.OK))
 
 
 async def _cleared(case: Case, gaps: Gaps) -> Gaps:
@@ -142,9 +139,8 @@ async def _cleared(case: Case, gaps: Gaps) -> Gaps:
     if not referral.is_whole and case.rules.is_partial:
         # The lane sees only one buffer. A node does not regain what it has pruned, so a second response shows the gaps.
         text = await node(referral.body or b"")
-        if (
-            whole := _gaps(case, referral.server, referral.status, text, is_whole=True)
-        ).worth is not Worth.RESULT or not text:
+        whole = _gaps(case, referral.server, referral.status, text, is_whole=True)
+        if not text or whole.worth is not Worth.RESULT:
             return gaps
         gaps = whole
     return await case.gateway.doubts(referral.pool).cleared(case.query, gaps, text, node, archive)
@@ -166,9 +162,8 @@ async def select_first(case: Case) -> bool:
     """Set `case.ahead` for a page that may begin before its client's node's data. Raises Unavailable."""
     if not case.query.begins_early:
         return False
-    need = case.query.need
     home = floors.home_of(case)
-    return await _choose(case, need._replace(data=need.data[:1]), [home.server] if home else [])
+    return await _choose(case, case.query.listing_need, [home.server] if home else [])
 
 
 async def select_next(case: Case) -> bool:
@@ -235,9 +230,8 @@ async def await_history(case: Case) -> Instruction | None:
         return await ask_after_catching_up(case, member) if member else None
     if not unable_servers(case) or not case.responder.has(Flag.LEAST_PRUNED):
         return None
-    is_first_miss = case.attempts[-1].server != referral.server and not _member_discarded_as(
-        case, RetryReason.BEHIND
-    )
+    has_missed = bool(_member_discarded_as(case, RetryReason.BEHIND))
+    is_first_miss = case.attempts[-1].server != referral.server and not has_missed
     may_be_behind = referral.alternatives or referral.needs_heads
     return await ask_after_catching_up(case, referral.server) if is_first_miss and may_be_behind else None
 
