@@ -93,6 +93,10 @@ class Consensus:
     block_parameter: Mapping[str, BlockParameter] = field(default_factory=dict)
     state_indexes: Mapping[str, bool] = field(default_factory=dict)
 
+    def has_state_index(self, node_id: str, probed: bool | None) -> bool | None:
+        """Whether a node's indexes of current state are complete. It must fail neither the comparison nor its probe's test."""
+        return False if probed is False else self.state_indexes.get(node_id, probed)
+
     def ignores_block(self, node_id: str) -> bool:
         """True if the node returns the latest state for some earlier blocks, and so is no archive node."""
         return self.block_parameter.get(node_id) in {BlockParameter.RECENT_ONLY, BlockParameter.IGNORED}

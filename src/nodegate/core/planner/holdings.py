@@ -76,10 +76,9 @@ def _reading_of(node: Node, facts: ReconcileFacts, *, is_serving: bool) -> Readi
         return None
     if not is_serving and head and reading.height:
         reading = _after_pruning(reading, max(0, head - reading.height))
-    # A node that has failed either test lacks some entries.
-    compared = facts.consensus_of(node.pool).state_indexes.get(node.id)
-    if compared is not None and reading.has_state_index not in {False, compared}:
-        return replace(reading, has_state_index=compared)
+    has_state_index = facts.consensus_of(node.pool).has_state_index(node.id, reading.has_state_index)
+    if has_state_index is not reading.has_state_index:
+        reading = replace(reading, has_state_index=has_state_index)
     return reading
 
 

@@ -247,7 +247,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "first_receipt": reading.first_receipt,
         "first_object": reading.first_object,
         "first_indexed": reading.first_indexed,
-        "has_state_index": reading.has_state_index,
+        "has_state_index": consensus.has_state_index(node.id, reading.has_state_index),
         "first_log": consensus.first_logs.get(node.id),
         "block_parameter": consensus.block_parameter.get(node.id),
         "websocket": reading.websocket,
