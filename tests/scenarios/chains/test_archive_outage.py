@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable
-from itertools import cycle
+from datetime import UTC, datetime
+from functools import partial
+from itertools import cycle, product
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
-from aiohttp import ClientSession
+from aiohttp import ClientSession, web
+from aiohttp.test_utils import RawTestServer
 
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, number
+from nodegate.tools.lab.outcomes import rpc_response
 from support import until
 from support.gateway import QUICK, Gateway, declared, ids
 from support.nodes.rebased_pool import (
@@ -24,6 +30,7 @@ from support.nodes.rebased_pool import (
     directly,
     extend,
     intercept,
+    pay,
     rpc,
     still_lab,
     until_known,
@@ -111,10 +118,8 @@ async def test_old_data_is_refused_only_while_a_trusted_archive_node_is_down(
                 assert await old_block_is(REFUSED)
                 await gateway.intend(archive.id, "drain")
             await until(lambda: old_block_is(MISSING))
-            status = await gateway.until_status(
-                lambda each: each["pools"][0]["lacks"], "knows what the pool lacks"
-            )
-            assert "old data" not in str(status["faults"])
+            await gateway.until_status(lambda each: "old data" not in str(each["faults"]), "ends the alert")
+            await gateway.until_status(lambda each: each["pools"][0]["lacks"], "knows what the pool lacks")
             assert "pool main cannot serve blocks before" in (await gateway.cli("status")).out
 
 
@@ -162,3 +167,92 @@ async def test_a_pool_of_only_restored_nodes_reports_its_wrong_balances() -> Non
             async with clients_of(gateway, [node]) as (client,):
                 call = rpc("iotax_getBalance", WALLET.address)
                 assert await client.send(call) == directly(node, call)
+
+
+async def test_a_call_for_trusted_nodes_only_fails_if_only_a_volunteer_has_its_data() -> None:
+    async with still_lab() as lab:
+        archive, own = nodes = await lab.start(2, "rebased")
+        old = pay(archive)
+        extend(archive, 2 * KEPT)
+        await lab.fault(own.id, "restored", milestones=KEPT)
+        calls = [
+            *(rpc("iota_getTransactionBlock", old, options) for options in (None, CHANGES)),
+            rpc("iotax_getBalance", RECIPIENT),
+        ]
+        policy = 'kind = "rebased"\n' + "".join(
+            f"[methods.{each['method']}]\ntrusted_only = true\n" for each in calls[1:]
+        )
+        async with Gateway(
+            [own], toml=QUICK + declared([archive]) + VOLUNTEER_ARCHIVE, policy=policy
+        ) as gateway:
+            await until_known(gateway, nodes)
+            async with clients_of(gateway, nodes) as clients:
+                for client, call in product(clients, calls):
+                    assert "oldest data" in (await client.send(call))["error"]["message"]
+
+
+async def test_a_display_comes_from_the_archive_node_which_is_asked_once_about_a_type_without_one() -> None:
+    plain, shown = "0x" + "01" * 32, "0x" + "02" * 32
+    asked: list[str] = []
+
+    def reply(call: Any, *, is_archive: bool) -> Any:
+        if call["method"] != "iota_getObject" or (wanted := call["params"][0]) not in {plain, shown}:
+            return None
+        asked.extend([wanted] * is_archive)
+        display = {"data": {"name": "art"} if is_archive and wanted == shown else None, "error": None}
+        kind = {"type": f"{wanted}::a::A"} if call["params"][1].get("showType") else {}
+        return rpc_response(call["id"], result={"data": {"objectId": wanted, **kind, "display": display}})
+
+    async with still_lab() as lab:
+        archive, own = nodes = await lab.start(2, "rebased")
+        await lab.fault(own.id, "reindexed", milestones=KEPT)
+        for node in nodes:
+            intercept(node, partial(reply, is_archive=node is archive))
+        without, with_one = (rpc("iota_getObject", each, {"showDisplay": True}) for each in (plain, shown))
+        async with Gateway(nodes) as gateway:
+            await until_known(gateway, nodes)
+            async with clients_of(gateway, [own]) as (client,):
+                for _ in range(3):
+                    assert await client.send(without) == directly(own, without)
+                assert asked == [plain]
+                assert await client.send(with_one) == directly(archive, with_one)
+                await lab.fault(archive.id, "refuse")  # before the gateway knows that, too
+                assert await client.send(without) == directly(own, without)
+                assert "oldest data" in str(await client.send(with_one))
+
+
+async def test_graphql_refuses_lists_and_missing_items_while_its_archive_is_down() -> None:
+    async def respond(first: int, request: web.Request) -> web.Response:
+        query = (await request.json())["query"]
+        newest = {"sequenceNumber": 9000, "timestamp": datetime.now(UTC).isoformat()}
+        kept = {"nodes": [{"sequenceNumber": first}]}
+        found = None if "id:" in query else newest
+        return web.json_response(
+            {"data": {"chainIdentifier": "6364aad5", "checkpoint": found, "checkpoints": kept}}
+        )
+
+    async with RawTestServer(partial(respond, 0)) as archive, RawTestServer(partial(respond, 8000)) as pruned:
+        nodes = [
+            SimpleNamespace(id=name, url=str(each.make_url("")), kind="rebased-graphql")
+            for name, each in (("archive", archive), ("pruned", pruned))
+        ]
+        async with (
+            Gateway(nodes, toml=QUICK + 'checks = "none"\n') as gateway,
+            ClientSession(gateway.url) as session,
+        ):
+
+            async def status_of(query: str) -> int:
+                async with session.post("/", json={"query": query}) as response:
+                    return response.status
+
+            queries = (
+                "{checkpoint {digest}}",
+                "{checkpoint(id: {sequenceNumber: 5}) {digest}}",
+                "{checkpoints {nodes {digest}}}",
+            )
+            await gateway.until_serving("archive", "pruned")
+            await gateway.until_history("archive")
+            assert [await status_of(each) for each in queries] == [200, 200, 200]
+            await archive.close()
+            await gateway.until_fault("refuses calls for old data")
+            assert [await status_of(each) for each in queries] == [200, 503, 503]

@@ -264,7 +264,7 @@ async def test_the_official_set_up_works_with_its_proxy_an_indexer_and_a_monitor
                     assert response.status == 200
 
 
-@pytest.mark.parametrize(("form", "failures"), [("single", 3), ("batch", 3), ("unheld", 3), ("single", 100)])
+@pytest.mark.parametrize(("form", "failures"), [("single", 3), ("batch", 3), ("unheld", 3), ("large", 100)])
 async def test_an_executed_transaction_is_not_reported_as_failed(form: str, failures: int) -> None:
     """The node cannot derive a stake's changes until it has the shared object's version."""
     text = "Could not find the referenced object 0x5 as the asked version SequenceNumber(46) is higher than the latest SequenceNumber(44)"
@@ -272,12 +272,13 @@ async def test_an_executed_transaction_is_not_reported_as_failed(form: str, fail
     policy = 'kind = "rebased"\n' + "[client]\nmax_concurrent = 10\n" * (form == "unheld")
     async with quick_lab() as lab:
         (node,) = await lab.start(1, "rebased")
-        call = rpc("iota_executeTransactionBlock", *WALLET.pay(coin_at(node), RECIPIENT, 5), CHANGES)
+        options = CHANGES | {"padding": "x" * 40_000 * (form == "large")}
+        call = rpc("iota_executeTransactionBlock", *WALLET.pay(coin_at(node), RECIPIENT, 5), options)
         expected = directly(node, call)
         intercept(
             node,
             lambda each: (
-                next(errors, None) if each["method"] == call["method"] and CHANGES in each["params"] else None
+                next(errors, None) if each["method"] == call["method"] and options in each["params"] else None
             ),
         )
         async with Gateway([node], policy=policy) as gateway:
