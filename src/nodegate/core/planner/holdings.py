@@ -175,14 +175,11 @@ def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str
     return {name: amount if name in declared else max(amount, least) for name, amount in lacking.items()}
 
 
-def with_holdings(wanted: Routing, lanes: Lanes, pools: Mapping[str, Mapping[str, Holdings]]) -> Routing:
+def with_holdings(wanted: Routing, pools: Mapping[str, Mapping[str, Holdings]]) -> Routing:
     """Fill the map from which HAProxy knows whose results count without asking the relay."""
     if HOLDINGS not in wanted.maps:
         return wanted
-    # IRI nodes do not report their history, so any of them may lack anything.
-    entries = {
-        pool: SERVED for pool, own in lanes.items() if HISTORY_LANE in own and not own[HISTORY_LANE].feature
-    }
+    entries = dict(wanted.maps[HOLDINGS])
     for pool, holdings in pools.items():
         having = {
             HAS_HISTORY: nodes_that_have(HISTORY, holdings),

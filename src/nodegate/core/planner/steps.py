@@ -42,7 +42,7 @@ def plan_changes(facts: ReconcileFacts, topology: Topology, settled: Settled | N
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     lanes = topology.lanes
     holdings = holdings_of_pools(facts, lanes, wanted)
-    plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, lanes, holdings)), facts)
+    plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, holdings)), facts)
     eligible = with_volunteer_archives(eligible_nodes(lanes, facts), holdings, wanted)
     plan = with_lanes(plan, facts, lanes, eligible, topology.with_trusted_backends)
     return with_upstreams(plan, facts, topology)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from nodegate.common.model.lanes import HISTORY_LANE
-from nodegate.common.model.runtime_maps import HOLDINGS, ISSUERS, STANDBY
+from nodegate.common.model.runtime_maps import ISSUERS, STANDBY
 from nodegate.common.settings import routes_of
 from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.firewall import tokens
 from nodegate.haproxy.config.frontend import client_address
 from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.config.service_routes.maps import CATCH_ALL, maps_of
 from nodegate.haproxy.contract.paths import METHODS, ROUTES
 
@@ -24,8 +24,7 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
         maps[STANDBY] = {}  # filled from the nodes (`planner.tiers`)
     if tokens.is_enabled(gateway.guarded):
         maps[ISSUERS] = {}  # filled from the nodes (`planner.features`)
-    if any(HISTORY_LANE in gateway.guarded.lanes(name) for name in gateway.pools):
-        maps[HOLDINGS] = {}  # filled from the nodes (`planner.holdings`)
+    maps |= history.map_entries(gateway)
     maps |= screening.map_entries(gateway)
     maps |= client_address.map_entries(gateway)
     if gateway.services is not None:

@@ -161,7 +161,7 @@ def pool_of(readings: dict[str, Reading | None], down: str = "") -> ReconcileFac
 
 
 def entries_of(facts: ReconcileFacts) -> Mapping[str, str]:
-    return with_holdings(facts.running, LANES, holdings_of_pools(facts, LANES, facts.running)).maps[HOLDINGS]
+    return with_holdings(facts.running, holdings_of_pools(facts, LANES, facts.running)).maps[HOLDINGS]
 
 
 def shortfall_of(facts: ReconcileFacts) -> Shortfall:

@@ -39,6 +39,13 @@ _MUTATION = "mutation"
 """A GraphQL query with this word may change the chain."""
 
 
+def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
+    """The map of the pools whose nodes differ, which `planner.holdings` fills. An IRI pool is always in it, because its
+    nodes do not report their history."""
+    lanes = {pool: lane for pool in gateway.pools if (lane := gateway.guarded.lanes(pool).get(HISTORY_LANE))}
+    return {HOLDINGS: {pool: SERVED for pool, lane in lanes.items() if not lane.feature}} if lanes else {}
+
+
 def _entry(key: str) -> str:
     return f"{key},map_str({map_reference(HOLDINGS)})"
 
