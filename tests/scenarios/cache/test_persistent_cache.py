@@ -471,6 +471,7 @@ async def test_a_checkpoint_from_a_history_retry_belongs_to_the_node_that_had_it
         pruned = await rig.node("pruned", lambda _: http(b'{"jsonrpc":"2.0","id":1,"result":null}'))
         archive = await rig.node("archive", lambda _: http(json.dumps(found).encode()))
         await rig.add(server(pruned), server(archive, backend=backend_name("main", HISTORY_LANE)))
+        await rig.set_archive(archive)
         assert (await rig.post(call)).json == found  # without the relay
         await rig.agree(unverified={"archive"})
         assert [await is_cached(rig, call) for _ in range(2)] == [False, False]

@@ -649,6 +649,8 @@ async def test_a_client_whose_lookup_was_retried_reads_no_older_head_afterwards(
             if each.name != pool.nodes[2].name and each.backend.endswith(HISTORY_LANE)
         ]
         await pool.rig.do(ChangeKind.SET_STATE, *pruned)
+        if reason == "history":
+            await pool.rig.set_archive(pool.nodes[2])
         pool.reset(node_at(HEAD), node_at(HEAD), node_at(HEAD + 1))
         for request in (api.lookup, api.head, api.head):
             response = await pool.rig.ask(**arguments(request))

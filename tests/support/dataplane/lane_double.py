@@ -125,7 +125,7 @@ class LaneDouble:
             flags = {"t": node.is_trusted, "k": node.known >= self.required, "b": node.is_balanced}
             flags |= {
                 "p": node.is_least_pruned,
-                "h": node.is_least_pruned,
+                "h": node.is_least_pruned and node.is_in_lane,
                 "u": node.is_in_lane,
                 "m": not node.is_dead,
             }

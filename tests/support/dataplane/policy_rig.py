@@ -15,7 +15,9 @@ import msgspec
 
 from nodegate.common.documents import parse
 from nodegate.common.model import Change, ChangeKind, Plan, Routing
+from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.lanes import backend_name
+from nodegate.common.model.runtime_maps import HAS_HISTORY, HOLDINGS, SERVED
 from nodegate.common.model.trust import Trust
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.policy.active import PolicyApplied
@@ -75,6 +77,7 @@ class PolicyRig(Rig):
         self.main_traffic = adapters()[kind].traffic
         self.asked = 0
         self._trust = Trust()
+        self._holdings: dict[str, Holdings] = {}
         self._service = AsyncExitStack()
         self._patches = ExitStack()
         self._toml = f'kind = "{kind}"\n{toml}'
@@ -104,6 +107,12 @@ class PolicyRig(Rig):
         self._publish(Members(trust=self._trust, servers=servers))
         await self.driver.set_trust({"main": self._trust}, (await self.driver.running()).routing)
 
+    async def set_archive(self, node: Node) -> None:
+        """Tell HAProxy and the relay that only this node has all history, as the daemon does."""
+        self._holdings = {node.name: Holdings(blocks=0)}
+        entries = {"main": SERVED, f"{node.name}/main": HAS_HISTORY}
+        await self.apply([Change(kind=ChangeKind.SET_MAP, why="test", map_name=HOLDINGS, entries=entries)])
+
     async def apply(self, changes: Iterable[Change], static: StaticConfig | None = None) -> tuple[str, ...]:
         """Also publishes the nodes in service for the relay, as the daemon does."""
         if not self._trust.owners:
@@ -115,6 +124,7 @@ class PolicyRig(Rig):
         return await super().apply(changes, static)
 
     def _publish(self, members: Members) -> None:
+        members = msgspec.structs.replace(members, holdings=self._holdings)
         write_private(self.driver.paths.members, msgspec.json.encode({"main": members}))
 
     async def stop_relay(self) -> None:

@@ -11,7 +11,7 @@ from functools import lru_cache
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
-from nodegate.common.model import Heights
+from nodegate.common.model import ALL_BLOCKS, Heights
 from nodegate.common.model.call_stats import CallOutcome, RetryReason
 from nodegate.common.model.holdings import (
     HISTORY,
@@ -252,8 +252,10 @@ class Query(NamedTuple):
 def kept_by_all(heights: Heights) -> int:
     """The first block that every node has. They go on pruning between two probes, so only the newer half of what they all
     had is safe."""
-    common = heights.blocks.old
-    return common + max(0, (heights.head or 0) - common) // 2
+    if heights.head is None:
+        return ALL_BLOCKS
+    common = heights.blocks.old or heights.head  # 0 may also mean that a node's start is unknown
+    return common + max(0, heights.head - common) // 2
 
 
 def argument(params: Any, path: Argument) -> Any:

@@ -59,10 +59,13 @@ async def review(case: Case) -> Instruction | None:
         if is_left_to_executor(case):
             return None
         gaps = await _cleared(case, gaps)
+    if gaps.counts and gaps.worth is Worth.NOT_FOUND and not case.rules.compare_heads:
+        # The block is recent. But nothing has shown which node is highest, so the archive node may have it first.
+        return await _fetch_more(case, gaps._replace(need=case.query.need), is_optional=True)
     if gaps.counts:
         return None
     if not case.query.reaches_head:
-        return await _fetch_more(case, gaps)
+        return await _fetch_more(case, gaps, is_optional=case.rules.live or _is_just_sent(case))
     asked = [referral.server]
     if faults.may_retry(case, RetryReason.PRUNED) and await _choose(case, gaps.need, asked):
         return await steps.take(case, Step(RetryReason.PRUNED, Advice(case.ahead), NO_HISTORY))
@@ -80,10 +83,11 @@ async def find_indexes(case: Case) -> Instruction | None:
     return await steps.take(case, Step(RetryReason.PRUNED, Advice(case.ahead)))
 
 
-async def _fetch_more(case: Case, own: Gaps) -> Instruction | None:
-    """Ask the nodes that have more, even if they are behind. The present response stays unless theirs is better."""
+async def _fetch_more(case: Case, own: Gaps, *, is_optional: bool) -> Instruction | None:
+    """Ask the nodes that have more, even if they are behind. The present response stays unless theirs is better.
+
+    Raises Unavailable if none with the data responds, unless that `is_optional`."""
     asked = [case.referral.server]
-    is_optional = case.rules.live or _is_just_sent(case)
     case.discard(RetryReason.BEHIND)
     servers = await _candidates(case, own.need, asked, only_trusted=is_optional)
     useful = (each for each in servers if each in nodes_with_more(own.need, asked, case.holdings))
@@ -107,11 +111,15 @@ async def _fetch_more(case: Case, own: Gaps) -> Instruction | None:
 
 async def _fetch_from(case: Case, server: str) -> Response | None:
     """The response of this server or its equal. The lane of the least-pruned nodes does not wait for the client's floor."""
-    if server in case.members and case.members[server].has(Flag.IN_HISTORY):
+    if _is_in_history_lane(case, server):
         return await steps.execute(case, Advice(lane=HISTORY_LANE))
     response = await steps.execute(case, Advice(), None, **{PICK: named_pick(server)})
     servers = case.gateway.members(case.referral.pool).servers
     return response and response._replace(server=servers.get(response.headers.get(SOURCE, ""), server))
+
+
+def _is_in_history_lane(case: Case, server: str) -> bool:
+    return server in case.members and case.members[server].has(Flag.IN_HISTORY)
 
 
 def _gaps(case: Case, server: str, status: int, text: bytes, *, is_whole: bool) -> Gaps:
@@ -131,7 +139,9 @@ async def _cleared(case: Case, gaps: Gaps) -> Gaps:
     node = partial(_read, case, referral.server)
 
     async def archive(call: bytes) -> bytes:
-        servers = await _candidates(case, gaps.need, [referral.server], only_trusted=False)
+        servers = await _candidates(
+            case, gaps.need, [referral.server], only_trusted=bool(case.decision.call.trust)
+        )
         having = [server for server in servers if case.query.has(gaps.need, server)]
         return await _read(case, having[0], call) if having else b""
 
@@ -282,8 +292,13 @@ async def _candidates(case: Case, need: Need, asked: Collection[str], *, only_tr
     if not (named := sorted(filter(case.offers_method, more), key=order)[:MAX_NAMED]):
         return []
     case.name(named)
-    nodes = map((await case.refresh()).nodes.get, named)
-    return [node.server for node in nodes if node and node.is_up and (node.is_trusted or not only_trusted)]
+    nodes = (await case.refresh()).nodes
+    return [
+        server
+        for server in named
+        if (server in nodes and nodes[server].is_up) or _is_in_history_lane(case, server)
+        if not only_trusted or case.holdings[server].claim is Claim.TRUSTED
+    ]
 
 
 async def _choose(case: Case, need: Need, asked: Collection[str]) -> bool:

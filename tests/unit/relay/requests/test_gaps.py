@@ -104,6 +104,11 @@ def test_only_the_newer_half_of_the_checkpoints_that_all_nodes_have_is_safe() ->
     } == cursors
 
 
+@pytest.mark.parametrize("heights", [Heights(), Heights(head=10_000)])
+def test_no_past_checkpoint_is_safe_while_the_nodes_starts_are_unknown(heights: Heights) -> None:
+    assert query("iota_getCheckpoints", ["9000", 5, False])._replace(heights=heights).begins_early
+
+
 @pytest.mark.parametrize(("cursor", "counts"), [(9500, False), (9980, True), (10_003, True)])
 def test_a_last_page_of_checkpoints_must_end_near_the_head(cursor: int, counts: bool) -> None:
     page = {"data": [{"sequenceNumber": str(cursor + each)} for each in range(1, 5)], "hasNextPage": False}
