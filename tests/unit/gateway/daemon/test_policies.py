@@ -162,8 +162,10 @@ async def test_errors_stop_an_apply_and_a_named_file_is_not_ours(tmp_path: Path)
 
 
 def test_every_status_of_a_rule_has_a_response() -> None:
-    statuses = {rule.status for rule in (*RULES.values(), *GATEWAY_RESPONSES.values())}
-    assert statuses <= {*STATUSES, 503}
+    rules = (*RULES.items(), *GATEWAY_RESPONSES.items())
+    others = {name: rule.status for name, rule in rules if rule.status not in {*STATUSES, 503}}
+    # Only JSON-RPC has a response for status 200, and only it has the subscriptions that this rule refuses.
+    assert others == {"trusted-only": 200}
     assert set(BANNABLE_RULES) <= RULES.keys() | GATEWAY_RESPONSES.keys()
 
 
