@@ -158,6 +158,34 @@ async def test_polling_for_a_transaction_that_was_just_sent_needs_no_archive_nod
                 assert "oldest data" in str(await client.send(rpc("iota_getTransactionBlock", UNKNOWN)))
 
 
+@pytest.mark.parametrize("is_archive_up", [True, False], ids=["up", "down"])
+async def test_a_checkpoint_that_a_node_with_more_history_has_shown_counts_as_seen(
+    is_archive_up: bool,
+) -> None:
+    async with still_lab() as lab:
+        archive, pruned, own = nodes = await lab.start(3, "rebased")
+        await lab.fault(pruned.id, "pruned", milestones=4 * KEPT)
+        await lab.fault(own.id, "pruned", milestones=KEPT)
+        async with Gateway(nodes, trusted=True) as gateway:
+            await until_known(gateway, nodes)
+            async with clients_of(gateway, [own]) as (client,):
+                await lab.fault(own.id, "late", seconds=0.7)
+                if not is_archive_up:  # the first call comes before the gateway knows that
+                    await lab.fault(archive.id, "refuse")
+                for make in (
+                    lambda digest: rpc("iota_getTransactionBlock", digest),
+                    lambda digest: rpc("iota_getTransactionBlock", digest, CHANGES),
+                    lambda digest: rpc("iota_multiGetTransactionBlocks", [digest], CHANGES),
+                ):
+                    payment = rpc("iota_executeTransactionBlock", *WALLET.pay(coin_at(own), RECIPIENT, 5))
+                    digest = (await client.send(payment))["result"]["digest"]
+                    extend(pruned)
+                    head = str(pruned.simulated.height(lab.now()))
+                    assert head in str(await client.send(make(digest)))
+                    latest = await client.send(rpc("iota_getLatestCheckpointSequenceNumber"))
+                    assert latest["result"] == head, make(digest)
+
+
 async def test_a_pool_of_only_restored_nodes_reports_its_wrong_balances() -> None:
     async with still_lab() as lab:
         (node,) = await lab.start(1, "rebased")

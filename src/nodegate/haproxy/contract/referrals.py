@@ -224,6 +224,7 @@ class Instruction(Struct, frozen=True, kw_only=True):
 
     action: Action = Action.PROCEED
     ticket: str = ""
+    """Here, "-" only waives the client's floor. The response must still raise it."""
     tried: str = ""
     ahead: str = ""
     own_node: str = ""

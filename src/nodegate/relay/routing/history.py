@@ -19,7 +19,7 @@ from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
-from nodegate.haproxy.contract.headers import PICK, SERVER, SOURCE
+from nodegate.haproxy.contract.headers import PICK, SERVER
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.jsonrpc import is_error
 from nodegate.relay.requests.gaps import Gaps, Worth
@@ -113,9 +113,7 @@ async def _fetch_from(case: Case, server: str) -> Response | None:
     """The response of this server or its equal. The lane of the least-pruned nodes does not wait for the client's floor."""
     if _is_in_history_lane(case, server):
         return await steps.execute(case, Advice(lane=HISTORY_LANE))
-    response = await steps.execute(case, Advice(), None, **{PICK: named_pick(server)})
-    servers = case.gateway.members(case.referral.pool).servers
-    return response and response._replace(server=servers.get(response.headers.get(SOURCE, ""), server))
+    return await steps.execute(case, Advice(), None, **{PICK: named_pick(server)})
 
 
 def _is_in_history_lane(case: Case, server: str) -> bool:
@@ -304,9 +302,8 @@ async def _candidates(case: Case, need: Need, asked: Collection[str], *, only_tr
 async def _choose(case: Case, need: Need, asked: Collection[str]) -> bool:
     """Set `case.ahead` to a server that has more than the `asked` ones; False if none serves. Raises Unavailable."""
     servers = (await _candidates(case, need, asked, only_trusted=_is_just_sent(case)))[: floors.MAX_ASKS]
-    if (
-        len(case.attempts) > 2
-    ):  # HAProxy takes an attempt elsewhere, without a record, if its node has just died
+    # HAProxy takes an attempt elsewhere, without a record, if its node has just died.
+    if len(case.attempts) > 2:
         servers = [server for server in servers if (await case.ask(server)).height is not None]
     return await go_to(case, *servers)
 
@@ -320,9 +317,8 @@ async def go_to(case: Case, *servers: str) -> bool:
             return False
         for node in [node for node in nodes if node.is_trusted] or nodes:
             case.archive = node.server
-            if not case.query.reaches_head or (
-                look == _LATE_LOOK and await _has_full_page(case, node.server)
-            ):
+            is_full = look == _LATE_LOOK and await _has_full_page(case, node.server)
+            if is_full or not case.query.reaches_head:
                 case.ticket = "-"
             elif not await floors.renew_ticket(case, node.server):
                 continue

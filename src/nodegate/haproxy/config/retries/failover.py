@@ -169,7 +169,15 @@ def header_lines() -> tuple[Words, ...]:
     rejection = f"{tried}%[var({Var.ADVICE})]"
     decision = f"%[var({Var.DECISION}),base64]"
     return (
-        (*answered, f"%[srv_id] %[srv_name] {tried}", "if", *is_named),
+        (
+            *answered,
+            f"%[srv_id] %[srv_name] {tried}",
+            "if",
+            *is_named,
+            "or",
+            *from_lane,
+            *if_found(Var.REFERRED),
+        ),
         # The cache learns heights from a response. Credited to the lagging first node, they would end its clients' floors.
         (*answered, f"%[var({Var.RESPONDER})] {tried}", "if", *if_found(Var.RESPONDER), *is_named),
         words("http-response", "del-header", TRIED, "if", *from_lane),  # a node's

@@ -63,7 +63,8 @@ do
     referral.request_id = f:unique_id()
     referral.client = txn:get_var(Var.CLIENT) or txn:get_var(Var.SESS_CLIENT)
     referral.affinity = match(tostring(txn:get_var(Var.OWN_KEY) or txn:get_var(Var.HASH_KEY) or ""), ".*%D.*") -- a random number is none
-    referral.ticket = txn:get_var(Var.FLOOR)
+    local ticket = txn:get_var(Var.FLOOR)
+    if ticket and not match(ticket, "^old") then referral.ticket = ticket end
     if referral.server then referral.body = txn:get_var(Var.RESEND) end
     referral.is_just_sent = txn:get_var(Var.HISTORIC) and referral.lookups and guard.is_just_sent(referral.lookups)
     referral.named = named_in(referral)
@@ -102,12 +103,20 @@ do
     end
   end
 
+  -- The request's ticket with `Route.old` of guard/routing/monotonic.zig; nil if it has none.
+  function referrals.waived_ticket(txn)
+    local ticket = txn:get_var(Var.FLOOR)
+    return ticket and (string.gsub(ticket, "^%a+", "old"))
+  end
+
   function referrals.take_variables(txn, instruction)
     for _, name in ipairs(RECEIVED) do
       local variable, value = Var[string.upper(name)], instruction[name]
       if value == "-" then txn:unset_var(variable) elseif value then txn:set_var(variable, value) end
     end
-    if instruction.ticket == "-" then txn:unset_var(Var.FLOOR) elseif instruction.ticket then txn:set_var(Var.FLOOR, instruction.ticket) end
+    local ticket = instruction.ticket
+    if ticket == "-" then ticket = referrals.waived_ticket(txn) end
+    if ticket then txn:set_var(Var.FLOOR, ticket) end
   end
 
   -- For other forms than JSON-RPC, it has the fields that the clients of IRI, HORNET and beacon nodes read.

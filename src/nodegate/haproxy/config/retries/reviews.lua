@@ -116,6 +116,11 @@ do
 
   local function reads_pending(txn) return tonumber(guard.cut(txn:get_var(Var.DECISION), "newest") or 0) == PENDING_BLOCK end
 
+  local function retry_at(txn, server, referral, reason)
+    local tried = (txn:get_var(Var.TRIED) or "") .. " " .. referral.server .. "=" .. reason
+    return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
+  end
+
   -- A response that may lack old data is retried at a trusted least-pruned node, or else refused. IRI's are all in that lane.
   local function history_without_relay(txn, referral)
     local oldest = servers.balanced("pool_" .. referral.pool .. ":history")
@@ -124,8 +129,7 @@ do
     local _, tried = attempts.of(txn)
     for _, server in ipairs(referral.can_retry and oldest or {}) do
       if server.name ~= referral.server and not tried[server.name] and is_trusted(txn, server.id) then
-        local attempt = " " .. referral.server .. "=behind"
-        return { action = "retry", server_id = server.id, tried = (txn:get_var(Var.TRIED) or "") .. attempt, is_blameless = true }
+        return retry_at(txn, server, referral, "behind")
       end
     end
     return { action = "repeat", refusal = NO_HISTORY }
@@ -147,9 +151,9 @@ do
     local own = not server and referral.can_retry and (cause == "fault" or is_miss) and preference.passed_over(txn)
     server = server or own
     if server then
-      local attempt = referral.server .. "=" .. (referral.fault or (is_miss and "behind" or "older"))
-      local tried = (txn:get_var(Var.TRIED) or "") .. " " .. attempt
-      return { action = "retry", server_id = server.id, ahead = own and own.name, tried = tried, is_blameless = not referral.fault }
+      local instruction = retry_at(txn, server, referral, referral.fault or (is_miss and "behind" or "older"))
+      instruction.ahead = own and own.name
+      return instruction
     end
     if cause ~= "older" and cause ~= "range" and not (cause == "lookup" and referral.lacks_old_item) then return { action = "proceed" } end
     return { action = "repeat", refusal = referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE }
@@ -246,8 +250,9 @@ do
     for name, value in string.gmatch(instruction.headers or "", "([^:\n]+): ([^\n]*)") do reply:add_header(name, value) end
     local id, server = match(instruction.responder or "", "^(%d+) (%S+)")
     if id then txn:set_var(Var.RESPONDER, id .. " " .. server) end
-    -- The lane of the least-pruned nodes does not record what its responses show.
-    if id and txn:get_var(Var.HISTORIC) and txn:get_var(Var.FLOOR) then guard.floor_check(id .. "|=behind|" .. txn:get_var(Var.FLOOR), server, text) end
+    -- A pinned request, or one in the lane of the least-pruned nodes, has not recorded what its response shows.
+    local ticket = id and txn:get_var(Var.HISTORIC) and referrals.waived_ticket(txn)
+    if ticket then guard.floor_check(id .. "|=behind|" .. ticket, server, text) end
     if instruction.resent_to then txn:set_var(Var.RESENT_TO, instruction.resent_to) end
     if not reply.headers[Header.RULE] then txn:set_var(Var.VERDICT, "served") end
     attempts.log(txn)

@@ -58,6 +58,8 @@ const Route = enum {
     use,
     /// The relay.
     ask,
+    /// The relay has chosen a node for its old data. The response counts as seen, but need not have the floor.
+    old,
 
     pub fn text(self: Route) []const u8 {
         return @tagName(self);
@@ -647,7 +649,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
     const has_found_hash = options.is_lookup and shown != null and shown.?.block.hash == 0;
     const is_history = options.may_be_pruned and ((response.is_after_pruned and !is_error) or has_found_hash);
-    const is_checked = options.is_checked and !(options.leaves_third_party and pool.trust.includes(id));
+    const is_waived = ticket.route == .old or (options.leaves_third_party and pool.trust.includes(id));
+    const is_checked = options.is_checked and !is_waived;
     if (is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan and !is_history) {
         const floor = ticket.floorFor(id, pool, now) orelse return false;
         if (node.has_backends) {
