@@ -9,6 +9,7 @@ from nodegate.common.routes import PlacedRoute, Variant
 from nodegate.common.settings import Settings
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.language.syntax import MAX_WORDS
 from nodegate.haproxy.config.rendering import parse_config_hash
 from nodegate.haproxy.config.static_config import StaticConfig, StaticConfigBuilder, build_static_config
 from nodegate.haproxy.contract.paths import Paths
@@ -90,3 +91,15 @@ def test_only_pools_with_third_parties_and_an_api_are_screened_and_their_nodes_n
     after = built(replace(IRI, third_parties=True, chosen_nodes=frozenset({"own"})))
     assert "lua.nodegate_screen" in before.text()
     assert (after.config_hash, after.maps["unscreened"]) == (before.config_hash, {"own": "1"})
+
+
+def test_a_policy_may_have_more_historic_methods_than_a_line_has_words() -> None:
+    policy = load_policy("rebased").policy
+    models = ("iotax_queryEvents", "iota_getTransactionBlock", "iotax_getBalance")
+    added = {f"{name}{number}": policy.methods[name] for name in models for number in range(MAX_WORDS)}
+    compiled = compile_policy(policy.model_copy(update={"methods": {**policy.methods, **added}}))
+    guarded = GuardedPools(names={"main": "rebased"}, policies={"rebased": compiled})
+    builder = StaticConfigBuilder(Settings(), PATHS, ())
+    text = builder.get(["main"], {"main": Traffic(method_key="method")}, guarded).text()
+    listed = {word for line in text.splitlines() if "acl historic" in line for word in line.split()}
+    assert listed >= added.keys()

@@ -240,7 +240,8 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     config = gateway.guarded.lanes(pool).get(lane)
     causes = [(*cacheable, *good)]
     if config is not None and config.partial:
-        causes = [(*cacheable, *good, *each) for each in history.counting_conditions(pool, config)]
+        lines += history.counting_acl(config)
+        causes = [(*cacheable, *good, *each) for each in history.counting_conditions(pool)]
     return (
         *lines,
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *cacheable, *good),

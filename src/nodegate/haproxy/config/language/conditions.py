@@ -8,8 +8,8 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Route
 from nodegate.haproxy.contract.variables import Var
 
-POOLS_PER_LINE = 40
-"""Pool names per condition: a line has at most `syntax.MAX_WORDS` words."""
+VALUES_PER_LINE = 40
+"""Values per condition: a line has at most `syntax.MAX_WORDS` words."""
 
 
 def cond(sample: str, *match: object) -> Words:
@@ -17,6 +17,12 @@ def cond(sample: str, *match: object) -> Words:
     if match and match[0] in {"eq", "lt", "le", "gt", "ge"}:
         match = ("-m", "int", *match)
     return words("{", sample, *match, "}")
+
+
+def acl_lines(name: str, sample: str, match: str, values: Sequence[str]) -> Iterator[Words]:
+    """Declare a named ACL. Unlike an anonymous one, it takes any number of values, because its lines add up."""
+    for start in range(0, len(values), VALUES_PER_LINE):
+        yield words("acl", name, sample, "-m", match, *values[start : start + VALUES_PER_LINE])
 
 
 def any_of(conditions: Iterable[Words]) -> Words:
@@ -45,8 +51,8 @@ def if_equals(name: Var, *values: object) -> Words:
 
 def if_pools(pools: Sequence[str]) -> Iterator[Words]:
     """Conditions, each for a rule of its own, that together match the requests for these pools."""
-    for start in range(0, len(pools), POOLS_PER_LINE):
-        yield if_equals(Var.POOL, *pools[start : start + POOLS_PER_LINE])
+    for start in range(0, len(pools), VALUES_PER_LINE):
+        yield if_equals(Var.POOL, *pools[start : start + VALUES_PER_LINE])
 
 
 def set_var(name: Var, sample: str, *when: str) -> Words:

@@ -6,7 +6,7 @@ The client's own node is tried first, because it knows best what the client has 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from nodegate.common.model.lanes import HISTORY_LANE, LaneConfig, backend_name
 from nodegate.common.model.runtime_maps import HAS_HISTORY, HAS_STATE, HOLDINGS, SERVED
@@ -14,6 +14,7 @@ from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
+    acl_lines,
     cond,
     from_guard,
     if_equals,
@@ -74,8 +75,8 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
         backend = backend_name(pool, HISTORY_LANE)
         for config in gateway.guarded.lanes(pool).values():
             for method, lists in config.oldest_first:
-                acl = f"oldest_first:{pool}:{method}"  # HAProxy limits the number of words in a line
-                yield words("acl", acl, "req.body", "-m", "sub", *lists)
+                acl = f"oldest_first:{pool}:{method}"
+                yield from acl_lines(acl, "req.body", "sub", lists)
                 yield from lane_rules(
                     gateway,
                     backend_name(pool),
@@ -98,7 +99,7 @@ def request_lines(pool: str, config: LaneConfig, *, is_rest: bool) -> tuple[Word
         *(("!", *cond("req.body", "-m", "sub", _MUTATION)) if is_rest else ()),
     )
     return (
-        words("acl", "historic", from_guard(Part.METHOD), "-m", "str", *config.historic),
+        *_method_acl("historic", config.historic),
         set_var(Var.HISTORIC, "int(1)", *is_historic),
         set_var(Var.HEADERS, "req.hdrs", *IS_HISTORIC),
         words("http-request", "del-header", "Accept-Encoding", "if", *IS_HISTORIC, *cond("method", "POST")),
@@ -109,17 +110,14 @@ def request_lines(pool: str, config: LaneConfig, *, is_rest: bool) -> tuple[Word
 def _hidden_gap_lines(config: LaneConfig) -> Iterator[Words]:
     """Mark the requests whose responses may lack old data without saying "not found"."""
     if config.paged:
-        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *_if_method(*config.paged))
+        yield from _method_acl("paged", config.paged)
+        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, "paged")
     if config.partial:
         yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *IS_UNREAD)
     for method, lists in config.oldest_first:
-        yield set_var(
-            Var.MAY_HIDE_GAP,
-            "int(1)",
-            *IS_HISTORIC,
-            *_if_method(method),
-            *cond("req.body", "-m", "sub", *lists),
-        )
+        acl = f"oldest_first:{method}"
+        yield from acl_lines(acl, "req.body", "sub", lists)
+        yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, *_if_method(method), acl)
 
 
 def review_rules(pool: str, config: LaneConfig, referrals: Referrals) -> Iterator[Words]:
@@ -135,9 +133,10 @@ def review_rules(pool: str, config: LaneConfig, referrals: Referrals) -> Iterato
             for method, field in config.dated
         ),
     ]
-    causes = [(*sign, "!", *if_node_has(pool, HAS_HISTORY)) for sign in signs]
+    causes = [("!", *if_node_has(pool, HAS_HISTORY), *sign) for sign in signs]
     if config.state_indexed:
-        causes.append((*_if_method(*config.state_indexed), *is_ok, "!", *if_node_has(pool, HAS_STATE)))
+        yield from _method_acl("state_indexed", config.state_indexed)
+        causes.append(("state_indexed", *is_ok, "!", *if_node_has(pool, HAS_STATE)))
     # One rule for all causes would exceed HAProxy's limit on the words in a line.
     for cause in causes:
         yield words(
@@ -146,10 +145,19 @@ def review_rules(pool: str, config: LaneConfig, referrals: Referrals) -> Iterato
     yield referrals.review("history", *if_found(Var.MAY_LACK))
 
 
-def counting_conditions(pool: str, config: LaneConfig) -> tuple[Words, ...]:
+def counting_acl(config: LaneConfig) -> Iterator[Words]:
+    """Must precede a rule with the `counting_conditions`."""
+    return _method_acl("partial", config.partial)
+
+
+def counting_conditions(pool: str) -> tuple[Words, ...]:
     """Conditions, any of which shows that a response counts when it leaves its lane. An executor may discard any other."""
-    return (unless_found(Var.HISTORIC), ("!", *_if_method(*config.partial)), if_node_has(pool, HAS_HISTORY))
+    return (unless_found(Var.HISTORIC), ("!", "partial"), if_node_has(pool, HAS_HISTORY))
 
 
-def _if_method(*methods: str) -> Words:
-    return cond(from_guard(Part.METHOD), "-m", "str", *methods)
+def _method_acl(name: str, methods: Sequence[str]) -> Iterator[Words]:
+    return acl_lines(name, from_guard(Part.METHOD), "str", methods)
+
+
+def _if_method(method: str) -> Words:
+    return cond(from_guard(Part.METHOD), "-m", "str", method)

@@ -14,6 +14,7 @@ from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
+    acl_lines,
     cond,
     from_guard,
     guard_flag,
@@ -23,7 +24,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_outcome,
     set_var,
 )
-from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.contract.decision import ANY_BLOCK, DecisionField, Outcome, Part
 from nodegate.haproxy.contract.variables import Var
 
@@ -46,7 +47,7 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
         traffic = gateway.traffic_of(pool)
         can_retry = has_affinity(gateway.settings.pool(pool), traffic) and not traffic.third_parties
         acl = f"hash_lookup:{pool}"  # HAProxy limits the number of words in a line
-        yield words("acl", acl, from_guard(Part.METHOD), "-m", "str", *methods)
+        yield from acl_lines(acl, from_guard(Part.METHOD), "str", methods)
         is_lookup = (
             *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
             *_IS_BY_HASH,
