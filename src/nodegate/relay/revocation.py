@@ -15,9 +15,8 @@ from nodegate.common.model.api_keys import KEY_PREFIX
 from nodegate.haproxy.contract.decision import TrustNeed
 from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.guard.library import Guard, key_refusal, refresh_keys
-from nodegate.relay.guards import Guards
 from nodegate.relay.http.messages import encode
-from nodegate.relay.members import MembersFile
+from nodegate.relay.requests.results import Pools
 
 CHECK_INTERVAL = 0.2
 """Seconds. A check takes about 5 µs for each key in use."""
@@ -37,8 +36,7 @@ class _Use(NamedTuple):
 class Revocations:
     """`file` has the stored keys, and `guards` those of policies. They are polled only while a connection uses a key."""
 
-    def __init__(self, file: Path, guards: Guards, members: MembersFile) -> None:
-        self._members = members
+    def __init__(self, file: Path, guards: Pools) -> None:
         self._file = file
         self._guards = guards
         self._open: dict[_Use, set[Close]] = {}
@@ -70,7 +68,7 @@ class Revocations:
                 del self._open[use]
 
     def _is_mixed(self, pool: str) -> bool:
-        return bool(self._members.of(pool).trust.owners)
+        return bool(self._guards.members.of(pool).trust.owners)
 
     def _schedule(self) -> None:
         if self._timer is None and self._open:

@@ -67,7 +67,6 @@ from nodegate.relay.jsonrpc import (
     parsed_size,
     to_bytes,
 )
-from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.relay.requests.block_ranges import TOO_LARGE
@@ -135,9 +134,9 @@ class Server:
             HaproxyGateway(paths, self._gateway, self._budget, self._dispatcher.guards)
         )
         self._grpc = GrpcProxy(paths, self._budget)
-        self._revocations = Revocations(paths.api_keys, self._dispatcher.guards, MembersFile(paths.members))
+        self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
         self._admission = Admission(paths, self._admitted, self._recheck, self._dispatcher.guards.policy_of)
-        self._auditor = Auditor(Nodes(paths.evidence_socket), MembersFile(paths.members).of)
+        self._auditor = Auditor(Nodes(paths.evidence_socket), self._dispatcher.guards.members.of)
         self.http = HttpServer(self._handle, self._take_over)
         self._streams = web.Server(
             self._handle_stream,

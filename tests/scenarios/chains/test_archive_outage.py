@@ -164,14 +164,16 @@ async def test_a_checkpoint_that_a_node_with_more_history_has_shown_counts_as_se
 ) -> None:
     async with still_lab() as lab:
         archive, pruned, own = nodes = await lab.start(3, "rebased")
-        await lab.fault(pruned.id, "pruned", milestones=4 * KEPT)
-        await lab.fault(own.id, "pruned", milestones=KEPT)
+        await lab.fault(pruned.id, "pruned", milestones=KEPT)
+        await lab.fault(own.id, "no-indexes")
         async with Gateway(nodes, trusted=True) as gateway:
             await until_known(gateway, nodes)
             async with clients_of(gateway, [own]) as (client,):
                 await lab.fault(own.id, "late", seconds=0.7)
-                if not is_archive_up:  # the first call comes before the gateway knows that
+                if not is_archive_up:
                     await lab.fault(archive.id, "refuse")
+                    await gateway.until_out(archive.id)
+                await client.send(rpc("iota_getTransactionBlock", UNKNOWN))  # starts the relay
                 for make in (
                     lambda digest: rpc("iota_getTransactionBlock", digest),
                     lambda digest: rpc("iota_getTransactionBlock", digest, CHANGES),

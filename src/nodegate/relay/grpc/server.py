@@ -37,7 +37,7 @@ from nodegate.relay.http.client import Reply, StreamClient
 from nodegate.relay.http.messages import decode, encode
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
-from nodegate.relay.requests.gaps import kept_by_all
+from nodegate.relay.requests.gaps import NO_HISTORY, kept_by_all
 from nodegate.relay.requests.sender import parse_heights
 
 MAX_MESSAGE_BYTES = 4_194_304
@@ -56,10 +56,7 @@ _CHUNK_BYTES = 16_384
 NODE_LOST = ((b"grpc-status", b"14"), (b"grpc-message", b"the node has ended the call, call again"))
 """The status of a call whose node is gone: UNAVAILABLE, which clients retry."""
 
-NO_HISTORY = (
-    (b"grpc-status", b"14"),
-    (b"grpc-message", b"the nodes with the oldest data are unavailable, try again later"),
-)
+HISTORY_LOST = ((b"grpc-status", b"14"), (b"grpc-message", NO_HISTORY.encode()))
 
 _STATUS_TRAILERS = frozenset({b"grpc-status", b"grpc-message", b"grpc-status-details-bin"})
 
@@ -248,7 +245,7 @@ class GrpcProxy:
             except TimeoutError:
                 return response.refuse(STALLED)
             if upstream is None:
-                return response.refuse(NO_HISTORY)
+                return response.refuse(HISTORY_LOST)
             if self._has_too_many(upstream):
                 return response.refuse(TOO_MANY_STREAMS)
             if upstream.status is None or upstream.trailers is not NODE_LOST:

@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import copy
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from nodegate.common.model.holdings import Data
 from nodegate.relay.jsonrpc import encode_call, is_error
+from nodegate.relay.requests.fill import Fetch
 from nodegate.relay.requests.gaps import Gaps, Query, argument
-from nodegate.relay.requests.result_items import items_of, types_without_entry
+from nodegate.relay.requests.result_items import result_items, types_without_entry
 
 MAX_TYPES = 16_384
 
 KEEP_SECONDS = 3600.0
 """A type may get an entry later, and a node may then be restored from a newer snapshot."""
-
-Fetch = Callable[[bytes], Awaitable[bytes | None]]
 
 
 class Doubts:
@@ -38,17 +37,15 @@ class Doubts:
             return gaps
         if query.rules.transaction_lookup and query.since:
             found = await node(encode_call(query.rules.transaction_lookup, [query.since]))
-            is_right = any(query.rules.transaction_height in item for item in items_of(found or b""))
+            is_right = any(query.rules.transaction_height in item for item in result_items(found or b""))
         else:
-            is_right = gaps.need.data == (Data.INDEXES,) and await self._are_plain(
-                query, response, node, archive
-            )
+            lacks_only_index = gaps.need.data == (Data.INDEXES,)
+            is_right = lacks_only_index and await self._are_plain(query, response, node, archive)
         return Gaps(unfound=gaps.unfound) if is_right else gaps
 
     async def _are_plain(self, query: Query, response: bytes, node: Fetch, archive: Fetch | None) -> bool:
-        if (entries := query.rules.type_entries) is None or not (
-            types := types_without_entry(entries, response)
-        ):
+        entries = query.rules.type_entries
+        if entries is None or not (types := types_without_entry(entries, response)):
             return False
         params = copy.deepcopy(query.params)
         for path in query.rules.options:

@@ -230,8 +230,8 @@ class Executor:
         """None also if the job's sender has chosen its nodes, and so judges the response itself."""
         if self._results is None or is_array(job.body):
             return None
-        query = self._results.query(job.body, job.decision)
-        if query is None or not query.rules.is_partial or any(name == PICK for name, _ in job.fields):
+        query = self._results.query(job.body, job.decision, only_partial=True)
+        if query is None or any(name == PICK for name, _ in job.fields):
             return None
         return None if job.decision and job.decision.call.lane == HISTORY_LANE else query
 

@@ -26,7 +26,9 @@ from nodegate.common.model.holdings import (
 from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.haproxy.contract.referrals import NOT_FOUND
 from nodegate.haproxy.contract.result_rules import Argument, ResultRules
-from nodegate.relay.requests.result_items import items_of
+from nodegate.relay.requests.result_items import result_items
+
+NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
 
 MAX_LAG_BLOCKS = 100
 """No node in service is further behind its pool, so a last page that ends earlier has been cut short."""
@@ -51,7 +53,7 @@ class Gaps(NamedTuple):
 
     worth: Worth = Worth.RESULT
     unfound: tuple[bytes, ...] = ()
-    """The texts for the items that the node has not found. It may be behind, or pruned."""
+    """The strings for the items that the node has not found. It may be behind, or pruned."""
     pruned: int = 0
     """The number of parts that it shows to be pruned."""
     undated: int = 0
@@ -77,11 +79,11 @@ class Gaps(NamedTuple):
         """True if it is the better response. A result in doubt may be the shorter list, which has fewer gaps to show."""
         if earlier.is_in_doubt and not earlier.counts and self.worth is Worth.RESULT:
             return True
-        return (self.worth, self.missing, not self.counts) < (
-            earlier.worth,
-            earlier.missing,
-            not earlier.counts,
-        )
+        return self._rank < earlier._rank
+
+    @property
+    def _rank(self) -> tuple[Worth, int, bool]:
+        return self.worth, self.missing, not self.counts
 
 
 FAILURE = Gaps(Worth.FAILURE)
@@ -169,14 +171,13 @@ class Query(NamedTuple):
         """True if a third party has found only items so recent that the node of the `earlier` response would have them."""
         is_trusted = self.holdings.get(server, Holdings()).claim is Claim.TRUSTED
         is_lookup = self.rules.is_dated and not self.rules.cursor and earlier.reason is RetryReason.BEHIND
-        if is_trusted or not is_lookup or not (items := items_of(text)):
+        if is_trusted or not is_lookup or not (items := result_items(text)):
             return False
         heights = (item.get(self.rules.height_field) for item in items)
         return all(each is None or self._is_kept_by_all(bytes(each).decode().strip('"')) for each in heights)
 
     def is_settled(self, responses: Sequence[Gaps]) -> bool:
         """True if no further attempt can help: a node with the old data has found all that the other nodes have."""
-
         counting = [own for own in responses if own.counts and own.need.data]
         is_list = self.rules.is_partial and bool(self.rules.new_texts)
 
@@ -225,7 +226,7 @@ class Query(NamedTuple):
         return gaps._replace(is_in_doubt=True, need=self.listing_need) if is_in_doubt else gaps
 
     def _count_undated(self, text: bytes) -> int:
-        are_dated = [self.rules.height_field in item for item in items_of(text)]
+        are_dated = [self.rules.height_field in item for item in result_items(text)]
         if self.rules.cursor and any(are_dated):  # those at the newest end of a page are in no block yet
             newest_first = are_dated if self.is_descending else are_dated[::-1]
             are_dated = newest_first[newest_first.index(True) :]

@@ -26,7 +26,7 @@ from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of
 from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
-from nodegate.relay.requests.doubts import Fetch
+from nodegate.relay.requests.fill import Fetch
 from nodegate.relay.requests.gaps import Gaps, Query
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.picks import Lanes, OneCharge, named_pick

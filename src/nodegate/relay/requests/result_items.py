@@ -21,7 +21,7 @@ def fields_of(text: bytes | Raw) -> Item:
     return objects[0] if len(objects) == 1 else {}
 
 
-def items_of(response: bytes) -> list[Item]:
+def result_items(response: bytes) -> list[Item]:
     """The objects in a result, which may be a single one, a list or a page."""
     return _unwrapped(_unwrapped(_objects(fields_of(response).get("result", b""))))
 
@@ -32,7 +32,7 @@ def types_without_entry(entries: TypeEntries, response: bytes) -> dict[bytes, st
         bytes(item.get(entries.id, b"")): bytes(item.get(entries.type, b""))
         .decode(errors="replace")
         .strip('"')
-        for item in items_of(response)
+        for item in result_items(response)
         if entries.field in item
         and all(bytes(each) == b"null" for each in fields_of(item[entries.field]).values())
     }

@@ -36,13 +36,15 @@ class Results(NamedTuple):
     def doubts(self) -> Doubts:
         return self.pools.doubts[self.pool]
 
-    def query(self, call: bytes, decision: Decision | None) -> Query | None:
-        """None unless the method's results depend on what a node keeps."""
+    def query(self, call: bytes, decision: Decision | None, *, only_partial: bool = False) -> Query | None:
+        """None unless the method's results depend on what a node keeps, or with `only_partial`, may lack a part."""
         if not (by_method := self.pools.result_rules(self.pool)):
             return None
         method = decision.call.method if decision else str(json_field(call, "method"))
         rules = by_method.get(method)
         if rules is None or not (rules.is_partial or rules.history or rules.state_index):
+            return None
+        if only_partial and not rules.is_partial:
             return None
         return Query(
             method,

@@ -22,16 +22,15 @@ from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.headers import PICK, SERVER
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.jsonrpc import is_error
-from nodegate.relay.requests.gaps import Gaps, Worth
+from nodegate.relay.requests.gaps import NO_HISTORY, Gaps, Worth
 from nodegate.relay.requests.picks import named_pick
-from nodegate.relay.requests.result_items import items_of
+from nodegate.relay.requests.result_items import result_items
 from nodegate.relay.routing import faults, floors, heads, iri_transactions, steps
 from nodegate.relay.routing.case import MAX_WAIT, SHORT_WAIT, Case, Unavailable
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
 
-NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
 NOT_CAUGHT_UP = "the nodes with the oldest data have not caught up with block {}, try again soon"
 TOO_LARGE = "the response from a node with longer history is too large, request less data at once"
 
@@ -332,7 +331,7 @@ async def _has_full_page(case: Case, server: str) -> bool:
     if not case.rules.cursor or case.query.is_descending:
         return False
     text = await _read(case, server, case.referral.body or b"")
-    return bool(items_of(text)) and not case.query.is_last_page(text)
+    return bool(result_items(text)) and not case.query.is_last_page(text)
 
 
 async def _read(case: Case, server: str, call: bytes) -> bytes:
