@@ -11,6 +11,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.trust import Trust
 from nodegate.nodes.kinds import adapter_of
 from nodegate.relay.audits import auditor
@@ -67,12 +68,12 @@ class Pool:
         self.asked: Counter[str] = Counter()
         owners = {name: name.partition("_")[0] for name in self.nodes if not name.startswith("own")}
         trust = Trust(trusted=frozenset(self.nodes.keys() - owners), owners=owners, voters=frozenset(owners))
-        members = Members(trust=trust, servers={name: name for name in self.nodes})
+        self.members = Members(trust=trust, servers={name: name for name in self.nodes})
         coverage = dict.fromkeys(self.nodes, Coverage(last_final=0x60, honours_block=True))
         self.state = AuditedPool(
             kind=kind, chain=chain, method_key=adapter_of(kind).traffic.method_key, nodes=coverage
         )
-        self.auditor = auditor.Auditor(cast(Nodes, self), lambda _: members, Random(1))
+        self.auditor = auditor.Auditor(cast(Nodes, self), lambda _: self.members, Random(1))
         self.findings()
 
     def cover(self, *nodes: str, **coverage: Any) -> Pool:
@@ -80,6 +81,12 @@ class Pool:
         changed = {name: replace(self.state.nodes[name], **coverage) for name in nodes or self.nodes}
         self.state = replace(self.state, nodes=self.state.nodes | changed)
         self.findings()
+        return self
+
+    def rank(self, **blocks: int) -> Pool:
+        """Set the nodes' ranks for old blocks. A name that is no node's stands for a trusted node that is down."""
+        holdings = {name: Holdings(blocks=rank) for name, rank in blocks.items()}
+        self.members = replace(self.members, holdings=holdings)
         return self
 
     def findings(self) -> Findings:

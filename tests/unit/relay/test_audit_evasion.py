@@ -155,6 +155,34 @@ async def test_an_own_node_that_lacks_the_forged_field_does_not_protect_the_liar
     assert "disputed" not in outcomes
 
 
+@pytest.mark.parametrize(
+    ("archived", "outcome"), [(PAYMENT, "confirmed"), (FORGED, "lie"), (None, "unverifiable")]
+)
+async def test_a_witness_with_the_old_blocks_judges_a_transaction_without_a_checkpoint(
+    archived: Any, outcome: str
+) -> None:
+    def archive(method: str, params: Any) -> Any:
+        if params[0] == UNKNOWN:
+            return archived and {**archived, "digest": UNKNOWN}
+        return iota_node(method, params)
+
+    undated = without({**PAYMENT, "digest": UNKNOWN}, "checkpoint")
+    for pool in (  # either node may be asked first
+        Pool("rebased", own_a=iota_node, own_b=archive).rank(own_a=1, own_b=0),
+        Pool("rebased", own_a=archive, own_b=iota_node).rank(own_a=0, own_b=1),
+    ):
+        assert await pool.outcome(GET_UNKNOWN, undated) == outcome
+
+
+@pytest.mark.parametrize("name", IOTA)
+async def test_an_archive_that_is_down_excuses_only_a_transaction_without_a_checkpoint(name: str) -> None:
+    call, result, outcome = IOTA[name]
+    if name == "invented without a checkpoint":
+        outcome = "inconclusive"
+    pool = Pool("rebased", own=iota_node, eve=iota_node).rank(own=1, own_archive=0)
+    assert await pool.outcome(call, result) == outcome
+
+
 async def test_an_object_that_keeps_changing_is_not_held_against_a_node() -> None:
     versions = iter(range(10, 20))
 

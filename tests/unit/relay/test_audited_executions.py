@@ -56,6 +56,11 @@ async def test_the_result_is_compared_with_the_sent_transaction(
     assert await Pool("rebased", own=witness).outcome((EXECUTE, params), result) == outcome
 
 
+async def test_a_pruned_witness_would_know_a_transaction_that_was_just_sent() -> None:
+    pool = Pool("rebased", own=witness).rank(own=1, own_archive=0)
+    assert await pool.outcome((EXECUTE, [UNSENT, []]), OTHER) == "unverifiable"
+
+
 async def test_other_owners_judge_it_without_a_trusted_node() -> None:
     assert await Pool("rebased", ann=witness, bob=witness).outcome((EXECUTE, [SENT, []]), FORGED) == "lie"
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
+from nodegate.common.model.holdings import Availability, Need, availability
 from nodegate.common.model.suspensions import Lie
 from nodegate.common.model.trust import MIN_OWNERS
 from nodegate.common.offload import offload
@@ -66,7 +67,11 @@ class Audit:
     async def run(self, claim: Claim, choice: float) -> Verdict:
         """One witness is enough to confirm a claim. Further ones are asked only if it does not. See `examine` for `choice`."""
         witnesses = self.witnesses()
-        if not witnesses or (first := await self._hear(witnesses[0], claim, choice)) is None:
+        first = await self._hear(witnesses[0], claim, choice) if witnesses else None
+        if first and first.needs and not self._has(first.needs, witnesses[0]):
+            witnesses = [each for each in witnesses if self._has(first.needs, each)]
+            first = await self._hear(witnesses[0], claim, choice) if witnesses else None
+        if first is None:
             return Verdict(Outcome.INCONCLUSIVE)
         if first.stance < Stance.CANNOT_VERIFY:
             return Verdict(Outcome.CONFIRMED)
@@ -118,6 +123,9 @@ class Audit:
             return True
         heard = await self._hear_all(witnesses[1:MIN_OWNERS], claim, choice)
         return any(each.stance >= Stance.CANNOT_VERIFY for each in heard.values())
+
+    def _has(self, need: Need, witness: str) -> bool:
+        return availability(need, [self.members.servers[witness]], self.members.holdings) is Availability.HAS
 
     def _is_available(self, node: str) -> bool:
         return node in self.members.servers and node in self.pool.nodes

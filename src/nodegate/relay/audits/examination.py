@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any
 
+from nodegate.common.model.holdings import Data, Need
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.audits import Source
 from nodegate.nodes.kinds.differences import normal
@@ -37,7 +38,7 @@ class Party(Enum):
 class Testimony:
     """With `needs_same_chain`, a fork would explain the `difference`. With `needs_state`, that party's pruning would.
     `height` is that of the claim's block, if it names one. `version` is that of the witness's item, if the claim is about
-    another version of something that may change."""
+    another version of something that may change. A witness that lacks what the testimony `needs` proves nothing."""
 
     stance: Stance
     difference: str = ""
@@ -46,6 +47,7 @@ class Testimony:
     needs_state: Party | None = None
     height: int | None = None
     version: str = ""
+    needs: Need | None = None
 
 
 Examination = Generator[Query, Any, Testimony | None]
@@ -180,7 +182,11 @@ class Check:
         if finding.stance < Stance.CANNOT_VERIFY:
             return None
         if self._rule.height or self._items.anchor(item) is None:
-            return Testimony(Stance.CANNOT_VERIFY, finding.text, height=self._items.height_of(item))
+            height = self._items.height_of(item)
+            # A pruned node may return an old transaction without its height.
+            may_be_old = self._rule.height and height is None and not self._claim.is_submission
+            needs = Need((Data.BLOCKS,)) if may_be_old and theirs is None else None
+            return Testimony(Stance.CANNOT_VERIFY, finding.text, height=height, needs=needs)
         return Testimony(Stance.CANNOT_VERIFY, finding.text, version=compact(self._items.anchor(other)))
 
     def _may_be_unknown(self, item: Any, other: Any) -> bool:
