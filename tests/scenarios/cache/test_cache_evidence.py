@@ -16,7 +16,7 @@ import pytest
 from nodegate.common.model import BlockParameter, Check, Instant, Intent, Mismatch, Provider
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.relay.announcements import announce_block
-from nodegate.relay.cache import rechecks, sqlite, state, unconfirmed
+from nodegate.relay.cache import rechecks, reports, sqlite, state, unconfirmed
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.jsonrpc import hash_prefix
 from support import until
@@ -208,6 +208,16 @@ async def test_a_node_cannot_confirm_logs_or_state_that_its_probes_have_not_foun
         await rig.agree(first_logs={"one": 7, "two": 0})
         await rig.cache.maintain()
         assert await entries(rig) == 0
+
+
+async def test_a_node_is_not_disputed_for_receipts_that_it_is_known_to_have_pruned() -> None:
+    async with CacheRig() as rig:
+        rig.declared = {"pruned": {"options": {"first_receipt": 8}}}
+        _, pruned = await pool_of(rig, "one", "pruned")
+        assert await is_stored(rig, rpc("eth_getBlockReceipts", "0x8"))
+        pruned.faults["eth_getBlockReceipts"] = lambda _: []
+        assert not await is_stored(rig, rpc("eth_getBlockReceipts", "0x7"))
+        assert not reports.take(state.cache_directory(rig.state), reports.Dispute)
 
 
 async def test_a_pool_of_one_node_stores_only_whole_blocks_and_only_until_it_has_a_second_node() -> None:

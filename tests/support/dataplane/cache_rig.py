@@ -221,10 +221,14 @@ def facts_of(settings: Any, nodes: Collection[model.Node], consensus: Consensus)
         name: NodeHealth(node_id=name, status=model.Status.UP, since=now, height=HEAD) for name in names
     }
     observations = {
-        name: model.Observation(
-            node_id=name, at=now, duration=Seconds(0), latency=Seconds(0), outcome=model.Reading(height=HEAD)
+        node.id: model.Observation(
+            node_id=node.id,
+            at=now,
+            duration=Seconds(0),
+            latency=Seconds(0),
+            outcome=model.Reading(height=HEAD, first_receipt=node.options.get("first_receipt")),
         )
-        for name in names
+        for node in nodes
     }
     return ReconcileFacts(
         now=now,

@@ -164,6 +164,7 @@ def _source(node: Node, policy: Policy, consensus: Consensus, facts: ReconcileFa
         server=server_name(server) if server else node.id,
         last_block=min(health.height, consensus.finalized.height),
         first_block=reading.first_block or 0,
+        first_receipt=reading.first_receipt or 0,
         first_logs=consensus.first_logs.get(node.id),
         first_state=first_state,
         is_provider=_is_provider(node, policy),

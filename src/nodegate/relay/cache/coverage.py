@@ -18,7 +18,9 @@ class Coverage:
         self._state = state
         starts: set[int] = set()
         for source in state.sources.values():
-            starts.update((source.first_block, source.first_logs or 0, source.first_state or 0))
+            starts.update(
+                (source.first_block, source.first_receipt, source.first_logs or 0, source.first_state or 0)
+            )
         self._starts = sorted(starts)
         self._ends = sorted({source.last_block for source in state.sources.values()})
         self._known: dict[tuple[str, int, int, bool], frozenset[str]] = {}

@@ -15,6 +15,7 @@ from nodegate.relay.cache.calls import MethodRules
 from nodegate.relay.cache.logs import METHOD as LOGS
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.reports import Verdict
+from nodegate.relay.cache.roots import RECEIPTS
 
 MAX_AGE = 15.0
 """Seconds after the daemon's last reconciliation. Then nobody checks the nodes, and the cache is bypassed."""
@@ -37,14 +38,15 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
 class Source(msgspec.Struct, frozen=True, kw_only=True):
     """A node whose responses may be stored. `label` identifies it in entries, and `server` in HAProxy.
 
-    It has the final blocks from `first_block` to `last_block`, and their logs and state from `first_logs` and
-    `first_state` on. None means that it is not trusted with these. Calls to a provider may cost money.
-    It has lost a dispute about each of the `wrong_methods`."""
+    It has the final blocks from `first_block` to `last_block`, and their receipts, logs and state from
+    `first_receipt`, `first_logs` and `first_state` on. None means that it is not trusted with these. Calls to a provider
+    may cost money. It has lost a dispute about each of the `wrong_methods`."""
 
     label: str
     server: str
     last_block: int
     first_block: int = 0
+    first_receipt: int = 0
     first_logs: int | None = 0
     first_state: int | None = 0
     is_provider: bool = False
@@ -124,6 +126,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
         first: int | None = 0
         if method == LOGS:
             first = source.first_logs
+        elif method == RECEIPTS:
+            first = source.first_receipt
         elif method in self.state_methods:
             first = source.first_state
         if first is None or span.first < first:

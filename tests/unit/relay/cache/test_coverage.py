@@ -15,6 +15,7 @@ SOURCES = st.fixed_dictionaries(
     {
         "last_block": HEIGHTS,
         "first_block": HEIGHTS,
+        "first_receipt": HEIGHTS,
         "first_logs": HEIGHTS | st.none(),
         "first_state": HEIGHTS | st.none(),
     }
@@ -34,7 +35,7 @@ def test_coverage_agrees_with_each_source(sources: dict[str, dict]) -> None:
     )
     coverage = Coverage(state)
     spans = [Span(first, last) for first in range(10) for last in range(first, 10)]
-    for method in ("eth_call", "eth_getLogs", "commit", "block"):
+    for method in ("eth_call", "eth_getLogs", "eth_getBlockReceipts", "commit", "block"):
         for span in spans:
             assert coverage.sources(method, span) == {
                 node for node in sources if state.has_data(node, method, span)
