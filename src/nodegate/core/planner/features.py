@@ -42,10 +42,10 @@ from nodegate.common.model.validators import VALIDATORS_FEATURE
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.holdings import (
     PRUNING_TOLERANCE_HEIGHTS,
+    PoolReadings,
     confirmed,
     is_declared_archive,
     is_meant_to_serve,
-    readings_of_pools,
     with_unequal_starts,
 )
 from nodegate.core.planner.methods import nodes_for_lane
@@ -143,7 +143,9 @@ def _least(pruned: Mapping[str, int]) -> set[str]:
     return {name for name, upto in pruned.items() if upto <= (least and least + PRUNING_TOLERANCE_HEIGHTS)}
 
 
-def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[str, Heights]:
+def heights_of_pools(
+    facts: ReconcileFacts, lanes: Lanes, outcome: Routing, readings: PoolReadings
+) -> dict[str, Heights]:
     """By pool, its head and, with history lanes, its nodes' history depth. `outcome` is the routing after the changes."""
     heads = {pool: view.height for pool, view in facts.health.pools.items() if view.height is not None}
     heights = {pool: Heights(head=head) for pool, head in heads.items()}
@@ -160,9 +162,9 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
             receipts=past[RECEIPTS_LANE],
             final=_finalized_height(heads[pool], [facts.reading_of(node.id) for node in pool_nodes]),
         )
-    for pool, readings in readings_of_pools(facts, lanes, outcome).items():
+    for pool, by_node in readings.items():
         if pool in heads and pool not in known:
-            heights[pool] = with_unequal_starts(heights[pool], readings.values())
+            heights[pool] = with_unequal_starts(heights[pool], by_node.values())
     for pool, own in heights.items():
         if (agreed := facts.health.pools[pool].consensus.finalized) is not None:
             heights[pool] = replace(own, final=agreed.height)

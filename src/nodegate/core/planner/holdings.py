@@ -37,9 +37,13 @@ _STATE_STARTS = {True: 0, None: _UNKNOWN, False: _NEVER}
 
 _ARCHIVE_FEATURES = frozenset({HISTORY_FEATURE, ARCHIVE_FEATURE})
 
+PoolReadings = Mapping[str, Mapping[str, Reading]]
+PoolHoldings = Mapping[str, Mapping[str, Holdings]]
+"""Both are by pool and node id."""
 
-def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> dict[str, dict[str, Reading]]:
-    """What each node keeps, by pool and node, for the pools whose calls may be repeated on a node with more history.
+
+def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> PoolReadings:
+    """What each node keeps, for the pools whose calls may be repeated on a node with more history.
 
     A node that is down counts too: HAProxy may bring it back without the daemon."""
     pools: dict[str, dict[str, Reading]] = {}
@@ -100,7 +104,9 @@ def _after_pruning(reading: Reading, missed: int) -> Reading:
     have more than the nodes with the same settings."""
 
     def moved(start: int) -> int | None:
-        return None if start == _UNKNOWN else start + missed * (start > PRUNING_TOLERANCE_HEIGHTS)
+        if start == _UNKNOWN:
+            return None
+        return start + missed if start > PRUNING_TOLERANCE_HEIGHTS else start
 
     return replace(
         reading, first_block=moved(first_block(reading)), first_object=moved(first_object(reading))
@@ -111,12 +117,10 @@ def is_declared_archive(node: Node) -> bool:
     return not _ARCHIVE_FEATURES.isdisjoint(node.declared_features)
 
 
-def holdings_of_pools(
-    facts: ReconcileFacts, lanes: Lanes, routing: Routing
-) -> dict[str, dict[str, Holdings]]:
-    """By pool and node. A pool whose nodes all have the same is absent."""
+def holdings_of_pools(facts: ReconcileFacts, by_pool: PoolReadings, routing: Routing) -> PoolHoldings:
+    """Rank the nodes of each pool. A pool whose nodes all have the same is absent."""
     pools = {}
-    for pool, readings in readings_of_pools(facts, lanes, routing).items():
+    for pool, readings in by_pool.items():
         trust = facts.trust_of(pool)
         third_parties = [node for node in facts.index.pools.get(pool, ()) if node.id in trust.owners]
         holdings = compare(
@@ -175,7 +179,7 @@ def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str
     return {name: amount if name in declared else max(amount, least) for name, amount in lacking.items()}
 
 
-def with_holdings(wanted: Routing, pools: Mapping[str, Mapping[str, Holdings]]) -> Routing:
+def with_holdings(wanted: Routing, pools: PoolHoldings) -> Routing:
     """Fill the map from which HAProxy knows whose results count without asking the relay."""
     if HOLDINGS not in wanted.maps:
         return wanted
@@ -199,7 +203,7 @@ def with_holdings(wanted: Routing, pools: Mapping[str, Mapping[str, Holdings]]) 
 
 
 def with_volunteer_archives(
-    eligible: Mapping[str, frozenset[str]], pools: Mapping[str, Mapping[str, Holdings]], wanted: Routing
+    eligible: Mapping[str, frozenset[str]], pools: PoolHoldings, wanted: Routing
 ) -> dict[str, frozenset[str]]:
     """Give a pool's lane for old data to third parties, while they have older blocks than all trusted nodes that are up."""
     lanes = dict(eligible)

@@ -11,22 +11,25 @@ from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.features import absent_archives
 from nodegate.core.planner.holdings import (
+    PoolHoldings,
+    PoolReadings,
     first_block,
     first_indexed,
     first_object,
-    holdings_of_pools,
     is_meant_to_serve,
     is_up,
-    readings_of_pools,
 )
 
 
 def shortfalls_of_pools(
-    facts: ReconcileFacts, lanes: Lanes, routing: Routing, heights: Mapping[str, Heights]
+    facts: ReconcileFacts,
+    lanes: Lanes,
+    routing: Routing,
+    heights: Mapping[str, Heights],
+    readings: PoolReadings,
+    holdings: PoolHoldings,
 ) -> dict[str, Shortfall]:
     """By pool, for those with a height."""
-    readings = readings_of_pools(facts, lanes, routing)
-    holdings = holdings_of_pools(facts, lanes, routing)
     return {
         pool: _by_holdings(pool, readings[pool], holdings.get(pool, {}), routing, own.head or 0)
         if pool in readings

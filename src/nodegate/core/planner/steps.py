@@ -9,7 +9,12 @@ from nodegate.common.model.lanes import Topology
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import diff
 from nodegate.core.planner.features import eligible_nodes, with_issuers
-from nodegate.core.planner.holdings import holdings_of_pools, with_holdings, with_volunteer_archives
+from nodegate.core.planner.holdings import (
+    holdings_of_pools,
+    readings_of_pools,
+    with_holdings,
+    with_volunteer_archives,
+)
 from nodegate.core.planner.lanes import with_lanes
 from nodegate.core.planner.latency import Slowness, with_slow_nodes
 from nodegate.core.planner.plan import Settled, desired_routing
@@ -41,7 +46,7 @@ def plan_changes(facts: ReconcileFacts, topology: Topology, settled: Settled | N
     wanted = with_probation_cap(wanted, facts)
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     lanes = topology.lanes
-    holdings = holdings_of_pools(facts, lanes, wanted)
+    holdings = holdings_of_pools(facts, readings_of_pools(facts, lanes, wanted), wanted)
     plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, holdings)), facts)
     eligible = with_volunteer_archives(eligible_nodes(lanes, facts), holdings, wanted)
     plan = with_lanes(plan, facts, lanes, eligible, topology.with_trusted_backends)

@@ -39,6 +39,7 @@ from nodegate.core.health.memory import with_memory_rules
 from nodegate.core.health.outliers import Ejection, with_ejections
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.features import heights_of_pools
+from nodegate.core.planner.holdings import holdings_of_pools, readings_of_pools
 from nodegate.core.planner.lanes import main_lane
 from nodegate.core.planner.latency import Slowness, update_slowness
 from nodegate.core.planner.node_heights import node_heights
@@ -366,11 +367,14 @@ class Reconciler:
         facts = replace(facts, stored_readings=self.histories.recall(facts))
         plan = plan_changes(facts, static_config, self._settled)
         outcome = applied(running.routing, plan.changes)
-        await self.members.publish(facts, outcome, static_config.lanes)
+        # The planner has ranked the nodes too, but before the safety checks decided which of them stay up.
+        readings = readings_of_pools(facts, static_config.lanes, outcome)
+        holdings = holdings_of_pools(facts, readings, outcome)
+        await self.members.publish(facts, outcome, holdings)
         refused = await driver.apply(plan, outcome, static_config)
         await driver.set_trust({name: view.trust for name, view in facts.health.pools.items()}, outcome)
         websockets = await driver.streams.run(outcome, facts.health, static_config, facts.now)
-        heights = heights_of_pools(facts, static_config.lanes, outcome)
+        heights = heights_of_pools(facts, static_config.lanes, outcome, readings)
         await driver.set_heights(await self.cache.update(facts, heights))
         await driver.set_node_heights(node_heights(facts, static_config.lanes, outcome))
         await driver.set_pools(seen_pools(facts), cacheable_of(facts.inventory.nodes, facts.health))
@@ -383,7 +387,7 @@ class Reconciler:
             plan=plan,
             running=running,
             websockets=websockets,
-            shortfalls=shortfalls_of_pools(facts, static_config.lanes, outcome, heights),
+            shortfalls=shortfalls_of_pools(facts, static_config.lanes, outcome, heights, readings, holdings),
             usage=granted.usage,
             usage_rates=granted.rates,
             refused=refused,

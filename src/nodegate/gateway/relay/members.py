@@ -12,10 +12,10 @@ import msgspec
 from nodegate.common.errors import Unavailable
 from nodegate.common.memo import memoised
 from nodegate.common.model import Node, PoolView, Routing, Server
-from nodegate.common.model.lanes import Lanes, backend_name
+from nodegate.common.model.lanes import backend_name
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.holdings import holdings_of_pools
+from nodegate.core.planner.holdings import PoolHoldings
 from nodegate.core.planner.plan import Key
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.contract.limits import MAX_INDEXING_BLOCKS
@@ -25,8 +25,7 @@ INDEXING_SECONDS = 15.0
 """How long a working node may take to index a block's logs."""
 
 
-def members_of(facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> dict[str, Members]:
-    holdings = holdings_of_pools(facts, lanes, routing)
+def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> dict[str, Members]:
     in_service = _in_service(routing.servers)
     providers = {node.pool for node in facts.index.providers if node.is_provider}
     pools = {}
@@ -112,9 +111,9 @@ class MembersPublisher:
         self._published: dict[str, Members] | None = None
         self.faults: tuple[str, ...] = ()
 
-    async def publish(self, facts: ReconcileFacts, routing: Routing, lanes: Lanes) -> None:
+    async def publish(self, facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> None:
         """Call this before HAProxy gets the `routing`, so that the relay never takes a new node for a trusted one."""
-        pools = members_of(facts, routing, lanes)
+        pools = members_of(facts, routing, holdings)
         if pools == self._published:
             return
         try:

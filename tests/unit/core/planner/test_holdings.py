@@ -41,8 +41,11 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.features import heights_of_pools
 from nodegate.core.planner.holdings import (
     PRUNING_TOLERANCE_HEIGHTS,
+    PoolHoldings,
+    PoolReadings,
     compare,
     holdings_of_pools,
+    readings_of_pools,
     with_holdings,
     with_unequal_starts,
 )
@@ -160,12 +163,22 @@ def pool_of(readings: dict[str, Reading | None], down: str = "") -> ReconcileFac
     return facts_of(nodes, routing, health=health, observations=failed)
 
 
+def readings_of(facts: ReconcileFacts) -> PoolReadings:
+    return readings_of_pools(facts, LANES, facts.running)
+
+
+def holdings_of(facts: ReconcileFacts) -> PoolHoldings:
+    return holdings_of_pools(facts, readings_of(facts), facts.running)
+
+
 def entries_of(facts: ReconcileFacts) -> Mapping[str, str]:
-    return with_holdings(facts.running, holdings_of_pools(facts, LANES, facts.running)).maps[HOLDINGS]
+    return with_holdings(facts.running, holdings_of(facts)).maps[HOLDINGS]
 
 
 def shortfall_of(facts: ReconcileFacts) -> Shortfall:
-    return shortfalls_of_pools(facts, LANES, facts.running, {"main": Heights(head=HEAD)})["main"]
+    return shortfalls_of_pools(
+        facts, LANES, facts.running, {"main": Heights(head=HEAD)}, readings_of(facts), holdings_of(facts)
+    )["main"]
 
 
 @pytest.mark.parametrize("down", ["", "archive"])
@@ -187,14 +200,18 @@ def test_a_restarted_daemon_tells_the_nodes_apart_before_it_has_probed_them(down
     )
     upgraded = replace(restarted, running=running)
     assert entries_of(upgraded).keys() == {"main", "archive/main"}
-    assert heights_of_pools(upgraded, LANES, running)["main"].blocks == Retention(old=HEAD)
+    assert heights_of_pools(upgraded, LANES, running, readings_of(upgraded))["main"].blocks == Retention(
+        old=HEAD
+    )
 
 
 def test_a_failed_probe_does_not_change_what_a_node_is_known_to_lack() -> None:
     readings = {"archive": node(0), "restored": node(0, indexed=4000), "pruned": node(5000, indexed=5000)}
     facts = pool_of(readings)
-    assert holdings_of_pools(facts, LANES, facts.running)["main"] == compare(readings, Trust())
-    assert heights_of_pools(facts, LANES, facts.running)["main"].blocks == Retention(old=5000)
+    assert holdings_of(facts)["main"] == compare(readings, Trust())
+    assert heights_of_pools(facts, LANES, facts.running, readings_of(facts))["main"].blocks == Retention(
+        old=5000
+    )
 
 
 @pytest.mark.parametrize(("kept", "down"), [(400_150, ()), (600_000, ("dead",))])

@@ -48,7 +48,7 @@ def guard_heights(
     """The pools' heights as they are sent to the guard."""
     fleet_health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, step=block_time)})
     lanes = {"main": {"archive": LaneConfig(concurrency=None, queue_timeout=None, feature=OLD_STATE)}}
-    return heights_of_pools(facts_of(nodes, health=fleet_health, observations=seen), lanes, outcome)
+    return heights_of_pools(facts_of(nodes, health=fleet_health, observations=seen), lanes, outcome, {})
 
 
 def with_past(
@@ -202,7 +202,7 @@ def routed(lane: str, consensus: Consensus, **pruned: int) -> tuple[set[str], He
     server = Server(backend=backend, name="", address="", port=1, weight=1, state=ServerState.READY)
     outcome = Routing(config_hash="s", servers={(backend, name): server for name in members})
     lanes = {"main": {lane: LaneConfig(concurrency=None, queue_timeout=None)}}
-    return set(members), heights_of_pools(facts, lanes, outcome)["main"]
+    return set(members), heights_of_pools(facts, lanes, outcome, {})["main"]
 
 
 @pytest.mark.parametrize(
