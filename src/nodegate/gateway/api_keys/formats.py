@@ -38,9 +38,8 @@ def encode(record: KeyRecord | PlanRecord) -> bytes:
     """Defaults are left out: Kubernetes has little room for 50,000 keys."""
     document = {"format": record.format} | record.model_dump(mode="json", exclude_defaults=True)
     if record.revision > 1:
-        document["settings"]["trusted_only"] = (
-            record.settings.trusted_only
-        )  # even if false: see `with_dropped_trust`
+        # Even if it is false: see `with_dropped_trust`.
+        document["settings"]["trusted_only"] = record.settings.trusted_only
     if isinstance(record, KeyRecord):
         document["overrides"] = record.overrides  # even if empty: see `with_dropped_fields`
         if implied := _implied_quotas(record.settings):

@@ -316,9 +316,8 @@ class ConsensusChecker:
         # A node whose address changed during the round has no results.
         current = {(node.id, node.url) for node in pool.nodes}
         changed = [each.node.id for each in planned.members if (each.node.id, each.node.url) not in current]
-        pool.state = before.after(planned, pool.nodes, reports, spot, responses, object_results).without(
-            changed
-        )
+        after = before.after(planned, pool.nodes, reports, spot, responses, object_results)
+        pool.state = after.without(changed)
         old = before.history
         new = pool.state.history
         if old.identity not in {None, new.identity}:

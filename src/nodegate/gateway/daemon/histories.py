@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Literal
@@ -15,7 +15,7 @@ from typing import Literal
 import msgspec
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Reading, Routing
+from nodegate.common.model import Node, Reading, Routing
 from nodegate.common.model.lanes import HISTORY_FEATURES, HISTORY_LANE, Lanes, backend_name
 from nodegate.common.model.runtime_maps import HOLDINGS
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
@@ -98,6 +98,19 @@ class HistoryMemory:
         """Write the file if it is out of date. After a failure, the next call retries."""
         is_due = not 0 <= facts.now - self._saved_at < SAVE_INTERVAL
         changed = {}
+        for node in self._nodes_to_store(facts, lanes, routing):
+            if is_up(routing, node.pool, node.id) and (reading := facts.reading_of(node.id)):
+                history = msgspec.convert(reading, _History, from_attributes=True)
+                known = self._records.get(node.id)
+                if is_due or known is None or known.history.outline != history.outline:
+                    changed[node.id] = _Record(url_digest(node), history)
+        if changed:
+            await self._write(dict(list((self._records | changed).items())[-MAX_NODES:]))
+            if is_due and not self.faults:
+                self._saved_at = facts.now
+
+    def _nodes_to_store(self, facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> Iterator[Node]:
+        """The nodes of pools with unequal histories, and those that are stored already."""
         for pool, own in lanes.items():
             nodes = facts.index.pools.get(pool, ())
             backends = [
@@ -108,20 +121,8 @@ class HistoryMemory:
             is_unequal = pool in routing.maps.get(HOLDINGS, ()) or any(
                 (backend, node.id) in routing.servers for backend in backends for node in nodes
             )
-            for node in nodes if backends else ():
-                known = self._records.get(node.id)
-                if (
-                    (is_unequal or known)
-                    and is_up(routing, pool, node.id)
-                    and (reading := facts.reading_of(node.id))
-                ):
-                    history = msgspec.convert(reading, _History, from_attributes=True)
-                    if is_due or known is None or known.history.outline != history.outline:
-                        changed[node.id] = _Record(url_digest(node), history)
-        if changed:
-            await self._write(dict(list((self._records | changed).items())[-MAX_NODES:]))
-            if is_due and not self.faults:
-                self._saved_at = facts.now
+            if backends:
+                yield from (node for node in nodes if is_unequal or node.id in self._records)
 
     async def _write(self, records: dict[str, _Record]) -> None:
         try:

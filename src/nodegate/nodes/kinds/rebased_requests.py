@@ -22,9 +22,8 @@ def may_read_before(path: str, message: bytes, checkpoint: int) -> bool:
             first = fields(message).get(_CHECKPOINT_FIELDS[method])
             return not isinstance(first, int) or first < checkpoint
         if method == "GetObjects":
-            references = _children(
-                _children(_children([message]))
-            )  # the list, its requests, and their references
+            requests = _children(_children([message]))  # a message of its own wraps the list
+            references = _children(requests)
             return any(_VERSION_FIELD in fields(each) for each in references)
     except Malformed:
         return True
