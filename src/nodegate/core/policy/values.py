@@ -231,15 +231,15 @@ def _parse_price(value: Any) -> Any:
 
 class Partial(Section):
     """For a method whose result may lack parts without an error, anywhere in its text. The relay reads the whole
-    response, and asks [nodes that have more](concepts/missing-data.md). Texts are written as in the
+    response, and asks [nodes that have more](concepts/missing-data.md). Strings are written as in the
     method's `not_found`, which it looks for too. JSON-RPC over HTTP only."""
 
     options: tuple[ArgPath, ...] = ()
     """Arguments of which one must be `true` for the result to have such parts. If empty, every result may have them."""
     texts: tuple[Text, ...] = ()
-    """Texts which show that the node has pruned a part."""
+    """Strings which show that the node has pruned a part."""
     index_texts: tuple[Text, ...] = ()
-    """Texts that may be right, or may come from an index that begins too late."""
+    """Strings that may be right, or may come from an index that begins too late."""
     cursor: ArgPath | None = None
     """The result is a page of a list, and this argument names the item before it. A page that may begin before a
     node's data starts at the least-pruned nodes."""
@@ -414,7 +414,7 @@ class Method(Section):
     [retried on a node that is ahead](concepts/failover.md#lookups). Instead of `true`, name the arguments (for REST, the
     path segment) that hold ids which a write creates: the node that took the write is then tried too."""
     not_found: tuple[Text, ...] = ()
-    """For a `lookup`, texts that also mean "not found" when they occur in the response, such as `'"notExists"'`. One `*`
+    """For a `lookup`, strings that also mean "not found" when they occur in the response, such as `'"notExists"'`. One `*`
     may stand for the rest of a JSON string."""
     compare_heads: bool = False
     """After a "not found", ask the nodes for their heads, and retry on the highest. Set it if other responses show this

@@ -1,4 +1,4 @@
-"""What the owner of an IOTA Rebased node is told if its indexes of current state are incomplete. Pure."""
+"""Advice for the owner of an IOTA Rebased node whose indexes of current state are incomplete. Pure."""
 
 from __future__ import annotations
 

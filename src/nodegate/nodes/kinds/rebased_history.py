@@ -135,7 +135,7 @@ def _bounds(known: Mapping[str, Scalar], names: tuple[str, str]) -> Bounds | Non
 def _search(
     has: Test, names: tuple[str, str], options: Options, head: int, *, is_due: bool
 ) -> Conversation[Options]:
-    """The options `names` with narrower bounds, or with the same if the node's responses tell nothing."""
+    """The options `names` with narrower bounds, or with the same if the node's responses are inconclusive."""
     bounds = known = _bounds(options, names)
     if is_due and (known is None or known.is_exact) and head > 0:
         bounds = (yield from _checked(has, known or Bounds(), head)) or known

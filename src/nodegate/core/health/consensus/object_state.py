@@ -73,7 +73,7 @@ class _Fault(NamedTuple):
 
 
 _Findings = dict[str, _Fault | None]
-"""By the name of a read: its fault, or None if it is right. A read that tells nothing is absent."""
+"""By the name of a read: its fault, or None if it is right. An inconclusive read is absent."""
 
 
 def compare(

@@ -31,8 +31,8 @@ MAX_METERED_INTERVAL = Seconds(3600.0)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnerIndex:
-    """Whether one node `passes`; None while no test has told. Its indexes then began at `first_indexed`. `repeats` counts
-    the tests since the result has changed, and `misses` all that have told nothing."""
+    """Whether one node `passes`; None until a test is conclusive. Its indexes then began at `first_indexed`. `repeats` counts
+    the tests since the result has changed, and `misses` all that were inconclusive."""
 
     passes: bool | None = None
     first_indexed: int | None = None
@@ -90,10 +90,9 @@ class OwnerIndexes:
         planned = 0
         for member in waiting:
             misses = self._of(member).misses
-            if not (
-                chosen := _witnesses_for(member, complete, misses, trust)
-                or _witnesses_for(member, able, misses, trust)
-            ):
+            chosen = _witnesses_for(member, complete, misses, trust)
+            chosen = chosen or _witnesses_for(member, able, misses, trust)
+            if not chosen:
                 continue
             shared = len(tested) * max(metered_interval(each.node) or 0.0 for each in chosen)
             yield IndexTest(
@@ -109,7 +108,7 @@ class OwnerIndexes:
         has_gap = not all(listed.values())
         is_conclusive = has_proof != has_gap
         passes = has_proof if is_conclusive else old.passes
-        # A witness may tell more as soon as the probes have found where its history begins.
+        # The test may become conclusive once the probes have found where a witness's history begins.
         is_early = passes is None and any(each.reading.may_have_more for each in test.witnesses)
         repeats = old.repeats + 1 if passes == old.passes and old.due_at > -inf and not is_early else 0
         new = OwnerIndex(
@@ -130,7 +129,8 @@ class OwnerIndexes:
     def _rank(self, member: Candidate) -> tuple[int, int]:
         """Sort key of witnesses: the longest indexes, then the longest history."""
         first_block = member.reading.first_block or 0
-        return 0 if self._is_complete(member) else member.reading.first_indexed or first_block, first_block
+        first_indexed = 0 if self._is_complete(member) else member.reading.first_indexed or first_block
+        return first_indexed, first_block
 
 
 _UNTESTED = OwnerIndex()

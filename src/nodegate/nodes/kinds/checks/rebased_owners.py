@@ -80,7 +80,7 @@ def old_objects(reading: Reading, first: str, owners: Sequence[str]) -> Conversa
 
 
 def listed(objects: Collection[OldObject]) -> Conversation[dict[OldObject, bool]]:
-    """Ask the tested node whether it lists each object. Those of which its responses tell nothing are left out."""
+    """Ask the tested node whether it lists each object. An object is left out if the responses are inconclusive."""
     owners = sorted({each.owner for each in objects})
     pages = yield from results(*map(reads.owned_objects, owners))
     listings = dict(zip(owners, map(listing_of, pages), strict=True))
