@@ -6,7 +6,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -95,6 +95,10 @@ def alter(node: NodeServer, method: str, change: Callable[[Any], Reply]) -> None
         return name, change(reply.document) if name == method else reply
 
     node.simulated.dispatch = altered
+
+
+def forge(document: Any) -> Reply:
+    return Reply(document=json.loads(json.dumps(document).replace('"amount": "5"', '"amount": "500"')))
 
 
 def lookups_at(node: NodeServer) -> list[Any]:
@@ -204,9 +208,6 @@ async def test_the_volunteer_gets_a_payment_only_after_all_trusted_nodes_have_fa
 
 @pytest.mark.parametrize("is_honest", [True, False])
 async def test_a_volunteers_one_execution_is_audited_once_a_trusted_node_returns(is_honest: bool) -> None:
-    def forge(document: Any) -> Reply:
-        return Reply(document=json.loads(json.dumps(document).replace('"amount": "5"', '"amount": "500"')))
-
     async with rebased_pool() as pool:
         if not is_honest:
             alter(pool.volunteer, EXECUTE, forge)
@@ -221,6 +222,93 @@ async def test_a_volunteers_one_execution_is_audited_once_a_trusted_node_returns
             pool.volunteer.id, lambda row: bool(row["suspended"]) is not is_honest, "judged"
         )
         assert pool.own[0].requests[EXECUTE] == 0
+
+
+ONE_SLOT = """kind = "rebased"
+classes.write = { concurrency = 1, queue_timeout = 2 }
+classes.heavy = { concurrency = 1, queue_timeout = 2 }
+"""
+
+
+@asynccontextmanager
+async def occupied(pool: Pool, method: str, slots: int = 1) -> AsyncIterator[None]:
+    """Meanwhile, the trusted nodes hold that many of another client's calls."""
+    other, wallet = replace(pool, client="198.51.100.1"), Wallet(bytes([1]) * 32)
+    coins = await other.result("iotax_getCoins", wallet.address)
+    payment = wallet.pay(coins["data"][0], wallet.address, 1)
+    params = payment if method == EXECUTE else payment[:1]
+    held, released = asyncio.Semaphore(0), asyncio.Event()
+
+    async def hold(node: NodeServer, request: Request, *rest: Any) -> Any:
+        if payment[0].encode() in request.body:
+            held.release()
+            await released.wait()
+        return await NodeServer.handle(node, request, *rest)
+
+    for node in pool.own:
+        node.handle = partial(hold, node)
+    async with asyncio.TaskGroup() as calls:
+        try:
+            for _ in range(slots):
+                calls.create_task(other.result(method, *params))
+                await asyncio.wait_for(held.acquire(), TEST_TIMEOUT)
+            yield
+        finally:
+            released.set()
+
+
+@pytest.mark.parametrize("method", [EXECUTE, DRY_RUN])
+@pytest.mark.parametrize(
+    ("own", "full", "state"),
+    [(1, 1, "new"), (1, 1, "has paid"), (1, 1, "no relay"), (2, 1, "new"), (2, 2, "new")],
+)
+async def test_the_volunteer_gets_a_call_only_while_all_trusted_nodes_are_full(
+    method: str, own: int, full: int, state: str
+) -> None:
+    async def call() -> str:
+        payment = await pool.payment()
+        params = (*payment, {"showEffects": True}) if method == EXECUTE else payment[:1]
+        assert (await pool.result(method, *params))["effects"]["status"] == {"status": "success"}
+        return pool.node
+
+    async with rebased_pool(own, ONE_SLOT) as pool:
+        if state == "has paid":
+            await pool.result(EXECUTE, *await pool.payment())
+            pool.make_checkpoint()
+        elif state == "no relay":
+            await cut_off_relay(pool.gateway)
+        async with occupied(pool, method, full):
+            assert await call() in ids([pool.volunteer] if full == own else pool.own)
+        pool.make_checkpoint()
+        assert await call() in ids(pool.own)
+
+
+async def test_a_sender_reads_its_writes_after_its_second_payment_has_overflowed() -> None:
+    async with rebased_pool(policy=ONE_SLOT) as pool:
+        before = int((await pool.result("iotax_getBalance", RECIPIENT))["totalBalance"])
+        await pool.result(EXECUTE, *await pool.payment())
+        pool.make_checkpoint()
+        async with occupied(pool, EXECUTE):
+            await pool.result(EXECUTE, *await pool.payment())
+            assert pool.node == pool.volunteer.id
+            assert int((await pool.result("iotax_getBalance", RECIPIENT))["totalBalance"]) == before + 10
+
+
+async def test_an_execution_that_has_overflowed_is_audited() -> None:
+    async with rebased_pool(policy=ONE_SLOT) as pool, occupied(pool, EXECUTE):
+        alter(pool.volunteer, EXECUTE, forge)
+        await pool.result(EXECUTE, *await pool.payment(), CHANGES)
+        pool.make_checkpoint()
+        await pool.gateway.until_node(pool.volunteer.id, lambda row: bool(row["suspended"]), "suspended")
+
+
+async def test_a_trusted_only_execution_does_not_overflow() -> None:
+    policy = f"{ONE_SLOT}methods.{EXECUTE}.trusted_only = true"
+    async with rebased_pool(policy=policy) as pool, occupied(pool, EXECUTE):
+        call, headers = rpc(EXECUTE, *await pool.payment()), {"X-Forwarded-For": pool.client}
+        async with pool.session.post(pool.gateway.url, json=call, headers=headers) as response:
+            assert response.status == 503
+        assert pool.volunteer.requests[EXECUTE] == 0
 
 
 async def test_a_second_payment_returns_to_the_volunteer_if_the_trusted_node_fails_it() -> None:

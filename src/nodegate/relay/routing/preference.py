@@ -4,7 +4,8 @@ For example, a wallet has read a coin at its own node V, a volunteer's, and asks
 and waits until the trusted node T has that checkpoint. If that takes too long, T gets the call anyway: V may have invented its
 lead to attract the call. Only if T is still behind and does not know the coin, or if it fails, V gets the call.
 
-`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, and after a lost connection."""
+`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, and after a lost connection.
+It also replaces a node that has no free slot."""
 
 from __future__ import annotations
 

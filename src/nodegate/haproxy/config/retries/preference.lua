@@ -2,7 +2,7 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: the nodes for calls that prefer trusted ones. preference.py has the rule.
 --
---   lua.nodegate_prefer_trusted   an action: sets txn.ahead to a trusted node, and directs the first retry to another
+--   lua.nodegate_prefer_trusted   an action: sets txn.ahead to a trusted node with a free slot, and directs the first retry to another
 
 local preference = {}
 
@@ -11,7 +11,12 @@ do
 
   local function home_id(txn) return guard.home_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION)) end
 
-  -- The untried trusted servers that can serve the request, apart from `except`. A client always gets the same order.
+  local function has_free_slot(txn, backend, name)
+    local limit = core.backends[backend].servers[name]:get_maxconn()
+    return limit == 0 or txn.f:srv_conn(backend .. "/" .. name) + txn.f:srv_queue(backend .. "/" .. name) < limit
+  end
+
+  -- The untried trusted servers that can serve the request now, apart from `except`. A client always gets the same order.
   local function trusted_servers(txn, except)
     local _, tried = attempts.of(txn)
     local backend, key = txn.f:be_name(), txn:get_var(Var.OWN_KEY)
@@ -19,7 +24,7 @@ do
     return servers.ranked(txn:get_var(Var.POOL), servers.balanced(backend), seed, function(server)
       local name = server.name
       if name == except or tried[name] or not is_trusted(txn, server.id) then return false end
-      return servers.is_up(txn.f, backend, name) and can_serve(txn, name)
+      return servers.is_up(txn.f, backend, name) and can_serve(txn, name) and has_free_slot(txn, backend, name)
     end)
   end
 
@@ -39,6 +44,18 @@ do
     end
   end
 
+  -- Leave the request to load balancing. It keeps a chosen node if the client's own may be unable to serve it.
+  local function overflow(txn)
+    txn:set_var(Var.BALANCED, "1") -- or it would follow the client's last transaction
+    for _, need in ipairs({ Var.TRIED, Var.REQUIRED, Var.SERVING, Var.READS_LOGS, Var.MAY_HIDE_GAP }) do
+      if txn:get_var(need) then return end
+    end
+    local backend = txn.f:be_name()
+    local chosen = core.backends[backend].servers[txn:get_var(Var.AHEAD) or ""]
+    local has_all_nodes = txn.f:nbsrv(backend) >= txn.f:nbsrv("pool_" .. txn:get_var(Var.POOL))
+    if chosen and is_trusted(txn, chosen:get_puid()) and has_all_nodes then txn:unset_var(Var.AHEAD) end
+  end
+
   core.register_action("nodegate_prefer_trusted", { "http-req" }, function(txn)
     if txn:get_var(Var.HASH_KEY) then txn:set_var(Var.OWN_KEY, txn:get_var(Var.HASH_KEY)) end
     local list, id, chosen, own = trusted_servers(txn), home_id(txn), nil, nil
@@ -47,7 +64,7 @@ do
       if server.id == id then own = server end
     end
     local first = chosen or own or list[1]
-    if not first then return end
+    if not first then return overflow(txn) end
     txn:set_var(Var.AHEAD, first.name)
     preference.steer(txn, first.name) -- no rule runs after a refused connection
   end)
