@@ -383,3 +383,16 @@ async def test_a_graphql_execution_takes_its_clients_next_queries_to_a_trusted_s
                 'mutation {executeTransactionBlock(txBytes: "", signatures: []) {errors}}'
             ) == {"own"}
             assert await nodes_of("{chainIdentifier}") == {"own"}
+
+
+async def test_a_payment_at_a_stalled_trusted_node_takes_its_sender_back_to_no_older_checkpoint() -> None:
+    async with rebased_pool() as pool:
+        await pool.lab.fault(pool.own[0].id, "frozen", seconds=0)
+        for _ in range(3):
+            pool.make_checkpoint()
+        newest = ("iota_getCheckpoints", None, 1, True)
+        seen = await pool.result(*newest)
+        await pool.result(EXECUTE, *await pool.payment())
+        assert pool.node == pool.own[0].id
+        for _ in range(2):
+            assert await pool.result(*newest) == seen

@@ -20,7 +20,7 @@ from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.attempts import Attempt, parse_attempts
 from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
-from nodegate.haproxy.contract.headers import CLIENT, SERVER
+from nodegate.haproxy.contract.headers import BALANCED, CLIENT, SERVER
 from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.jsonrpc import json_field
@@ -115,7 +115,7 @@ class Case:
         self.indexed = referral.indexed
         self.unindexed = set(referral.unindexed.split())
         self.log_check = ""
-        self.archive = ""  # a server that is chosen for its old data, even if it is a third party's
+        self.invited = ""  # a server that may serve even if it is a third party's, such as an archive
         self.turn = random.randrange(1000)
         self.own = None
         if referral.own_node:
@@ -192,7 +192,7 @@ class Case:
     def may_detour_to(self, node: Node) -> bool:
         """Whether the node may serve another node's client. A third party could invent a result where correct nodes fail.
         But where no trusted node serves, an unexpected error fails over as a node's death does."""
-        if node.is_trusted or node.server == self.archive:
+        if node.is_trusted or node.server == self.invited:
             return True
         errors = _NODE_ERRORS.intersection((self.referral.fault, *(each.reason for each in self.attempts)))
         if not errors or not self._has_only_third_parties:
@@ -320,6 +320,12 @@ class Case:
         asked, response = await self._ask({CLIENT: client}, None, PROBE_TIMEOUT)
         if response:
             self.own = OwnNode(response.server_id, asked.height or 0, response.server)
+
+    async def balanced_server(self) -> str:
+        """Where load balancing sends the client; "" if unknown. `find_own_node` would follow its last transaction."""
+        client = {CLIENT: self.referral.affinity or str(self.turn), BALANCED: "1"}
+        _, response = await self._ask(client, None, PROBE_TIMEOUT)
+        return response.server if response else ""
 
     async def read(self, node: Mapping[str, str], request: NodeRequest, timeout: float) -> Response | None:
         """Send a cheap read to the node that these headers choose, and report a server that does not respond."""

@@ -132,6 +132,8 @@ async def await_floor(case: Case, seconds: float = MAX_WAIT) -> Node | None:
         needs_home = not is_overdue and _needs_home(case, look)
         # If the floor is an orphan, only a higher head shows that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
+        if look == _PATIENT_LOOKS and node is None and _may_have_left_third_party(case):
+            case.invited = case.invited or await case.balanced_server()
         servers = _servers_to_ask(case, look, only_preferred=look == 0 or needs_home)
         if look >= _PATIENT_LOOKS and node is None:
             servers += _absent_holders(case)
@@ -161,6 +163,14 @@ def _needs_home(case: Case, look: int) -> bool:
     if (home := home_of(case)) is None:
         return False
     return case.record.is_writing or (not home.is_trusted and look < THIRD_PARTY_LOOKS)
+
+
+def _may_have_left_third_party(case: Case) -> bool:
+    """A payment makes a trusted node the client's home, even one that lacks what the client's own node has shown."""
+    if not case.record.text.has_third_parties or not case.referral.affinity or case.referral.pinned:
+        return False
+    home = home_of(case)
+    return home is not None and home.is_trusted
 
 
 def _is_final(case: Case, node: Node, *, needs_home: bool) -> bool:

@@ -315,7 +315,7 @@ async def go_to(case: Case, *servers: str) -> bool:
         if not (nodes := [node for node in map(case.record.nodes.get, servers) if node and node.is_up]):
             return False
         for node in [node for node in nodes if node.is_trusted] or nodes:
-            case.archive = node.server
+            case.invited = node.server
             is_full = look == _LATE_LOOK and await _has_full_page(case, node.server)
             if is_full or not case.query.reaches_head:
                 case.ticket = "-"

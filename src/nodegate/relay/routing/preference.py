@@ -14,11 +14,9 @@ import asyncio
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import TrustNeed
-from nodegate.haproxy.contract.headers import BALANCED, CLIENT
 from nodegate.haproxy.contract.referrals import Cause, Instruction
 from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.case import PROBE_INTERVAL, PROBE_TIMEOUT, Case
-from nodegate.relay.routing.probes import block_requests
+from nodegate.relay.routing.case import PROBE_INTERVAL, Case
 
 CATCH_UP_WAIT = 1.4
 """Seconds: as long as any client waits for a block that only a third party has shown."""
@@ -51,22 +49,13 @@ async def fall_back(case: Case) -> Instruction | None:
         return None
     if len(case.attempts) >= referral.retries or faults.candidates(case):
         return None
-    own = await _own_server(case)
-    if (
-        not own and referral.fault == RetryReason.ELSEWHERE
-    ):  # a kind without heads, and a node that is unavailable
+    own = await case.balanced_server()
+    # A kind without heads has no call with which to find that node.
+    if not own and referral.fault == RetryReason.ELSEWHERE:
         own = next((node.server for node in faults.candidates(case, takes_third_party=True)), "")
     if own in {"", referral.server} or case.is_tried(own):
         return None
     return await steps.take(case, steps.Step(RetryReason(referral.fault), Advice(own)))
-
-
-async def _own_server(case: Case) -> str:
-    """Where load balancing sends the client; "" if unknown. `Case.find_own_node` would follow its last transaction."""
-    requests, _, _ = block_requests(case.referral, None)
-    client = {CLIENT: case.referral.affinity or str(case.turn), BALANCED: "1"}
-    response = await case.read(client, requests[0], PROBE_TIMEOUT) if requests else None
-    return response.server if response else ""
 
 
 def _applies(case: Case) -> bool:
