@@ -46,7 +46,7 @@ LockPersonality=yes
 SystemCallArchitectures=native
 SystemCallFilter=@system-service
 """
-SSHD = "Port 19522\nPermitRootLogin no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nMaxAuthTries 4\nLoginGraceTime 30\nX11Forwarding no\n"
+SSHD = "Port 19522\nPermitRootLogin no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nLoginGraceTime 30\nX11Forwarding no\n"
 NFT = """\
 flush ruleset
 table inet filter {

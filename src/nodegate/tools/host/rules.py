@@ -34,7 +34,7 @@ class Wanted:
     ssh_permit_empty_passwords: str = "no"
     ssh_pubkey_authentication: str = "yes"
     ssh_x11_forwarding: str = "no"
-    ssh_max_auth_tries: int = 4  # at most
+    ssh_max_auth_tries: int = 6  # at most; OpenSSH's default, since each key of an agent uses one
     ssh_login_grace_time: int = 60  # seconds, at most; 0 (unlimited) fails
     firewall_policy: str = "drop"  # of the input hook; a final reject counts as well
     client_port: int = 14267  # public
@@ -144,7 +144,7 @@ RULES = tuple(
             _SSHD,
             "SSH ends slow and repeated logins",
             "Many attempts and a long grace time help brute-force attacks and hold connections open.",
-            "Set `MaxAuthTries 4` and `LoginGraceTime 60`, or less.",
+            "Set `LoginGraceTime 60` or less. Leave `MaxAuthTries` at its default of 6: fewer can lock out users with several keys.",
         ),
         (
             "ssh-x11",

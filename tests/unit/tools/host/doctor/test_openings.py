@@ -94,7 +94,8 @@ def ssh(**options: str) -> dict[str, Any]:
     ("name", "options", "state"),
     [
         ("ssh-tries", {"maxauthtries": "4", "logingracetime": "60"}, State.PASS),
-        ("ssh-tries", {"maxauthtries": "5", "logingracetime": "60"}, State.FAIL),
+        ("ssh-tries", {"maxauthtries": "6", "logingracetime": "60"}, State.PASS),
+        ("ssh-tries", {"maxauthtries": "7", "logingracetime": "60"}, State.FAIL),
         ("ssh-tries", {"maxauthtries": "4", "logingracetime": "61"}, State.FAIL),
         ("ssh-tries", {"maxauthtries": "4", "logingracetime": "0"}, State.FAIL),
         ("ssh-x11", {"x11forwarding": "no"}, State.PASS),
