@@ -136,3 +136,16 @@ def test_an_old_release_says_its_age_and_where_its_bugs_are_listed(tmp_path: Pat
         f"(http://www.haproxy.org/bugs/bugs-2.8.1.html). Upgrade {binary.path}; then restart HAProxy"
     )
     assert "apt install haproxy" in str(replace(binary, bundled=True).age_warning(date(2023, 5, 1)))
+
+
+@pytest.mark.parametrize("manager", ["dpkg-query", "rpm"])
+def test_only_a_build_that_no_package_owns_is_judged_by_its_age(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, manager: str
+) -> None:
+    monkeypatch.setattr(binaries, "_PACKAGE_PREFIX", tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    haproxy = script(tmp_path / "haproxy", GOOD)
+    query = script(tmp_path / manager, "haproxy")
+    assert find_haproxy(haproxy).age_warning(date(2024, 1, 1)) is None
+    query.write_text("#!/bin/sh\nexit 1\n")
+    assert "365 days old" in str(find_haproxy(haproxy).age_warning(date(2024, 1, 1)))

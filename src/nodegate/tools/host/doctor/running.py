@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from datetime import timedelta
 from typing import Any
 
 from nodegate.haproxy.runtime.binary import bundled_tls_warning, is_bundled
@@ -21,6 +22,9 @@ from nodegate.tools.host.doctor.nft import FirewallAction
 from nodegate.tools.host.rules import WANTED
 
 _AT_BOOT = ("enabled", "enabled-runtime", "static", "alias", "generated", "indirect")
+_MAX_LISTS_AGE = timedelta(days=14)
+"""Older package lists cannot show that no update is pending."""
+_REFRESH_LISTS = "run `apt-get update` or `dnf makecache`"
 _MIN_ERROR_STATUS = 500
 """The lowest HTTP status that counts as failure; the gateway itself returns 503 for a pool without nodes."""
 
@@ -247,14 +251,33 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 
 def haproxy_fixes(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """Report nodegate's warning about an outdated HAProxy. Other builds are patched by their distribution."""
+    """Judge a package by its pending updates, and any other build by nodegate's warning about its age."""
     versions = facts.get("versions")
-    if "haproxy_fault" not in versions or versions["haproxy"] is None:
+    if versions["haproxy"] is None:
         return None
-    problem = versions["haproxy_fault"]
-    if problem is None:
-        return good(versions["haproxy"])
-    return bad(problem)
+    package = facts.maybe("haproxy_package")
+    if package is not None and package["version"] == versions["haproxy"]:
+        return _package_updates(package)
+    if "haproxy_fault" not in versions:
+        return None
+    if versions["haproxy_fault"] is not None:
+        return bad(versions["haproxy_fault"])
+    facts.get("haproxy_package")  # raises if it may be a package, which never gets that warning
+    return good(versions["haproxy"])
+
+
+def _package_updates(package: Mapping[str, Any]) -> CheckResult:
+    version = package["version"]
+    if "unknown" in package:
+        raise Inconclusive(package["unknown"])
+    if package["update"] is not None:
+        return bad(f"{version} is installed, and the update to {package['update']} is pending")
+    if not package["offered"]:
+        raise Inconclusive(f"no package list has {version}: check the repositories, and {_REFRESH_LISTS}")
+    age = timedelta(seconds=package["lists_age"])
+    if age > _MAX_LISTS_AGE:
+        raise Inconclusive(f"the package lists are {age.days} days old: {_REFRESH_LISTS}")
+    return good(f"{version}, no update is pending")
 
 
 def haproxy_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:

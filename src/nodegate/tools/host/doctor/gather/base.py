@@ -67,6 +67,12 @@ def run(*command: str, ok: tuple[int, ...] = (0,)) -> str:
     return text
 
 
+def programs(name: str) -> list[str]:
+    """The paths of all programs with this name, in the order in which `run` searches."""
+    paths = (os.path.join(folder, name) for folder in _PATH.split(":"))
+    return [path for path in paths if os.access(path, os.X_OK)]
+
+
 def need_root(what: str) -> None:
     """Raise Unknown unless running as root."""
     if os.geteuid() != 0:

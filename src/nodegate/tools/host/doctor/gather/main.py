@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from nodegate.tools.host.doctor.gather import gateway, login, network, process, running, system
+from nodegate.tools.host.doctor.gather import gateway, login, network, packages, process, running, system
 from nodegate.tools.host.doctor.gather.base import Gatherer, gather
 
 GATHERERS: Mapping[str, Gatherer] = {
@@ -49,6 +49,7 @@ GATHERERS: Mapping[str, Gatherer] = {
         gateway.sockets,
         gateway.secrets,
         gateway.dominant_client,
+        packages.haproxy_package,
         running.expected,
         running.units,
         running.answers,
