@@ -118,10 +118,13 @@ def entries_of(
 ) -> Entries:
     """The lines for `servers`, by name in natural order, IPv4 before IPv6."""
     named = [(friendly_name(server.name, rules), server) for server in servers]
-    uses = Counter(name for name, _ in named)
+    uses = Counter(name for name, server in named if server.addresses)
+    present = uses.keys() | {server.name.lower() for _, server in named if server.addresses}
     entries: list[Entry] = []
     problems: list[str] = []
     for name, server in sorted(named, key=lambda each: (natural(each[0]), each[1].name)):
+        if not server.addresses and name in present:
+            continue  # a namesake on another network
         if problem := _problem(server, name, network, uses):
             problems.append(problem)
             continue

@@ -70,6 +70,13 @@ def test_a_server_that_cannot_be_written_to_the_file_is_skipped_and_reported(
     assert problem in " ".join(found.problems)
 
 
+@pytest.mark.parametrize("namesake", ["overcloud-controller-0", "Controller0"])
+def test_a_namesake_on_another_network_is_ignored(namesake: str) -> None:
+    found = entries_of([server(namesake), server("overcloud-controller-0", "192.0.2.1")], "ctlplane")
+    assert list(map(str, found.entries)) == ["192.0.2.1 controller0 overcloud-controller-0"]
+    assert found.problems == ()
+
+
 def test_the_block_goes_to_the_end_and_is_updated_where_it_stands() -> None:
     first = updated(HAND, (CONTROLLER,), "lab")
     assert first == HAND + block((CONTROLLER,), "lab")
