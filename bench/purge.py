@@ -113,7 +113,8 @@ def _count(rc: dict[str, str]) -> int:
     from nodegate.tools.openstack.neutron import resources_of
 
     with cloud_of(rc) as connection:
-        return len(resources_of(connection, connection.current_project_id))
+        found = resources_of(connection, connection.current_project_id)
+    return sum(not each.implicit and not each.permanent for each in found)
 
 
 def _sdk(rc: dict[str, str]) -> None:

@@ -41,7 +41,7 @@ def outside(facts: Facts) -> dict[str, str]:
 
 
 def fill(facts: Facts, user: str, size: Size = Size(), *, workers: int = 4) -> None:
-    """Fill the user's project; the extras (pools, QoS, sharing rules, …) come once, whatever the size."""
+    """Fill the user's project; the extras (pools, address groups, …) come once, whatever the size."""
     common = outside(facts)
     mark = uuid4().hex[:4]
     with cloud_of(facts["rc"][user]) as connection, ThreadPoolExecutor(workers) as pool:
@@ -94,7 +94,7 @@ def fill(facts: Facts, user: str, size: Size = Size(), *, workers: int = 4) -> N
                 port_id=parent.id,
                 sub_ports=[{"port_id": sub.id, "segmentation_type": "vlan", "segmentation_id": 100 + number}],
             )
-        _extras(network, mark, nets[0], routed, common)
+        _extras(network, mark, routed, common)
 
 
 def _network(network: Any, number: int, mark: str) -> tuple[Any, Any]:
@@ -104,9 +104,7 @@ def _network(network: Any, number: int, mark: str) -> tuple[Any, Any]:
     )
 
 
-def _extras(
-    network: Any, mark: str, first: tuple[Any, Any], routed: list[Any], common: dict[str, str]
-) -> None:
+def _extras(network: Any, mark: str, routed: list[Any], common: dict[str, str]) -> None:
     scope = network.create_address_scope(name=f"scope-{mark}", ip_version=4)
     pool = network.create_subnet_pool(
         name=f"pool-{mark}", prefixes=["10.100.0.0/16"], default_prefix_length=24, address_scope_id=scope.id
@@ -117,9 +115,6 @@ def _extras(
     group = network.create_security_group(name=f"by-address-{mark}")
     network.create_security_group_rule(
         security_group_id=group.id, direction="ingress", remote_address_group_id=addresses.id
-    )
-    network.create_rbac_policy(
-        object_type="network", object_id=first[0].id, action="access_as_shared", target_project_id=uuid4().hex
     )
     network.create_port(network_id=common["common"], name=f"on-common-{mark}")
     forwarded = network.create_ip(floating_network_id=common["outside"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import signal
@@ -28,23 +27,16 @@ from nodegate.gateway.daemon.state import default_state_dir
 from nodegate.tools.openstack import purging
 from nodegate.tools.openstack.cloud import connect, log_in, translate_errors
 from nodegate.tools.openstack.neutron import resources_of
-from nodegate.tools.openstack.purgeplan import (
-    Kind,
-    PurgePlan,
-    Selection,
-    from_json,
-    plan,
-    to_json,
-    without_gone,
-)
+from nodegate.tools.openstack.purgeplan import Kind, PurgePlan, Selection, plan, to_json
 from nodegate.tools.openstack.purging import Deletion, Result
+from nodegate.tools.openstack.review import from_saved, rechecked, to_saved
 
 if TYPE_CHECKING:
     from openstack.connection import Connection
 
 
 EXIT_INCOMPLETE = 1
-"""Exit code when a planned deletion failed."""
+"""Exit code when a deletion failed or is blocked."""
 
 
 def purge(
@@ -97,7 +89,7 @@ def purge(
     )
     connection = connect(cloud)
     if apply:
-        purge_plan = _load_plan(connection, apply)
+        purge_plan = _recheck(connection, _load_plan(apply))
     else:
         project_id, name = _project(connection, project)
         existing = resources_of(connection, project_id)
@@ -107,37 +99,46 @@ def purge(
     if dry_run:
         path = _plans_dir() / f"{purge_plan.digest}.json"
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_private(path, json.dumps(to_json(purge_plan)))
+        write_private(path, to_saved(purge_plan))
         if as_json:
             output.print_json(to_json(purge_plan))
         else:
             output.note(f"nothing was deleted; to do exactly this: --apply {purge_plan.digest}")
         return
-    results: Sequence[Result] = ()
+    results: list[Result] = []
     if not purge_plan.to_delete:
         output.note(f"nothing to delete in {purge_plan.project}")
     else:
         if not yes and not apply:
             _confirm(purge_plan)
-        results = _run(connection, purge_plan, parallel)
+            purge_plan = _recheck(connection, purge_plan)  # the prompt may have waited for hours
+        results += _run(connection, purge_plan, parallel)
+    results += [
+        Result(resource=each, outcome=Deletion.STAYED, why=why)
+        for each, why in purge_plan.to_keep
+        if each.key in purge_plan.blocked
+    ]
     if as_json:
         done = [
             {**each.resource.document(), "outcome": each.outcome.value, "why": each.why} for each in results
         ]
         output.print_json({**to_json(purge_plan), "results": done})
-    elif purge_plan.to_delete:
+    elif results:
         print_results(results)
     if any(result.outcome is Deletion.STAYED for result in results):
         raise typer.Exit(EXIT_INCOMPLETE)
 
 
-def _load_plan(connection: Connection, digest: str) -> PurgePlan:
-    """Load the plan saved by --dry-run, without the resources that no longer exist."""
+def _load_plan(digest: str) -> PurgePlan:
+    """Load the plan saved by --dry-run."""
     path = _plans_dir() / f"{digest}.json"
     if not re.fullmatch(r"[0-9a-f]{1,64}", digest) or not path.exists():
         raise NotFound(f"no dry run {digest!r} was made here (looked for {path}); make one with --dry-run")
-    reviewed = from_json(path.read_text())
-    return without_gone(reviewed, resources_of(connection, reviewed.project_id))
+    return from_saved(path.read_text())
+
+
+def _recheck(connection: Connection, reviewed: PurgePlan) -> PurgePlan:
+    return rechecked(reviewed, resources_of(connection, reviewed.project_id), Instant(time.time()))
 
 
 def _project(connection: Connection, wanted: str | None) -> tuple[str, str]:

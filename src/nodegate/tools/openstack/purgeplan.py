@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-import json
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from fnmatch import fnmatchcase
@@ -32,7 +31,7 @@ class Kind(StrEnum):
     SUBNET = "subnet"
     NETWORK = "network"
     RBAC = "rbac-policy"
-    SECURITY_GROUP_RULE = "security-group-rule"  # default group only; others are deleted with their group
+    SECURITY_GROUP_RULE = "security-group-rule"
     SECURITY_GROUP = "security-group"
     QOS_POLICY = "qos-policy"
     SUBNET_POOL = "subnet-pool"
@@ -42,23 +41,39 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resource:
-    """A Neutron resource. `uses` lists resources that cannot be deleted while this one exists. `part_of` is its parent
-    (a subnet's network): keeping the parent keeps this too, and with `cascades` deleting the parent deletes this.
-    Resources with the same `worker` are deleted sequentially, since a router's interfaces update the same row.
-    `created_at` is the server's ISO 8601 time, or empty. `protection` is the reason to keep the resource unless it is
-    explicitly included: shared, external, or tagged as protected."""
+    """A Neutron resource, and what its deletion does to others."""
 
     kind: Kind
     id: str
     name: str
     project_id: str
+    """Empty if the owner is Neutron itself, or is hidden from these credentials."""
     uses: frozenset[Key] = frozenset()
+    """Resources whose deletion would fail because of this one, or would damage it."""
     part_of: Key | None = None
+    """The parent, such as a subnet's network."""
+    alters: frozenset[Key] = frozenset()
+    """Resources besides the parent that change when this one is deleted, such as a trunk's ports."""
     cascades: bool = False
+    """Deleting the parent deletes this resource."""
+    implicit: bool = False
+    """It is deleted only by that cascade, like a DHCP port."""
+    permanent: bool = False
+    """Only its parts are deleted. Neutron would recreate the default security group."""
     worker: str = ""
+    """Resources with the same worker are deleted sequentially, since a router's interfaces update the same row."""
     created_at: str = ""
+    """The server's ISO 8601 time, or empty."""
     protection: str = ""
+    """The reason to keep the resource unless it is explicitly included."""
     note: str = ""
+
+    @property
+    def wholes(self) -> frozenset[Key]:
+        """All resources that change when this one is deleted."""
+        if self.part_of is None:
+            return self.alters
+        return self.alters | {self.part_of}
 
     @property
     def key(self) -> Key:
@@ -74,7 +89,7 @@ class Resource:
 
 def levels(resources: Iterable[Resource]) -> tuple[tuple[Resource, ...], ...]:
     """Sort resources topologically into the fewest layers, each of which can be deleted in parallel after the earlier
-    ones. Cycles, which Neutron does not create, end up in a last layer for the server to sort out."""
+    ones. An implicit resource is in its parent's layer."""
     left = {each.key: each for each in resources}
     users: dict[Key, set[Key]] = {key: set() for key in left}
     for each in left.values():
@@ -83,13 +98,18 @@ def levels(resources: Iterable[Resource]) -> tuple[tuple[Resource, ...], ...]:
                 users[used].add(each.key)
                 if each.cascades and each.part_of in left and each.part_of != used:
                     users[used].add(each.part_of)
+    implicit = [each for each in left.values() if each.implicit and each.part_of in left]
+    for each in implicit:
+        del left[each.key]
     layers: list[tuple[Resource, ...]] = []
     while left:
-        free = [each for key, each in left.items() if not users[key] & left.keys()]
-        layer = tuple(sorted(free or left.values(), key=_order))
-        layers.append(layer)
-        for each in layer:
-            del left[each.key]
+        free = {key for key in left if not users[key] & left.keys()}
+        if not free:  # security groups may refer to each other
+            first = min(left.values(), key=_order)
+            free = {key for key, each in left.items() if each.kind is first.kind}
+        layer = [left.pop(key) for key in free]
+        layer += [each for each in implicit if each.part_of in free]
+        layers.append(tuple(sorted(layer, key=_order)))
     return tuple(layers)
 
 
@@ -97,15 +117,30 @@ def _order(resource: Resource) -> tuple[int, str, str]:
     return (list(Kind).index(resource.kind), resource.name, resource.id)
 
 
-def with_dependencies(resources: Mapping[Key, Resource], kept: Mapping[Key, str]) -> dict[Key, str]:
-    """Extend `kept` with its transitive dependencies, each with a reason."""
+def with_dependencies(
+    resources: Mapping[Key, Resource], kept: Mapping[Key, str], *, whole: bool = True
+) -> dict[Key, str]:
+    """Extend `kept` with all that must stay for it to remain unchanged, each with a reason.
+
+    Without `whole`, a kept resource may lose the parts that can be deleted separately.
+    """
+    parts: dict[Key, list[Key]] = {}
+    for each in resources.values():
+        if whole or each.implicit:
+            for key in each.wholes:
+                parts.setdefault(key, []).append(each.key)
     stay = dict(kept)
-    waiting = list(kept)
+    waiting = deque(kept)
     while waiting:
-        keeper = resources[waiting.pop()]
-        for key in keeper.uses | ({keeper.part_of} if keeper.part_of is not None else set()):
+        keeper = resources[waiting.popleft()]
+        needed = dict.fromkeys(sorted(keeper.uses), "used by")
+        parent = resources.get(keeper.part_of) if keeper.part_of else None
+        if parent is not None and not parent.permanent:
+            needed[parent.key] = "used by"
+        needed |= dict.fromkeys(parts.get(keeper.key, ()), "part of")
+        for key, relation in needed.items():
             if key in resources and key not in stay:
-                stay[key] = f"used by {keeper.label}, which is kept"
+                stay[key] = f"{relation} {keeper.label}, which is kept"
                 waiting.append(key)
     return stay
 
@@ -132,7 +167,10 @@ class PurgePlan:
     project_id: str
     project: str
     layers: tuple[tuple[Resource, ...], ...]
-    to_keep: tuple[tuple[Resource, str], ...] = field(default=())
+    to_keep: tuple[tuple[Resource, str], ...] = ()
+    blocked: frozenset[Key] = frozenset()
+    """Those of `to_keep` that the operator wanted deleted."""
+    selection: Selection = Selection()
 
     @property
     def to_delete(self) -> tuple[Resource, ...]:
@@ -150,42 +188,61 @@ class PurgePlan:
 
 
 def plan(
-    resources: Iterable[Resource], selection: Selection, *, project_id: str, project: str, now: Instant
+    resources: Iterable[Resource],
+    selection: Selection,
+    *,
+    project_id: str,
+    project: str,
+    now: Instant,
+    held: Mapping[Key, str] | None = None,
 ) -> PurgePlan:
-    """Build the plan. Resources of other projects are always kept."""
+    """Build the plan. Resources of other projects are always kept, and so are those in `held`, for the given reasons."""
     everything = {each.key: each for each in resources}
-    kept = {
-        key: why for key, each in everything.items() if (why := _why_kept(each, selection, project_id, now))
-    }
-    for key, each in everything.items():
-        if key not in kept and each.part_of in kept:
-            kept[key] = f"part of {everything[each.part_of].label}, which is kept"
-    unwanted = {
-        key: "excluded by --only"
+    own = {key: each for key, each in everything.items() if each.project_id == project_id}
+    chosen = {key: why for key, each in own.items() if (why := _why_kept(each, selection, now))}
+    chosen.update(held or {})
+    foreign = {
+        key: "belongs to another project" if each.project_id else "belongs to Neutron or another project"
         for key, each in everything.items()
-        if selection.only and each.kind not in selection.only and key not in kept
+        if key not in own
     }
-    stay = with_dependencies(everything, kept | unwanted)
-    to_delete = [each for key, each in everything.items() if key not in stay]
+    stay = _staying(everything, chosen | foreign, selection.only)
+    deletable = {key for key, each in own.items() if not each.permanent}
+    wanted = deletable - _staying(own, chosen, selection.only).keys()
     return PurgePlan(
         project_id=project_id,
         project=project,
-        layers=levels(to_delete),
-        to_keep=tuple((everything[key], why) for key, why in stay.items() if key in everything),
+        layers=levels(own[key] for key in wanted - stay.keys()),
+        to_keep=tuple((everything[key], why) for key, why in stay.items()),
+        blocked=frozenset(wanted & stay.keys()),
+        selection=selection,
     )
 
 
-def _why_kept(resource: Resource, selection: Selection, project_id: str, now: Instant) -> str:
-    if resource.project_id != project_id:
-        return "belongs to another project"
+def _staying(
+    resources: Mapping[Key, Resource], kept: Mapping[Key, str], only: frozenset[Kind]
+) -> dict[Key, str]:
+    stay = with_dependencies(resources, kept)
+    if not only:
+        return stay
+    for key, each in resources.items():
+        if each.kind not in only and not each.implicit and not each.permanent:
+            stay.setdefault(key, "excluded by --only")
+    # `--only subnet` asks for parts of the networks that it excludes.
+    return with_dependencies(resources, stay, whole=False)
+
+
+def _why_kept(resource: Resource, selection: Selection, now: Instant) -> str:
     if resource.protection and not {resource.id, resource.name} & selection.include:
         return f"{resource.protection}; name it with --include to have it deleted"
     for pattern in selection.keep:
-        if fnmatchcase(resource.name, pattern) or resource.id == pattern:
+        # The operator did not choose the name of an implicit resource, so it would match by accident.
+        named = not resource.implicit and fnmatchcase(resource.name, pattern)
+        if named or resource.id == pattern:
             return f"kept by --keep {pattern}"
     if selection.older_than is not None:
         if not resource.created_at:
-            return "its age is not known"
+            return "" if resource.implicit else "its age is not known"
         if now - _instant(resource.created_at) < selection.older_than:
             return f"too recent for --older-than (created {resource.created_at})"
     return ""
@@ -199,18 +256,6 @@ def _instant(text: str) -> Instant:
     return Instant((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
 
 
-def without_gone(reviewed: PurgePlan, existing: Iterable[Resource]) -> PurgePlan:
-    """Restrict a reviewed plan to the resources that still exist, ordered by their current dependencies."""
-    wanted = {each.key for each in reviewed.to_delete}
-    left = [each for each in existing if each.key in wanted and each.project_id == reviewed.project_id]
-    return PurgePlan(
-        project_id=reviewed.project_id,
-        project=reviewed.project,
-        layers=levels(left),
-        to_keep=reviewed.to_keep,
-    )
-
-
 def to_json(purge_plan: PurgePlan) -> dict[str, Any]:
     return {
         "project_id": purge_plan.project_id,
@@ -221,19 +266,3 @@ def to_json(purge_plan: PurgePlan) -> dict[str, Any]:
         "layers": [[each.document() for each in layer] for layer in purge_plan.layers],
         "stays": [{**each.document(), "why": why} for each, why in purge_plan.to_keep],
     }
-
-
-def from_json(text: str) -> PurgePlan:
-    """Parse the output of `to_json`, which has names but no dependencies. Raises Malformed."""
-    try:
-        data: Mapping[str, Any] = json.loads(text)
-        layers = tuple(
-            tuple(_resource(each, data["project_id"]) for each in layer) for layer in data["layers"]
-        )
-        return PurgePlan(project_id=data["project_id"], project=data["project"], layers=layers)
-    except (ValueError, KeyError, TypeError) as error:
-        raise Malformed(f"not a saved dry run: {error}") from error
-
-
-def _resource(data: Mapping[str, str], project_id: str) -> Resource:
-    return Resource(kind=Kind(data["kind"]), id=data["id"], name=data["name"], project_id=project_id)

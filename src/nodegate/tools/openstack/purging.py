@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from nodegate.tools.openstack.purgeplan import Key, Kind, PurgePlan, Resource
+from nodegate.tools.openstack.purgeplan import Key, Kind, PurgePlan, Resource, with_dependencies
 
 if TYPE_CHECKING:
     from openstack.connection import Connection
@@ -56,10 +57,11 @@ def purge(
 ) -> tuple[Result, ...]:
     """Execute the plan with `workers` concurrent deletions, calling `progress` for each resource once it is gone.
     Failures are retried after each round for as long as rounds make progress. `stop` is checked before each deletion;
-    the remaining resources are then left for a later run."""
+    the remaining resources are then left for a later run. After a failure, what that resource needs is left too."""
     cascaded = _cascades(plan)
     carried = {each.key for group in cascaded.values() for each in group}
     results: dict[Key, Result] = {}
+    failures: dict[Key, str] = {}  # of the current round
 
     def note(result: Result) -> None:
         """Record a result; a failed deletion may still succeed in the next round."""
@@ -68,18 +70,20 @@ def purge(
         for each in cascaded.get(result.resource.key, ()):
             why = f"{result.resource.label} was not deleted" if failed else ""
             results[each.key] = Result(resource=each, outcome=result.outcome, why=why)
-        if not failed:
+        if failed:
+            failures[result.resource.key] = result.why
+        else:
             for each in (result.resource, *cascaded.get(result.resource.key, ())):
                 progress(results[each.key])
 
-    left = {each.key for each in plan.to_delete} - carried
+    planned = {each.key: each for each in plan.to_delete}
+    left = planned.keys() - carried
     with ThreadPoolExecutor(workers) as pool:
         while left:
+            failures.clear()
             for layer in plan.layers:
-                chains = _chains(each for each in layer if each.key in left)
-                for found in pool.map(
-                    lambda chain: [_delete(connection, each, stop) for each in chain], chains
-                ):
+                delete = partial(_delete_chain, connection, with_dependencies(planned, failures), stop)
+                for found in pool.map(delete, _chains(each for each in layer if each.key in left)):
                     for result in found:
                         note(result)
             before = left
@@ -103,6 +107,18 @@ def _chains(resources: Iterable[Resource]) -> list[list[Resource]]:
     """Group resources with the same `worker` for sequential deletion; all others stand alone."""
     ordered = sorted(resources, key=lambda each: (each.worker or each.id, each.kind))
     return [list(group) for _, group in groupby(ordered, key=lambda each: each.worker or each.id)]
+
+
+def _delete_chain(
+    connection: Connection, needed: Mapping[Key, str], stop: Callable[[], bool], chain: Iterable[Resource]
+) -> list[Result]:
+    results = []
+    for each in chain:
+        if each.key in needed and not stop():
+            results.append(Result(resource=each, outcome=Deletion.STAYED, why=needed[each.key]))
+        else:
+            results.append(_delete(connection, each, stop))
+    return results
 
 
 def _send_delete(network: Any, resource: Resource) -> None:

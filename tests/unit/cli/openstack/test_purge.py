@@ -4,6 +4,7 @@ import io
 import json
 import sys
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
@@ -94,6 +95,18 @@ def test_a_remaining_resource_is_reported_with_its_reason_and_exit_code_1(
     ]
     document = json.loads(purge("--yes", "--json").out)
     assert [(each["name"], each["outcome"]) for each in document["results"]] == [("busy", "stayed")]
+
+
+def test_a_resource_that_is_protected_during_the_prompt_stays(
+    cloud: Cloud, purge: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+):
+    def confirm(_: str) -> str:
+        cloud.networks = (replace(network("old"), protection="shared"),)
+        return "demo"
+
+    monkeypatch.setattr("builtins.input", confirm)
+    done = purge()
+    assert (done.code, done.out.splitlines()[-1]) == (1, "0 deleted, 1 left")
 
 
 def test_an_empty_project_needs_no_confirmation(cloud: Cloud, purge: Callable[..., Any]):

@@ -29,14 +29,16 @@ def thing(kind: Kind, name: str, /, **attributes: Any) -> tuple[Kind, Any]:
     return kind, made_of(**{"id": name, "name": name, "project_id": "p", **attributes})
 
 
-def found(*things: tuple[Kind, Any]) -> dict[str, Resource]:
+def found(*things: tuple[Kind, Any], **extensions: list[Any]) -> dict[str, Resource]:
     """The resources of a project that has these things, by kind and id."""
     lists: dict[str, Any] = {
-        method: lambda project_id, kind=kind: [each for each_kind, each in things if each_kind == kind]
+        method: lambda kind=kind: [each for each_kind, each in things if each_kind == kind]
         for kind, method in LIST_METHODS.items()
     }
     forwarding = sdk._port_forwarding.PortForwarding(id="w1", external_port=80, internal_port_id="p1")
     lists["port_forwardings"] = lambda address: [forwarding] if address.port_id else []
+    for method in ("ndp_proxies", "local_ips", "local_ip_associations"):
+        lists[method] = lambda *_, method=method: extensions.get(method, [])
     cloud: Any = SimpleNamespace(network=SimpleNamespace(**lists))
     return {"/".join(each.key): each for each in resources_of(cloud, "p")}
 
@@ -71,7 +73,12 @@ def test_a_floating_ip_goes_before_the_interface_that_it_leads_through() -> None
 
 def test_a_router_has_its_interfaces_and_routes_apart() -> None:
     there = found(
-        thing(Kind.ROUTER, "r1", external_gateway_info={"network_id": "ext"}, routes=[{"destination": "a"}]),
+        thing(
+            Kind.ROUTER,
+            "r1",
+            external_gateway_info={"network_id": "ext"},
+            routes=[{"destination": "a", "nexthop": "b"}],
+        ),
         thing(Kind.ROUTER, "r2"),
         thing(
             Kind.PORT,
@@ -99,10 +106,9 @@ def test_a_router_has_its_interfaces_and_routes_apart() -> None:
         ("Octavia", "left by a load balancer"),
         ("", ""),
         ("baremetal:none", ""),
-        ("network:dhcp", None),
     ],
 )
-def test_a_port_says_whose_it_is_and_neutrons_own_are_left_out(owner: str, note: str | None) -> None:
+def test_a_port_says_whose_it_is(owner: str, note: str) -> None:
     there = found(
         thing(
             Kind.PORT,
@@ -114,9 +120,6 @@ def test_a_port_says_whose_it_is_and_neutrons_own_are_left_out(owner: str, note:
             security_group_ids=["g1"],
         )
     )
-    if note is None:
-        assert there == {}
-        return
     assert there["port/p1"].note == note
     assert uses(there["port/p1"]) == ["network/n1", "security-group/g1", "subnet/s1"]
 
@@ -158,6 +161,7 @@ def test_only_rules_that_were_added_to_the_default_group_go() -> None:
     there = found(
         thing(Kind.SECURITY_GROUP, "g0", name="default", security_group_rules=[OUT, WITHIN, *added])
     )
+    assert there.pop("security-group/g0").permanent
     assert set(there) == {f"security-group-rule/{rule['id']}" for rule in added}
     assert uses(there["security-group-rule/group"]) == ["security-group/g1"]
     assert uses(there["security-group-rule/addresses"]) == ["address-group/ag"]
@@ -166,21 +170,51 @@ def test_only_rules_that_were_added_to_the_default_group_go() -> None:
 def test_other_groups_go_whole_and_may_name_each_other() -> None:
     rule = {**OUT, "remote_group_id": "g0", "remote_address_group_id": "ag"}
     there = found(thing(Kind.SECURITY_GROUP, "web", security_group_rules=[rule]))
-    assert uses(there["security-group/web"]) == ["address-group/ag"]
+    assert there["security-group-rule/out"].implicit
+    assert uses(there["security-group-rule/out"]) == ["address-group/ag", "security-group/g0"]
 
 
-def test_a_share_goes_along_with_what_is_shared_and_that_of_an_external_network_is_neutrons() -> None:
+@pytest.mark.parametrize("action", ["access_as_shared", "access_as_external", "other"])
+def test_any_share_protects_its_subject_and_is_part_of_it(action: str) -> None:
     there = found(
-        thing(Kind.RBAC, "b1", action="access_as_shared", object_type="network", object_id="n1"),
-        thing(Kind.RBAC, "b2", action="access_as_external", object_type="network", object_id="n2"),
-        thing(Kind.RBAC, "b3", action="use", object_type="odd", object_id="n3"),
+        thing(Kind.NETWORK, "n1"),
+        thing(Kind.RBAC, "b1", action=action, object_type="network", object_id="n1", project_id="admin"),
     )
-    assert {key: each.part_of for key, each in there.items()} == {
-        "rbac-policy/b1": ("network", "n1"),
-        "rbac-policy/b3": None,
-    }
-    assert there["rbac-policy/b1"].name == "access_as_shared on network"
+    policy = there["rbac-policy/b1"]
+    assert there["network/n1"].protection == "shared"
+    assert (policy.part_of, policy.project_id) == (("network", "n1"), "p")
+    assert policy.implicit == (action == "access_as_external")
 
 
-def test_another_projects_resources_are_excluded_even_if_listed() -> None:
+@pytest.mark.parametrize(
+    ("owner", "parent", "project"),
+    [
+        ("network:dhcp", ("network", "n1"), "p"),
+        ("network:router_gateway", ("router", "x"), "p"),
+        ("network:floatingip", ("floating-ip", "x"), ""),
+        ("network:other", None, ""),
+    ],
+)
+def test_a_service_port_belongs_to_the_project_of_its_visible_parent(
+    owner: str, parent: tuple[str, str] | None, project: str
+) -> None:
+    port = found(
+        thing(Kind.NETWORK, "n1"),
+        thing(Kind.ROUTER, "x"),
+        thing(Kind.PORT, "p1", device_owner=owner, device_id="x", network_id="n1", project_id=""),
+    )["port/p1"]
+    assert (port.part_of, port.project_id) == (parent, project)
+
+
+def test_ports_with_an_ndp_proxy_or_a_local_ip_are_protected() -> None:
+    there = found(
+        *(thing(Kind.PORT, name) for name in "abcd"),
+        ndp_proxies=[SimpleNamespace(port_id="a", router_id="r")],
+        local_ips=[SimpleNamespace(local_port_id="b")],
+        local_ip_associations=[SimpleNamespace(fixed_port_id="c")],
+    )
+    assert [each.id for each in there.values() if each.protection] == ["a", "b", "c"]
+
+
+def test_another_projects_unrelated_resources_are_excluded() -> None:
     assert found(thing(Kind.NETWORK, "theirs", project_id="other")) == {}

@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -15,13 +15,11 @@ from nodegate.tools.openstack.purgeplan import (
     PurgePlan,
     Resource,
     Selection,
-    from_json,
     levels,
     plan,
-    to_json,
     with_dependencies,
-    without_gone,
 )
+from nodegate.tools.openstack.review import from_saved, rechecked, to_saved
 
 NOW = Instant(1_800_000_000.0)  # 2027-01-15T08:00:00Z
 
@@ -124,10 +122,10 @@ def test_the_digest_names_the_set_whatever_the_order_and_the_project() -> None:
 
 
 def test_a_reviewed_plan_comes_back_and_takes_nothing_new_along() -> None:
-    reviewed = from_json(json.dumps(to_json(decide())))
+    reviewed = from_saved(to_saved(decide()))
     assert reviewed.digest == decide().digest
     newcomer = made(Kind.PORT, "newcomer")
-    left = without_gone(reviewed, (newcomer, *(each for each in ALL if each is not PORT)))
+    left = rechecked(reviewed, (newcomer, *(each for each in ALL if each is not PORT)), NOW)
     assert names(left) == {"net", "sub", "web"}
 
 
@@ -136,7 +134,7 @@ def test_a_reviewed_plan_comes_back_and_takes_nothing_new_along() -> None:
 )
 def test_a_damaged_plan_is_refused(text: str) -> None:
     with pytest.raises(Malformed, match="not a saved dry run"):
-        from_json(text)
+        from_saved(text)
 
 
 def thing(
@@ -222,3 +220,98 @@ def test_the_reason_names_who_holds_it() -> None:
     assert (
         with_dependencies(resources, {("port", "1"): "kept"})["port", "2"] == "used by port p1, which is kept"
     )
+
+
+def test_routes_that_changed_since_the_review_stay() -> None:
+    routes = replace(made(Kind.ROUTE, "routes"), note="a via b")
+    reviewed = from_saved(to_saved(decide(routes)))
+    assert names(rechecked(reviewed, [routes], NOW)) == {"routes"}
+    assert rechecked(reviewed, [replace(routes, note="a via c")], NOW).blocked == {routes.key}
+
+
+def test_filters_apply_to_a_group_and_its_rules_follow() -> None:
+    rule = replace(made(Kind.SECURITY_GROUP_RULE, "egress", part_of=GROUP), implicit=True)
+    assert names(decide(GROUP, rule, only=frozenset({GROUP.kind}), keep=("e*",))) == {"web", "egress"}
+    assert names(decide(GROUP, rule, only=frozenset({rule.kind}))) == set()
+    assert names(decide(GROUP, rule, keep=(rule.id,))) == set()
+
+
+def test_the_default_group_keeps_its_rules_only_if_it_is_kept_itself() -> None:
+    group = replace(made(Kind.SECURITY_GROUP, "default"), permanent=True)
+    rules = [made(Kind.SECURITY_GROUP_RULE, name, part_of=group) for name in ("ssh", "http")]
+    assert names(decide(group, *rules, keep=("ssh",))) == {"http"}
+    assert names(decide(group, *rules, keep=("default",))) == set()
+
+
+KINDS = st.sampled_from([Kind.PORT, Kind.SUBNET, Kind.NETWORK])
+RARELY = st.sampled_from([False] * 7 + [True])
+SELECTIONS = st.builds(
+    Selection,
+    keep=st.lists(st.sampled_from("0123"), max_size=1).map(tuple),
+    include=st.frozensets(st.sampled_from("0123")),
+    only=st.just(frozenset()) | st.frozensets(KINDS),
+)
+
+
+@st.composite
+def clouds(draw: st.DrawFn) -> list[Resource]:
+    """Resources of two projects that use each other in any way, including cycles."""
+    bare = [made(draw(KINDS), str(number)) for number in range(draw(st.integers(1, 12)))]
+    keys = [each.key for each in bare]
+    resources = []
+    for place, each in enumerate(bare):
+        parents = [other.key for other in resources if other.part_of is None]
+        parent = draw(st.sampled_from([None] * (place + 1) + parents))
+        cascades = parent is not None and draw(st.booleans())
+        uses = draw(st.frozensets(st.sampled_from(keys), max_size=2))
+        resources.append(
+            replace(
+                each,
+                project_id="other" if draw(RARELY) else "p",
+                protection="shared" if draw(RARELY) else "",
+                uses=uses,
+                alters=uses if not cascades and draw(RARELY) else frozenset(),
+                part_of=parent,
+                cascades=cascades,
+                implicit=cascades and draw(st.booleans()),
+            )
+        )
+    return resources
+
+
+def assert_whole_effect(found: PurgePlan, cloud: list[Resource]) -> None:
+    """Apply the plan to a cloud that refuses nothing, and cascades along every reference."""
+    selection = found.selection
+    gone = {each.key for each in found.to_delete if not each.implicit}
+    for _ in cloud:
+        gone |= {each.key for each in cloud if each.uses & gone or each.part_of in gone}
+    assert sorted(gone) == sorted(each.key for each in found.to_delete)
+    changed = {key for each in cloud if each.key in gone for key in (each.part_of, *each.alters) if key}
+    for each in cloud:
+        protected = each.protection and each.name not in selection.include
+        named = each.name in selection.keep and not each.implicit
+        if protected or named or each.project_id != "p":
+            assert each.key not in gone | changed
+    if not selection.only:
+        assert changed <= gone
+
+
+@given(clouds(), SELECTIONS)
+@settings(max_examples=300)
+def test_the_plan_is_the_whole_effect(cloud: list[Resource], selection: Selection) -> None:
+    found = plan(cloud, selection, project_id="p", project="demo", now=NOW)
+    assert_whole_effect(found, cloud)
+    assert len(found.to_delete) + len(found.to_keep) == len(cloud)
+    assert rechecked(from_saved(to_saved(found)), cloud, NOW) == found
+
+
+@given(clouds(), SELECTIONS, st.integers(1, 12))
+@settings(max_examples=300)
+def test_a_reviewed_plan_has_no_further_effect_on_a_cloud_that_has_grown(
+    cloud: list[Resource], selection: Selection, size: int
+) -> None:
+    reviewed = plan(cloud[:size], selection, project_id="p", project="demo", now=NOW)
+    found = rechecked(reviewed, cloud, NOW)
+    assert_whole_effect(found, cloud)
+    assert set(found.to_delete) <= set(reviewed.to_delete)
+    assert {each.key for each in set(reviewed.to_delete) - set(found.to_delete)} <= found.blocked

@@ -84,6 +84,13 @@ def test_conflicts_are_retried_while_deletions_make_progress() -> None:
     assert (stuck.asked, heard) == (["delete_network net"], [])
 
 
+def test_a_resource_that_cannot_be_deleted_keeps_what_it_uses() -> None:
+    neutron = Neutron(address=[sdk.ForbiddenException])
+    results, _ = run(neutron, NETWORK, PORT, made(Kind.FLOATING_IP, "address", uses=(PORT,)))
+    assert neutron.asked == ["delete_ip address"]
+    assert results["port"] == (Deletion.STAYED, "used by floating-ip address, which is kept")
+
+
 def test_a_busy_server_is_retried_a_few_times() -> None:
     for failures, outcome in ((MAX_ATTEMPTS - 1, Deletion.DELETED), (MAX_ATTEMPTS, Deletion.STAYED)):
         neutron = Neutron(port=[sdk.HttpException] * failures)
