@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from nodegate.tools.openstack.cloud import translate_errors
-from nodegate.tools.openstack.purgeplan import Key, Kind, Resource
+from nodegate.tools.openstack.purgeplan import SHARED_BY_POLICY, Key, Kind, Resource
 
 if TYPE_CHECKING:
     from openstack.connection import Connection
@@ -65,7 +65,7 @@ def resources_of(connection: Connection, project_id: str) -> tuple[Resource, ...
         protections = _extension_users(connection.network)
     for policy in items[Kind.RBAC]:
         if target := _shared_by(policy):
-            protections[target] = "shared"
+            protections[target] = SHARED_BY_POLICY
     found = {each.key: each for each in _resources(items, forwardings)}
     for key, why in protections.items():
         if key in found and not found[key].protection:

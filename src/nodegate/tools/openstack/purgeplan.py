@@ -18,6 +18,10 @@ Key = tuple[str, str]
 """A resource's kind and id."""
 
 
+SHARED_BY_POLICY = "shared by an RBAC policy"
+"""A `Resource.protection`."""
+
+
 class Kind(StrEnum):
     """Resource kinds, in the order in which one would delete them by hand."""
 
@@ -171,6 +175,8 @@ class PurgePlan:
     blocked: frozenset[Key] = frozenset()
     """Those of `to_keep` that the operator wanted deleted."""
     selection: Selection = Selection()
+    is_detailed: bool = True
+    """False for a dry run of 0.7.0, which has no notes and omits implicit deletions."""
 
     @property
     def to_delete(self) -> tuple[Resource, ...]:
@@ -233,7 +239,8 @@ def _staying(
 
 
 def _why_kept(resource: Resource, selection: Selection, now: Instant) -> str:
-    if resource.protection and not {resource.id, resource.name} & selection.include:
+    ends_share = resource.protection == SHARED_BY_POLICY and selection.only == {Kind.RBAC}
+    if resource.protection and not ends_share and not {resource.id, resource.name} & selection.include:
         return f"{resource.protection}; name it with --include to have it deleted"
     for pattern in selection.keep:
         # The operator did not choose the name of an implicit resource, so it would match by accident.

@@ -21,6 +21,8 @@ def rechecked(reviewed: PurgePlan, existing: Sequence[Resource], now: Instant) -
     listed = {each.key: each for each in reviewed.to_delete}
     held: dict[Key, str] = {}
     for each in plan_again().to_delete:
+        if not reviewed.is_detailed and (each.implicit or each.key in listed):
+            continue
         if each.key not in listed:
             held[each.key] = "not in the reviewed plan"
         elif each.note and each.note != listed[each.key].note:
@@ -44,14 +46,23 @@ def from_saved(text: str) -> PurgePlan:
     try:
         data: Mapping[str, Any] = json.loads(text)
         project_id = data["project_id"]
-        return PurgePlan(
+        saved = PurgePlan(
             project_id=project_id,
             project=data["project"],
             layers=tuple(tuple(_resource(each, project_id) for each in layer) for layer in data["layers"]),
-            selection=_selection(data["selection"]) if "selection" in data else Selection(),
         )
+        if "selection" in data:
+            return replace(saved, selection=_selection(data["selection"]))
+        return replace(saved, selection=_selection_of(saved.to_delete), is_detailed=False)
     except (ValueError, KeyError, TypeError) as error:
         raise Malformed(f"not a saved dry run: {error}") from error
+
+
+def _selection_of(resources: Sequence[Resource]) -> Selection:
+    """A selection that admits these resources."""
+    return Selection(
+        include=frozenset(each.id for each in resources), only=frozenset(each.kind for each in resources)
+    )
 
 
 def _selection(data: Mapping[str, Any]) -> Selection:

@@ -181,7 +181,7 @@ def test_any_share_protects_its_subject_and_is_part_of_it(action: str) -> None:
         thing(Kind.RBAC, "b1", action=action, object_type="network", object_id="n1", project_id="admin"),
     )
     policy = there["rbac-policy/b1"]
-    assert there["network/n1"].protection == "shared"
+    assert there["network/n1"].protection == "shared by an RBAC policy"
     assert (policy.part_of, policy.project_id) == (("network", "n1"), "p")
     assert policy.implicit == (action == "access_as_external")
 

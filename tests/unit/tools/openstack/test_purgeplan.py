@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -10,6 +11,7 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.openstack.purgeplan import (
+    SHARED_BY_POLICY,
     Key,
     Kind,
     PurgePlan,
@@ -17,6 +19,7 @@ from nodegate.tools.openstack.purgeplan import (
     Selection,
     levels,
     plan,
+    to_json,
     with_dependencies,
 )
 from nodegate.tools.openstack.review import from_saved, rechecked, to_saved
@@ -227,6 +230,21 @@ def test_routes_that_changed_since_the_review_stay() -> None:
     reviewed = from_saved(to_saved(decide(routes)))
     assert names(rechecked(reviewed, [routes], NOW)) == {"routes"}
     assert rechecked(reviewed, [replace(routes, note="a via c")], NOW).blocked == {routes.key}
+
+
+def test_a_dry_run_of_an_earlier_release_still_applies() -> None:
+    routes = replace(made(Kind.ROUTE, "routes"), note="a via b")
+    rule = replace(made(Kind.SECURITY_GROUP_RULE, "egress", part_of=GROUP), implicit=True)
+    saved = json.dumps(to_json(decide(GROUP, COMMON, routes, include=frozenset({"common"}))))
+    found = rechecked(from_saved(saved), [GROUP, COMMON, routes, rule, NETWORK], NOW)
+    assert names(found) == {"web", "egress", "common", "routes"}
+
+
+def test_a_share_ends_only_if_nothing_else_is_asked_for() -> None:
+    network = made(Kind.NETWORK, "net", spared=SHARED_BY_POLICY)
+    share = made(Kind.RBAC, "share", part_of=network)
+    assert names(decide(network, share)) == set()
+    assert names(decide(network, share, only=frozenset({Kind.RBAC}))) == {"share"}
 
 
 def test_filters_apply_to_a_group_and_its_rules_follow() -> None:
