@@ -15,6 +15,9 @@ from nodegate.common.addresses import split_host_port
 from nodegate.common.settings import GatewaySettings
 from nodegate.tools.render import Rendered, raise_option_errors
 
+CONTROL = "nodegate.service"
+TRAFFIC = "nodegate-haproxy.service"
+UNITS = (CONTROL, TRAFFIC)
 FIRST_UNPRIVILEGED_PORT = 1024
 """Ports below this one need a capability."""
 
@@ -38,7 +41,8 @@ class Host:
     """One machine. `program` is nodegate's executable, `config` its nodegate.toml, and `state` a directory below
     /var/lib that systemd creates for `user`. `maxconn` is HAProxy's connection limit; `low_ports` is set if it listens
     below 1024. `own_haproxy` is False for an HAProxy that the operator chose, which may JIT-compile regular
-    expressions. `jit` is for the distribution's, which does."""
+    expressions. `jit` is for the distribution's, which does. `repair` is the command that the journal names if
+    `program` can no longer be loaded."""
 
     program: str
     config: str = "/etc/nodegate/nodegate.toml"
@@ -48,15 +52,19 @@ class Host:
     low_ports: bool = False
     own_haproxy: bool = True
     jit: bool = False
+    repair: str = ""
 
     @classmethod
-    def of(cls, gateway: GatewaySettings, *, program: str, jit: bool = False, **overrides: str) -> Host:
+    def of(
+        cls, gateway: GatewaySettings, *, program: str, jit: bool = False, repair: str = "", **overrides: str
+    ) -> Host:
         """Build a Host from the gateway's settings; the keyword arguments are `config`, `state` and `user`."""
         return cls(
             program=program,
             maxconn=gateway.maxconn,
             own_haproxy=gateway.haproxy is None,
             jit=jit,
+            repair=repair,
             low_ports=any(
                 split_host_port(address)[1] < FIRST_UNPRIVILEGED_PORT for address in gateway.listen_addresses
             ),
@@ -65,7 +73,7 @@ class Host:
 
 
 def render_systemd(host: Host) -> tuple[Rendered, ...]:
-    """Render both units and their sysusers entry. Raises BadDocument with all errors."""
+    """Render both units, their drop-ins and their sysusers entry. Raises BadDocument with all errors."""
     raise_option_errors(_option_errors(host))
     sysusers = f'u {host.user} - "nodegate" {host.state} /usr/sbin/nologin\n'
     return (
@@ -79,7 +87,32 @@ def render_systemd(host: Host) -> tuple[Rendered, ...]:
         ),
         Rendered(path="nodegate.sysusers.conf", install="/etc/sysusers.d/nodegate.conf", text=sysusers),
         *(JIT_DROP_INS if host.jit and host.own_haproxy else ()),
+        *(_repair_drop_in(host, unit) for unit in UNITS if host.repair),
     )
+
+
+def _repair_drop_in(host: Host, unit: str) -> Rendered:
+    """It runs after a failure, so it never delays a start, and needs no restart to take effect."""
+    message = f"nodegate cannot be loaded, as after an upgrade of Python. To repair it, run: {host.repair}"
+    text = f"""\
+# nodegate: names the command that repairs the installation after an upgrade of Python.
+# A failed import exits with 1, and a missing interpreter with 127 or 203. The pause limits the rate of messages.
+[Service]
+ExecStopPost=-/bin/sh -c '\\
+    case "$$EXIT_STATUS" in 1|127|203) ;; *) exit 0 ;; esac; \\
+    "$$0" --version > /dev/null 2>&1 && exit 0; \\
+    printf "<3>%%s\\\\n" "$$1"; \\
+    sleep 1' \\
+    {host.program} {_argument(message)}
+"""
+    path = f"{unit}.d/nodegate-repair.conf"
+    return Rendered(path=path, install=f"/etc/systemd/system/{path}", text=text)
+
+
+def _argument(text: str) -> str:
+    """Quote one argument of a unit's command, so that systemd expands nothing in it."""
+    escapes = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "%": "%%", "$": "$$"})
+    return f'"{text.translate(escapes)}"'
 
 
 def _nodegate(host: Host) -> str:

@@ -17,6 +17,7 @@ from nodegate.tools.render.systemd import Host, render_systemd
 from support.packages import needs_program
 
 HOST = Host(program=shutil.which("true") or "/bin/true")
+ODD_COMMAND = 'fix "$HOME" 100%\n'
 EXPOSURE = 2.0
 """systemd's measure, 0 to 10: most services of a distribution have 9, 2 is "OK"."""
 
@@ -26,6 +27,7 @@ needs_analyze = needs_program("systemd-analyze")
 def units(host: Host, folder: Path) -> dict[str, Path]:
     found = {}
     for file in render_systemd(host):
+        (folder / file.path).parent.mkdir(exist_ok=True)
         (folder / file.path).write_text(file.text)
         found[file.path] = folder / file.path
     return found
@@ -36,7 +38,14 @@ def analyze(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
 
 
 @needs_analyze
-@pytest.mark.parametrize("host", [HOST, replace(HOST, low_ports=True, own_haproxy=False, maxconn=100_000)])
+@pytest.mark.parametrize(
+    "host",
+    [
+        HOST,
+        replace(HOST, low_ports=True, own_haproxy=False, maxconn=100_000),
+        replace(HOST, repair=ODD_COMMAND),
+    ],
+)
 def test_systemd_takes_both_units(host: Host, tmp_path: Path) -> None:
     paths = units(host, tmp_path)
     result = analyze(
@@ -74,6 +83,13 @@ def test_both_may_compile_patterns_unless_the_bundled_haproxy_is_used() -> None:
         assert "MemoryDenyWriteExecute" not in text_of(name, replace(HOST, own_haproxy=False))
         assert "MemoryDenyWriteExecute=no" in text_of(f"{name}.d/jit.conf", replace(HOST, jit=True))
         assert text_of(name, replace(HOST, jit=True)) == text_of(name), "a changed unit would restart HAProxy"
+
+
+@pytest.mark.parametrize("name", ["nodegate.service", "nodegate-haproxy.service"])
+def test_the_repair_command_is_plain_text_in_a_drop_in(name: str) -> None:
+    host = replace(HOST, repair=ODD_COMMAND)
+    assert r'run: fix \"$$HOME\" 100%%\n"' in text_of(f"{name}.d/nodegate-repair.conf", host)
+    assert text_of(name, host) == text_of(name), "a changed unit would restart HAProxy"
 
 
 def test_haproxy_may_bind_low_ports_only_where_it_has_to() -> None:
