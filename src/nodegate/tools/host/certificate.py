@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import pwd
 import re
@@ -13,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from nodegate.common.errors import BadDocument, Refused, Unavailable
+from nodegate.common.errors import BadDocument, Refused, Unavailable, Unsafe
 from nodegate.common.model import Instant
 from nodegate.common.settings import load_settings
 from nodegate.common.systemfile import write
@@ -22,6 +23,7 @@ from nodegate.common.systemfile.private import write_private
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.haproxy.config.frontend.acme import ACME_CLIENT
 from nodegate.haproxy.runtime.certificate import certificate_expiry
+from nodegate.tools.host.copies import keep_copy
 from nodegate.tools.host.doctor.gather.base import Unknown, show
 
 CERTBOT = Path("/etc/letsencrypt/live")
@@ -59,6 +61,7 @@ def request(
     paths.files(acme=True)
     if os.geteuid() != 0:
         raise Refused("certbot needs root: try with sudo")
+    lineage = _lineage(names[0])
     host, port = ACME_CLIENT
     install_again = [
         sys.executable,
@@ -81,7 +84,7 @@ def request(
         "--standalone",
         f"--http-01-address={host}",
         f"--http-01-port={port}",
-        f"--cert-name={names[0]}",
+        f"--cert-name={lineage}",
         *(f"--domain={name}" for name in names),
         f"--email={email}" if email else "--register-unsafely-without-email",
         *([f"--server={server}"] if server else []),
@@ -94,30 +97,73 @@ def request(
     if process.returncode != 0:
         raise Unavailable("certbot got no certificate; see its output above")
     # certbot runs its hook only for a new certificate, and may have kept one that was never installed.
-    folder = CERTBOT / names[0]
+    folder = CERTBOT / lineage
     return install([folder / "fullchain.pem", folder / "privkey.pem"], paths)
+
+
+def _lineage(name: str) -> str:
+    """certbot's name for the certificate. Reusing that of another program's would replace its domains and its hook."""
+    renewals = CERTBOT.with_name("renewal")
+    separate = f"{name}-nodegate"
+    if (renewals / f"{separate}.conf").exists():
+        return separate
+    renewal = renewals / f"{name}.conf"
+    if renewal.exists() and b"-m nodegate certificate install" not in renewal.read_bytes():
+        return separate
+    return name
 
 
 def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:
     """Install the certificate chain and private key from `files`, and return the expiry time.
-    Raises BadDocument if the gateway could not use them; the old certificate then stays."""
+    Raises BadDocument if the gateway could not use them, and Unsafe if they would replace certbot's links.
+    The old certificate then stays."""
     targets = paths.files()
     try:
         text = read_chain(*files)
     except UnusableFile as error:
         raise error.of(" + ".join(map(str, files))) from error
     reader = _gateway_owner(paths)
+    for target in targets:
+        if reader and target.is_symlink() and target.is_relative_to(CERTBOT):
+            raise Unsafe(
+                f"{target} is certbot's, and replacing it would end the renewals: "
+                f'name a file for the gateway alone in {paths.config}, such as "certificate.pem"'
+            )
     parts = [text]
     if len(targets) > 1:
         parts = [_PRIVATE_KEY.sub("", text), "".join(_PRIVATE_KEY.findall(text))]
     # The key first: the gateway waits for ACME only while the certificate's file is missing.
     for target, part in reversed(list(zip(targets, parts, strict=True))):
         if reader is None and target.exists():
+            _keep_foreign(target.resolve(), part, _receipt(target))
             write(target, part)  # keeps owner and mode
         else:
+            _keep_foreign(target, part, _receipt(target))
             config = paths.config.stat()
             write_private(target, part, owner=reader or (config.st_uid, config.st_gid))
+        with suppress(Unavailable):  # without it, the next installation only keeps one more copy
+            write_private(_receipt(target), _digest(part.encode()))
     return certificate_expiry(text)
+
+
+def _keep_foreign(target: Path, text: str, receipt: Path) -> None:
+    """Keep a copy of what `text` replaces, unless this command has installed it. Renewals thus leave no old keys."""
+    if not os.path.lexists(target):
+        return
+    with suppress(OSError):
+        content = target.read_bytes()
+        if not target.is_symlink() and (content == text.encode() or _digest(content) == receipt.read_bytes()):
+            return
+    keep_copy(target)
+
+
+def _receipt(target: Path) -> Path:
+    """The file with the digest of what was last installed at `target`."""
+    return target.with_name(f".{target.name}.sha256")
+
+
+def _digest(content: bytes) -> bytes:
+    return hashlib.sha256(content).hexdigest().encode()
 
 
 def _gateway_owner(paths: GatewayPaths) -> tuple[int, int] | None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import BadDocument
+from nodegate.common.errors import BadDocument, Unsafe
 from nodegate.tools.host import certificate
 from nodegate.tools.host.certificate import GatewayPaths, install, request
 from support.certificates import Authority
@@ -65,3 +65,35 @@ def test_a_setting_that_is_missing_for_acme_is_named(tmp_path: Path, gateway: st
     with pytest.raises(BadDocument) as caught:
         request(["a.example"], place(tmp_path, gateway), email=None, server=None)
     assert [fault.key for fault in caught.value.faults] == [key]
+
+
+def test_the_owners_certificate_is_kept_and_renewals_leave_no_copies(tmp_path: Path) -> None:
+    chain = tmp_path / "chain.pem"
+    (tmp_path / "gateway.pem").write_text("the owner's")
+    where = place(tmp_path, 'tls_certificate = "gateway.pem"')
+    for _ in range(2):
+        chain.write_text(Authority().issue("a.example"))
+        install([chain], where)
+    assert [path.read_text() for path in tmp_path.glob("*.kept-*")] == ["the owner's"]
+
+
+def test_certbots_links_are_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(certificate, "CERTBOT", tmp_path)
+    monkeypatch.setattr(certificate, "_gateway_owner", lambda _: (os.getuid(), os.getgid()))
+    chain = tmp_path / "fullchain1.pem"
+    chain.write_text(Authority().issue("a.example"))
+    (tmp_path / "fullchain.pem").symlink_to(chain)
+    with pytest.raises(Unsafe, match="is certbot's"):
+        install([chain], place(tmp_path, 'tls_certificate = "fullchain.pem"'))
+    assert (tmp_path / "fullchain.pem").is_symlink()
+
+
+def test_another_programs_renewal_is_not_taken_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(certificate, "CERTBOT", tmp_path / "live")
+    renewal = tmp_path / "renewal/a.example.conf"
+    renewal.parent.mkdir()
+    assert certificate._lineage("a.example") == "a.example"
+    renewal.write_text("renew_hook = /opt/nodegate/bin/python -m nodegate certificate install --config x\n")
+    assert certificate._lineage("a.example") == "a.example"
+    renewal.write_text("renew_hook = systemctl reload nginx\n")
+    assert certificate._lineage("a.example") == "a.example-nodegate"

@@ -1,0 +1,44 @@
+"""Keeps what a host tool replaces, beside the original and under a name that systemd and nodegate do not read."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from itertools import count
+from pathlib import Path
+
+from nodegate.common.errors import Unavailable
+
+
+def keep_copy(path: Path) -> Path:
+    """Copy a file with its owner and permissions, or a link as a link. Returns the copy. Raises Unavailable."""
+    copy = _free_name(path)
+    try:
+        if path.is_symlink():
+            copy.symlink_to(path.readlink())
+            return copy
+        content = path.read_bytes()
+        original = path.stat()
+        with os.fdopen(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+            if os.geteuid() == 0:  # another user's copy stays private, because its group may differ
+                os.fchown(file.fileno(), original.st_uid, original.st_gid)
+                shutil.copystat(path, copy)
+    except OSError as error:
+        raise Unavailable(f"{path} cannot be copied to {copy}: {error.strerror}") from error
+    return copy
+
+
+def move_aside(path: Path) -> Path:
+    """Rename a file, link or directory. Returns its new path. Raises Unavailable."""
+    try:
+        return path.rename(_free_name(path))
+    except OSError as error:
+        raise Unavailable(f"{path} cannot be renamed: {error.strerror}") from error
+
+
+def _free_name(path: Path) -> Path:
+    names = (path.with_name(f"{path.name}.kept-{number}") for number in count(1))
+    return next(name for name in names if not os.path.lexists(name))
