@@ -180,19 +180,42 @@ def install(
         Path | None,
         Argument(help="Configuration file to copy to /etc/nodegate (default: keep the installed one)."),
     ] = None,
-    force: Annotated[bool, Option("--force", help="Replace an existing configuration.")] = False,
+    force: Annotated[
+        bool, Option("--force", help="Replace an existing configuration. A copy is kept.")
+    ] = False,
+    adopt: Annotated[
+        list[str] | None,
+        Option(
+            "--adopt", metavar="PATH", help="Let the services use something that is in the way. Repeatable."
+        ),
+    ] = None,
+    give_up: Annotated[
+        list[str] | None,
+        Option(
+            "--give-up",
+            metavar="PATH",
+            help="Replace something that is in the way. A copy is kept. Repeatable.",
+        ),
+    ] = None,
 ) -> None:
     """Install and start nodegate and its HAProxy as systemd services. Needs root.
 
     If nodegate is in a home directory, which services cannot read, it is copied to /opt/nodegate. Run this command
     again after an upgrade; HAProxy keeps serving meanwhile. It ends by showing the gateway's status, with exit code
     1 if there is a problem.
+
+    If something that nodegate did not make is in the way, it changes nothing and lists your choices.
     """
     from nodegate.cli.status import status
     from nodegate.tools.host.services import install as install_services
+    from nodegate.tools.host.takeover import Answers
 
     install_services(
-        file, replace=force, report=note, responds=partial(_wait_for, DaemonOptions(state=SERVICE_STATE))
+        file,
+        replace=force,
+        answers=Answers(adopt=adopt or (), give_up=give_up or ()),
+        report=note,
+        responds=partial(_wait_for, DaemonOptions(state=SERVICE_STATE)),
     )
     status(options=JsonOptions(state=SERVICE_STATE))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import sys
 from pathlib import Path
@@ -9,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli import run
-from nodegate.common.errors import ORIGIN_FILE, Conflict, install_command
+from nodegate.common.errors import ORIGIN_FILE, install_command
 from nodegate.common.settings import Settings
-from nodegate.tools.host.services import check_addresses, copy_environment
+from nodegate.tools.host.addresses import taken_addresses
+from nodegate.tools.host.services import copy_environment
 from support import free_port
 
 
@@ -56,8 +58,11 @@ def test_install_refuses_an_address_in_use_unless_its_own_haproxy_has_it(
         settings = Settings.model_validate({"gateway": {**gateway, "listen": [gateway["listen"]]}})
         (state / "haproxy").mkdir()
         (state / "haproxy/haproxy.cfg").write_text(f"frontend clients\n    bind {taken}\n")
-        with pytest.raises(Conflict, match=f"gateway.{key}: {taken} is in use.*Nothing was installed"):
-            check_addresses(settings, state)
+        (obstacle,) = taken_addresses(settings, state)
+        assert obstacle.name == f"gateway.{key}"
+        assert obstacle.problem.startswith(f"{taken} is in use")
+        assert f"(process {os.getpid()}" in obstacle.remove
+        assert obstacle.is_conflict
         haproxy.bind(str(state / "haproxy/haproxy.sock"))
         haproxy.listen()
-        check_addresses(settings, state)
+        assert list(taken_addresses(settings, state)) == []

@@ -2,30 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import platform
 import pwd
 import shlex
 import shutil
-import socket
 import subprocess
 import sys
 import sysconfig
 import time
 import venv
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import nodegate
-from nodegate.common.addresses import split_host_port
 from nodegate.common.documents import load
 from nodegate.common.errors import (
     ORIGIN_FILE,
     BadDocument,
-    Conflict,
     Fault,
     NotFound,
     Refused,
@@ -33,25 +29,33 @@ from nodegate.common.errors import (
     Unsafe,
     installer_command,
 )
-from nodegate.common.settings import GatewaySettings, Settings, load_settings, relative_files
-from nodegate.common.systemfile.private import read_private
-from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir
-from nodegate.haproxy.config.rendering import parse_binds
-from nodegate.haproxy.contract.paths import Paths
+from nodegate.common.settings import GatewaySettings, load_settings, relative_files
+from nodegate.common.systemfile.private import write_private
+from nodegate.gateway.daemon.state import SERVICE_STATE
 from nodegate.haproxy.runtime.binary import find_haproxy
-from nodegate.haproxy.runtime.listeners import wait_for_addresses
+from nodegate.tools.host.addresses import other_gateway, taken_addresses
+from nodegate.tools.host.copies import keep_copy, move_aside
 from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY, HAPROXY_SYSTEMS
+from nodegate.tools.host.survey import (
+    LAUNCHER,
+    PROVISIONED,
+    REPAIR_PROGRAM,
+    USER,
+    Survey,
+    differ,
+    is_disposable,
+    is_readable,
+    text_of,
+)
+from nodegate.tools.host.takeover import NO_ANSWERS, Answers, Obstacle, settle
 from nodegate.tools.render import Rendered
-from nodegate.tools.render.systemd import Host, render_systemd
+from nodegate.tools.render.systemd import CONTROL, TRAFFIC, Host, render_systemd
 
 CONFIG = Path("/etc/nodegate/nodegate.toml")
 HIDDEN = ("/home/", "/tmp/", "/var/tmp/")  # noqa: S108
 """Paths that sandboxed services cannot see, or have private copies of."""
 SYSTEMD = Path("/run/systemd/system")
 """Exists only while systemd runs."""
-USER = "nodegate"
-CONTROL = "nodegate.service"
-TRAFFIC = "nodegate-haproxy.service"
 SCRIPTS = Path(__file__).parent / "provision/role/roles/nodehost/files"
 COMMAND_ENV = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 """The environment for commands; the installing user's NODEGATE_* variables must not reach the services."""
@@ -98,19 +102,21 @@ def install(
     *,
     replace: bool,
     report: Callable[[str], None],
+    answers: Answers = NO_ANSWERS,
     responds: Callable[[], bool] = lambda: True,
 ) -> None:
     """Start and enable both services, sending progress messages to `report`. `responds` waits for the gateway.
 
     `given` is a nodegate.toml to copy to /etc/nodegate, with the adjacent files that it names; None keeps the current
-    one. Raises Refused unless run as root, NotFound without a configuration, Conflict if a different one would be
-    overwritten without `replace`, BadDocument if the services could not use it, Unsafe if nodegate cannot be
-    copied, and Unavailable, with the last log lines, if a service does not stay up. An address in use is a Conflict, too.
+    one. Raises Refused unless run as root, NotFound without a configuration, Unsafe or Conflict for what is in the way
+    and has no answer, BadDocument if the services could not use the configuration, Unsafe if nodegate cannot be
+    copied, and Unavailable, with the last log lines, if a service does not stay up.
     """
     if os.geteuid() != 0:
         argv = ["sudo", str(own_program()), "install"]
         if given:
             argv.append(str(given))
+        argv += answers.options()
         raise Refused(f"this needs root: {shlex.join(argv)}")
     disown_bytecode(Path(sys.prefix))
     if not SYSTEMD.is_dir():
@@ -121,23 +127,27 @@ def install(
     settings = load_settings(source, {})
     files = {CONFIG.parent / name: source.parent / name for name in relative_files(load(source))}
     files = {CONFIG: source, **files}
-    if not replace and (
-        other := [str(target) for target, origin in files.items() if _differ(target, origin)]
-    ):
-        reason = "there already, with other content; edit that and leave FILE out, or add --force"
-        raise Conflict(f"{', '.join(other)}: {reason}")
-    check_addresses(settings, SERVICE_STATE)
+    survey = Survey()
+    obstacles = [
+        *survey.services(),
+        *(() if _runs_in_place() else survey.environment()),
+        *survey.configuration(files, replace=replace),
+        *other_gateway(SERVICE_STATE),
+        *taken_addresses(settings, SERVICE_STATE),
+    ]
+    given_up = settle(obstacles, answers)
 
     program = _runnable_program(report)
     if settings.gateway.haproxy is None:
         _install_haproxy(report)
-    host = Host.of(settings.gateway, program=str(program), jit=uses_jit(settings.gateway))
+    repair = _repair_command(program)
+    host = Host.of(settings.gateway, program=str(program), jit=uses_jit(settings.gateway), repair=repair)
     user, *units = sorted(render_systemd(host), key=lambda file: "/systemd/" in file.install)
-    _write(user)
-    _run("systemd-sysusers", user.install)
-    _copy_config(files)
+    _run("systemd-sysusers", "--inline", user.text.strip())
+    _copy_config(files, report)
     _check(program)
-    changed = {unit.path for unit in units if _write(unit)}
+    _give_up(given_up, report)  # only now, so that a bad configuration stops nobody's service
+    changed = {file.path for file in (user, *units, _repair_program()) if _write(file, report)}
     _write_command(program, report)
     _start(changed, responds)
     report(f"{CONTROL} and {TRAFFIC} run, with {CONFIG}")
@@ -158,41 +168,31 @@ def disown_bytecode(environment: Path) -> None:
             os.chown(folder, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
-def check_addresses(settings: Settings, state: Path) -> None:
-    """Raise Conflict if an address is used by another program than the services on `state`."""
-    paths = Paths(directory=state / "haproxy")
-    binds: tuple[str, ...] = ()
-    if _accepts(paths.runtime_socket):
-        binds = parse_binds(read_private(paths.config) or "")
-    own = {split_host_port(address)[1] for address in binds}
-    gateway = settings.gateway
-    addresses = {
-        "gateway.listen": gateway.listen,
-        "gateway.tls_listen": gateway.tls_listen,
-        "gateway.health": (gateway.health,),
-        "gateway.acme": (gateway.acme,),
-        "cluster.peers": (settings.cluster.peers,),
-    }
-    if StateDir(state).owner() is None:  # a running daemon frees its addresses when it is restarted
-        addresses |= {
-            "gateway.admin": (gateway.admin,),
-            "portal.listen": (settings.portal.listen,),
-            "remote_firewall.listen": (settings.remote_firewall.listen,),
-            "cluster.exchange": (settings.cluster.exchange,),
-        }
-    for key, listed in addresses.items():
-        foreign = [each for each in listed if each and split_host_port(each)[1] not in own]
-        try:
-            asyncio.run(wait_for_addresses(foreign, key=key))
-        except Conflict as error:
-            raise Conflict(
-                f"{error}. If `nodegate up` still runs, end it first. Nothing was installed"
-            ) from error
+def _give_up(obstacles: Sequence[Obstacle], report: Callable[[str], None]) -> None:
+    """Units are stopped first, while their own definitions still say how."""
+    for unit in sorted({each.unit for each in obstacles if each.unit}):
+        if _unit_property(unit, "ActiveState") not in {"inactive", "failed"}:
+            _run("systemctl", "stop", unit)
+            report(f"the former {unit} is stopped")
+    for obstacle in obstacles:
+        if obstacle.moves:
+            report(f"{obstacle.name} is kept as {move_aside(Path(obstacle.name))}")
 
 
-def _accepts(path: Path) -> bool:
-    with socket.socket(socket.AF_UNIX) as client:
-        return client.connect_ex(str(path)) == 0
+def _repair_command(program: Path) -> str:
+    """Empty outside a virtual environment: the system's own packages are up to its package manager."""
+    environment = program.parents[1]
+    if (environment / PROVISIONED).exists():
+        return "nodegate provision"
+    if (environment / "pyvenv.cfg").exists():
+        return shlex.join(["sudo", REPAIR_PROGRAM, str(environment)])
+    return ""
+
+
+def _repair_program() -> Rendered:
+    source = Path(__file__).with_name("repair.py")
+    text = f"#!/usr/bin/python3 -I\n{source.read_text()}"
+    return Rendered(path=source.name, install=REPAIR_PROGRAM, text=text, mode=0o755)
 
 
 def uses_jit(gateway: GatewaySettings) -> bool:
@@ -209,6 +209,12 @@ def _install_haproxy(report: Callable[[str], None]) -> None:
         "haproxy", path=COMMAND_ENV["PATH"]
     ):
         return
+    if Survey().has_unit("haproxy.service") or _unit_property("haproxy.service", "SubState") == "running":
+        report(
+            "the package haproxy would replace this host's haproxy.service, so the bundled HAProxy is used"
+        )
+        return
+    was_masked = _unit_property("haproxy.service", "UnitFileState") == "masked"
     _run("systemctl", "mask", "haproxy.service")  # or the package would start an HAProxy of its own
     apt = (
         "env",
@@ -218,13 +224,16 @@ def _install_haproxy(report: Callable[[str], None]) -> None:
         "--yes",
         "-o",
         "DPkg::Lock::Timeout=60",
+        "-o",
+        "DPkg::Options::=--force-confold",
     )
     try:
         with suppress(Unavailable):  # the failing source may be an unrelated one
             _run(*apt, "update")
-        _run(*apt, "install", "--no-install-recommends", "haproxy")
+        _run(*apt, "install", "--no-install-recommends", "--no-remove", "haproxy")
     except Unavailable as error:
-        _run("systemctl", "unmask", "haproxy.service")
+        if not was_masked:
+            _run("systemctl", "unmask", "haproxy.service")
         report(
             f"the package haproxy cannot be installed, so the HAProxy that comes with nodegate is used: {error}"
         )
@@ -232,15 +241,20 @@ def _install_haproxy(report: Callable[[str], None]) -> None:
         report("the package haproxy is installed; its own haproxy.service is masked")
 
 
-def _differ(target: Path, origin: Path) -> bool:
-    return target.exists() and origin.exists() and target.read_bytes() != origin.read_bytes()
+def _unit_property(unit: str, name: str) -> str:
+    return _run("systemctl", "show", "--value", f"--property={name}", unit).strip()
+
+
+def _runs_in_place() -> bool:
+    program = own_program()
+    return not str(program).startswith(HIDDEN) and closed_to(USER, program) is None
 
 
 def _runnable_program(report: Callable[[str], None]) -> Path:
     """Return a compiled nodegate that services can run, copying this one if it is in a home directory."""
     program = own_program()
     python = Path(sys.executable).resolve()
-    if not str(program).startswith(HIDDEN) and closed_to(USER, program) is None:
+    if _runs_in_place():
         if sys.prefix != sys.base_prefix:  # the system's own packages are up to its package manager
             _compile(Path(sysconfig.get_path("purelib")))
             disown_bytecode(Path(sys.prefix))
@@ -256,29 +270,33 @@ def _runnable_program(report: Callable[[str], None]) -> Path:
             "system's Python (uv tool install --reinstall --python /usr/bin/python3 …), and try again"
         )
     destination = Path(GATEWAY)
-    if destination.exists() and not (destination / "pyvenv.cfg").exists():
-        raise Conflict(f"{destination} is not a nodegate installation: move it away")
-    copy_environment(Path(sysconfig.get_path("purelib")), destination)
+    if kept := copy_environment(Path(sysconfig.get_path("purelib")), destination):
+        report(f"{destination} is kept as {kept}")
     report(f"{destination} has a copy of this nodegate for the services")
     return destination / "bin/nodegate"
 
 
-def copy_environment(packages: Path, destination: Path) -> None:
+def copy_environment(packages: Path, destination: Path) -> Path | None:
     """Create a virtual environment at `destination` with this nodegate and its `packages`. An existing one is swapped
-    in one step, so running processes still find their modules. Raises Unavailable and keeps the old one on failure."""
-    draft = destination.with_name(f"{destination.name}.new")
-    former = destination.with_name(f"{destination.name}.old")
-    shutil.rmtree(draft, ignore_errors=True)
-    shutil.rmtree(former, ignore_errors=True)
+    in one step, so running processes still find their modules. Raises Unavailable and keeps the old one on failure.
+
+    Returns the new path of the old one, if that is not entirely of nodegate's making."""
+    work = destination.with_name(f".{destination.name}-install")
+    draft = work / "new"
+    kept = None
+    shutil.rmtree(work, ignore_errors=True)
     try:
         _populate(draft, packages, destination / "bin/python")
-        if destination.exists():
-            destination.rename(former)
+        if is_disposable(destination):
+            destination.rename(work / "old")
+        elif os.path.lexists(destination):
+            kept = move_aside(destination)
         draft.rename(destination)
     except OSError as error:
-        shutil.rmtree(draft, ignore_errors=True)
         raise Unavailable(f"nodegate cannot be copied to {destination}: {error}") from error
-    shutil.rmtree(former, ignore_errors=True)
+    finally:
+        shutil.rmtree(work, ignore_errors=True)
+    return kept
 
 
 def _populate(draft: Path, packages: Path, python: Path) -> None:
@@ -291,7 +309,7 @@ def _populate(draft: Path, packages: Path, python: Path) -> None:
     shutil.copytree(Path(nodegate.__file__).parent, Path(target, "nodegate"), dirs_exist_ok=True)
     _compile(Path(target))
     program = draft / "bin/nodegate"
-    program.write_text(f"#!{python}\nfrom nodegate.cli import main\n\nmain()\n")
+    program.write_text(f"#!{python}\n{LAUNCHER}")
     program.chmod(0o755)
     (draft / ORIGIN_FILE).write_text(f"{installer_command()}\n{shlex.quote(str(own_program()))}\n")
     _run("chmod", "--recursive", "a+rX,go-w", str(draft))
@@ -302,13 +320,15 @@ def _compile(packages: Path) -> None:
     subprocess.run([sys.executable, "-I", "-m", "compileall", "-qq", "-j0", packages], check=False)
 
 
-def _write(file: Rendered) -> bool:
-    """Write the file and return True, unless it is up to date."""
+def _write(file: Rendered, report: Callable[[str], None]) -> bool:
+    """Write the file and return True, unless it is up to date. A link is replaced, not followed."""
     destination = Path(file.install)
-    if destination.exists() and destination.read_text() == file.text:
+    if text_of(destination) == file.text:
         return False
+    if os.path.lexists(destination):
+        report(f"{destination} is kept as {keep_copy(destination)}")
     destination.parent.mkdir(parents=True, exist_ok=True)
-    destination.write_text(file.text)
+    write_private(destination, file.text)
     destination.chmod(file.mode)
     return True
 
@@ -318,17 +338,25 @@ def _write_command(program: Path, report: Callable[[str], None]) -> None:
     text = COMMAND_TEXT.format(program=program)
     mark = text.splitlines()[1]
     destination = Path(COMMAND)
-    if destination.exists() and mark not in destination.read_text(errors="replace"):
+    if os.path.lexists(destination) and mark not in text_of(destination):
         report(f"{COMMAND} is another one: name this gateway with --state /var/lib/nodegate")
     else:
-        _write(Rendered(path=destination.name, install=COMMAND, text=text, mode=0o755))
+        _write(Rendered(path=destination.name, install=COMMAND, text=text, mode=0o755), report)
 
 
-def _copy_config(files: Mapping[Path, Path]) -> None:
+def _copy_config(files: Mapping[Path, Path], report: Callable[[str], None]) -> None:
     for target, origin in files.items():
         if target.exists() and target.samefile(origin):
-            shutil.chown(target, USER)
+            if target.resolve().is_relative_to(CONFIG.parent.resolve()):
+                shutil.chown(target, USER)
+            elif not is_readable(target):
+                shutil.chown(target, USER)
+                report(f"{target.resolve()} now belongs to the user {USER}")
         elif origin.exists():
+            if target.is_symlink() or (target.is_dir() and origin.is_file()):
+                report(f"{target} is kept as {move_aside(target)}")
+            elif differ(target, origin):
+                report(f"{target} is kept as {keep_copy(target)}")
             _run(
                 "install", "-D", "--mode=0600", f"--owner={USER}", f"--group={USER}", str(origin), str(target)
             )
@@ -355,7 +383,7 @@ def _start(changed: set[str], responds: Callable[[], bool]) -> None:
     )
     since = f"{time.time():.6f}"
     services, settled = ((SCRIPTS / name).read_text() for name in ("services.sh", "settled.sh"))
-    action = "restart" if TRAFFIC in changed else "start"
+    action = "restart" if TRAFFIC in changed or _is_failing() else "start"
     _run("sh", "-c", services, "services", action, TRAFFIC)
     _run("sh", "-c", services, "services", "restart", CONTROL)
     check = ("sh", "-c", settled, "settled", since, TRAFFIC, CONTROL)
@@ -365,8 +393,14 @@ def _start(changed: set[str], responds: Callable[[], bool]) -> None:
         raise Unavailable(f"{CONTROL} runs but does not respond; see `journalctl -u {CONTROL} -u {TRAFFIC}`")
 
 
-def _run(*command: str) -> None:
-    """Run a command. Raises Unavailable with its stderr if it fails."""
+def _is_failing() -> bool:
+    """Whether HAProxy's unit is between two attempts. The next one would count as a crash of this installation."""
+    return _unit_property(TRAFFIC, "SubState") != "running"
+
+
+def _run(*command: str) -> str:
+    """Run a command and return its output. Raises Unavailable with its stderr if it fails."""
     process = subprocess.run(command, env=COMMAND_ENV, capture_output=True, text=True, check=False)
     if process.returncode:
         raise Unavailable(process.stderr.strip() or f"{command[0]} ended with {process.returncode}")
+    return process.stdout

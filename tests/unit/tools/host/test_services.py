@@ -15,6 +15,7 @@ import pytest
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Unavailable, Unsafe
 from nodegate.tools.host import services
 from nodegate.tools.host.services import closed_to, copy_environment, install
+from nodegate.tools.host.survey import Survey
 from nodegate.tools.render import Rendered
 
 
@@ -99,11 +100,13 @@ def test_a_copy_runs_without_what_it_was_made_from(tmp_path: Path) -> None:
     (packages / "pipx_shared.pth").write_text("/home/ops/shared")
     (packages / "library.py").touch()
     (place / "former").touch()
-    copy_environment(packages, place)
+    assert copy_environment(packages, place) == tmp_path / "nodegate.kept-1"
+    assert copy_environment(packages, place) is None
     there = {path.name for path in place.glob("lib/python*/site-packages/*")}
     assert there == {"library.py", "__pycache__", "nodegate"}
     assert (place / "bin/nodegate").read_text().startswith(f"#!{place}/bin/python\n")
-    assert [path.name for path in tmp_path.glob("nodegate*")] == ["nodegate"]
+    assert {path.name for path in tmp_path.glob("*nodegate*")} == {"nodegate", "nodegate.kept-1"}
+    assert (tmp_path / "nodegate.kept-1/former").exists()
     assert not (place / "former").exists()
 
     shutil.rmtree(packages)
@@ -117,6 +120,9 @@ def ready(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr(services, "SYSTEMD", folder)
     monkeypatch.setattr(services, "CONFIG", folder / "etc/nodegate.toml")
+    monkeypatch.setattr(services, "SERVICE_STATE", folder / "state")
+    monkeypatch.setattr(services, "Survey", lambda: Survey(folder))
+    monkeypatch.setattr(services, "taken_addresses", lambda *_: ())
     (folder / "etc").mkdir()
     return folder / "etc/nodegate.toml"
 
@@ -151,7 +157,7 @@ def test_a_unit_is_written_once_and_another_command_of_that_name_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     unit = Rendered(path="x", install=str(tmp_path / "a/x"), text="text\n", mode=0o640)
-    assert (services._write(unit), services._write(unit)) == (True, False)
+    assert (services._write(unit, print), services._write(unit, print)) == (True, False)
     assert (tmp_path / "a/x").stat().st_mode & 0o777 == 0o640
     command = tmp_path / "nodegate"
     said = list[str]()
@@ -159,11 +165,26 @@ def test_a_unit_is_written_once_and_another_command_of_that_name_stays(
     services._write_command(Path("/opt/a"), said.append)
     services._write_command(Path("/opt/b"), said.append)
     assert "exec /opt/b" in command.read_text()
-    assert said == []
+    assert said == [f"{command} is kept as {command}.kept-1"]
     command.write_text("#!/bin/sh\necho mine\n")
     services._write_command(Path("/opt/b"), said.append)
     assert command.read_text().endswith("echo mine\n")
-    assert "is another one" in said[0]
+    assert "is another one" in said[1]
+
+
+def test_each_replaced_file_is_kept_with_its_permissions_and_links_are_not_followed(tmp_path: Path) -> None:
+    path = tmp_path / "unit"
+    unit = Rendered(path="unit", install=str(path), text="new")
+    path.write_bytes(b"secret \xff")
+    path.chmod(0o600)
+    services._write(unit, print)
+    path.unlink()
+    path.symlink_to("unit.kept-1")
+    services._write(unit, print)
+    assert path.read_text() == "new"
+    assert (tmp_path / "unit.kept-1").read_bytes() == b"secret \xff"
+    assert (tmp_path / "unit.kept-1").stat().st_mode & 0o777 == 0o600
+    assert (tmp_path / "unit.kept-2").readlink() == Path("unit.kept-1")
 
 
 def test_a_configuration_error_of_the_services_is_passed_on_unchanged(
