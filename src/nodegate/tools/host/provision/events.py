@@ -39,6 +39,7 @@ QUIET = ("Take the new way in", "Remember the way in", "Note what went wrong")
 """Bookkeeping tasks, which are not reported as changes."""
 
 KEY_REJECTED = "the key was rejected: see `ssh.user`, `ssh.key` and, the first time, `ssh.first_user` (`ssh-copy-id USER@ADDRESS`)"
+KEY_LOCKED = "the key has a passphrase: `ssh-add {}` first, after `eval $(ssh-agent)` if no agent runs"
 _CAUSES: tuple[tuple[str, str], ...] = (
     (r"Missing sudo password|[Ss]udo: a password is required|Incorrect sudo password|incorrect password attempt",
      "the user may not become root: `--ask-sudo-password` asks for the password; or give it NOPASSWD in /etc/sudoers.d"),

@@ -13,20 +13,48 @@ from pathlib import Path
 
 from nodegate.tools.host.doctor.hosts import PENALTY_HINT
 from nodegate.tools.host.provision.document import Fleet, Host
+from nodegate.tools.host.provision.inputs import own_key
 from nodegate.tools.host.provision.reading import FleetFile
 
 USUAL_KEY = re.compile(r"id_(rsa|ecdsa|ed25519)(_sk)?")
 """Key files in ~/.ssh that ssh tries by default."""
 
 
-def login_command(source: FleetFile, host: Host) -> str:
+def login_command(source: FleetFile, host: Host, *, agent_has_others: bool = False) -> str:
     ssh = source.fleet.ssh
     argv = ["ssh", "-p", str(host.ssh_port or ssh.port)]
     if ssh.key is not None:
         key = source.path(ssh.key)
-        if key.parent != Path.home() / ".ssh" or USUAL_KEY.fullmatch(key.name) is None:
+        if agent_has_others:  # ssh offers those first, and sshd allows only a few attempts
+            argv += ["-o", "IdentitiesOnly=yes", "-i", str(key)]
+        elif key.parent != Path.home() / ".ssh" or USUAL_KEY.fullmatch(key.name) is None:
             argv += ["-i", str(key)]
     return shlex.join([*argv, f"{ssh.user}@{host.address}"])
+
+
+def agent_keys() -> set[str]:
+    """The public keys in ssh-agent, without their comments."""
+    listed = _run("ssh-add", "-L")
+    if listed.returncode:
+        return set()
+    return {" ".join(line.split()[:2]) for line in listed.stdout.splitlines()}
+
+
+def locked_key(source: FleetFile, in_agent: set[str]) -> Path | None:
+    """A key for the login that has a passphrase, and is not in the agent. Ansible cannot ask for that."""
+    key = source.fleet.ssh.key
+    for path in map(source.path, [key] if key else own_keys()):
+        is_encrypted = "passphrase" in _run("ssh-keygen", "-y", "-P", "", "-f", str(path)).stderr
+        if is_encrypted and own_key(path) not in in_agent:
+            return path
+    return None
+
+
+def _run(*command: str) -> subprocess.CompletedProcess[str]:
+    try:
+        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=20)
+    except (OSError, subprocess.TimeoutExpired):
+        return subprocess.CompletedProcess(command, 1, "", "")
 
 
 def own_keys() -> list[str]:
@@ -51,9 +79,7 @@ def remember_port(source: FleetFile, host: Host) -> None:
 
 def _known(file: Path, name: str) -> list[str]:
     """The lines for a host, whose names may be hashed."""
-    found = subprocess.run(
-        ["ssh-keygen", "-F", name, "-f", str(file)], capture_output=True, text=True, check=False, timeout=20
-    )
+    found = _run("ssh-keygen", "-F", name, "-f", str(file))
     return [line for line in found.stdout.splitlines() if line and not line.startswith(("#", "@"))]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -21,9 +22,16 @@ import yaml
 from nodegate.common.errors import NotFound, Unavailable, install_command
 from nodegate.tools.host.provision.document import Host
 from nodegate.tools.host.provision.downloads import Report
-from nodegate.tools.host.provision.events import KEY_REJECTED, HostOutcome, HostReport, Progress
+from nodegate.tools.host.provision.events import KEY_LOCKED, KEY_REJECTED, HostOutcome, HostReport, Progress
 from nodegate.tools.host.provision.inputs import read_inputs
-from nodegate.tools.host.provision.login import SshLogin, find_logins, login_command, remember_port
+from nodegate.tools.host.provision.login import (
+    SshLogin,
+    agent_keys,
+    find_logins,
+    locked_key,
+    login_command,
+    remember_port,
+)
 from nodegate.tools.host.provision.reading import FleetFile
 from nodegate.tools.host.provision.variables import host_variables
 
@@ -58,10 +66,11 @@ def provision(
     with tempfile.TemporaryDirectory(prefix="ng-wheel-") as folder:
         inputs = read_inputs(source, Path(folder), announce)
         variables = {host.name: host_variables(source, inputs, host) for host in hosts}
+        in_agent = agent_keys()
         reached = {}
         for host, login in zip(hosts, asyncio.run(find_logins(source.fleet, hosts)), strict=True):
             report = progress.hosts[host.name]
-            report.login = login_command(source, host)
+            report.login = login_command(source, host, agent_has_others=bool(in_agent - {inputs.own_key}))
             if isinstance(login, str):
                 report.outcome = HostOutcome.UNREACHABLE
                 report.message = f"SSH does not respond: {login}"
@@ -74,7 +83,10 @@ def provision(
         if first := _by_first_user(source, reached, progress):
             _play(program, source, first, options, progress, watch)
     for host in hosts:
-        if progress.hosts[host.name].has_moved and not options.check:
+        report = progress.hosts[host.name]
+        if report.message == KEY_REJECTED and (key := locked_key(source, in_agent)):
+            report.message = KEY_LOCKED.format(shlex.quote(str(key)))
+        if report.has_moved and not options.check:
             remember_port(source, host)
     return list(progress.hosts.values())
 
