@@ -25,7 +25,7 @@ from nodegate.core.views.state_index import SNAPSHOT_ADVICE
 from nodegate.tools.host.provision import document as fleet
 from nodegate.tools.host.provision import run
 from nodegate.tools.host.provision.downloads import pin_checksums
-from nodegate.tools.host.provision.events import HostReport, exit_code
+from nodegate.tools.host.provision.events import HostOutcome, HostReport, exit_code
 from nodegate.tools.host.provision.login import own_keys
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.rebased import RELEASES, Release
@@ -41,6 +41,9 @@ def provision(
     init: Annotated[
         bool, Option("--init", help="Prompt for the details of one host, and write FILE.")
     ] = False,
+    keep_node: Annotated[
+        bool, Option("--keep-node", help="With --init: the host already runs a node, which stays as it is.")
+    ] = False,
     pin: Annotated[
         bool,
         Option("--pin", help="Fetch the downloads whose sha256 is empty, and write their checksums to FILE."),
@@ -53,18 +56,20 @@ def provision(
     ] = False,
     json_: AsJson = False,
 ) -> None:
-    """Set up and harden fresh Debian and Ubuntu hosts for running nodes.
+    """Set up and harden Debian and Ubuntu hosts for running nodes.
 
-    A second run changes nothing. A timer on the host rolls back SSH and firewall changes unless a new login
-    succeeds.
+    A second run changes nothing. It stops before it would replace or close anything that it did not make. The old
+    SSH login stays open until the new one has worked.
 
     Exit codes: 0 all hosts are set up, 1 a step failed on a host, 4 a host is unreachable, 9 a safety check refused
     a host before any change.
     """
     if pin and (init or check):
         raise typer.BadParameter("--pin changes FILE, so it cannot be combined with --init or --check")
+    if keep_node and not init:
+        raise typer.BadParameter("--keep-node needs --init; in an existing FILE, remove [node]")
     if init:
-        return _write_draft(document)
+        return _write_draft(document, keeps_node=keep_node)
 
     source = read_fleet(document)
     if pin:
@@ -73,7 +78,8 @@ def provision(
             print_json({"pinned": count})
         return note(f"{plural(count, 'checksum')} written to {document}")
 
-    if source.fleet.node is not None and source.fleet.node.snapshot is not None:
+    runs_node = any("node" in source.fleet.parts(host) for host in source.fleet.hosts)
+    if runs_node and source.fleet.node is not None and source.fleet.node.snapshot is not None:
         note(" ".join(SNAPSHOT_ADVICE))
     password = None
     if ask_sudo_password:
@@ -91,7 +97,7 @@ def provision(
     raise typer.Exit(exit_code(reports))
 
 
-def _write_draft(document: Path) -> None:
+def _write_draft(document: Path, *, keeps_node: bool) -> None:
     """Prompt for a host, and write the document with nodegate.toml beside it. Raises Conflict if either exists,
     NotFound if the folder or an SSH key is missing, and Unavailable if writing fails."""
     paths = {"fleet.toml": document, "nodegate.toml": document.with_name("nodegate.toml")}
@@ -111,13 +117,13 @@ def _write_draft(document: Path) -> None:
     user = ask("Name of the administrator from now on", fleet.User, "admin")
     key = ask("Your SSH key", str, keys[0])
     neighbours = ()
-    if kind in {"iri", "hornet"}:
+    if kind in {"iri", "hornet"} and not keeps_node:
         neighbours = ask(
             "First neighbours, with blanks between them (may wait)",
             Annotated[tuple[fleet.Neighbour, ...], BeforeValidator(str.split)],
             "",
         )
-    release = _ask_release() if kind == "rebased" else None
+    release = _ask_release() if kind == "rebased" and not keeps_node else None
     drafts = fleet.draft(
         kind=kind,
         address=address,
@@ -126,6 +132,7 @@ def _write_draft(document: Path) -> None:
         key=key,
         neighbours=neighbours,
         release=release,
+        keeps_node=keeps_node,
     )
     for name, text in drafts.items():
         write(paths[name], text)
@@ -133,6 +140,8 @@ def _write_draft(document: Path) -> None:
     if release is not None:
         note(" ".join(SNAPSHOT_ADVICE))
         note(f"download the node and record its checksums: nodegate provision {document} --pin")
+    elif keeps_node:
+        note(f"check the URL of your node in {paths['nodegate.toml']}")
     else:
         note(f"put {', '.join(fleet.needed_files(kind))} beside it, from {fleet.SOURCES[kind]}")
     note(f"then see what would change: nodegate provision {document} --check --diff")
@@ -186,18 +195,22 @@ def _summary(reports: list[HostReport], *, check: bool, diff: bool) -> None:
         if diff:
             for text in report.diffs:
                 screen.print(Text(clean(text.expandtabs(4))))
+    # A table would wrap the lines that a refusal offers for the fleet file.
+    listed = {each.name for each in reports if each.outcome is HostOutcome.REFUSED and "\n" in each.message}
     rows = (
         (
             report.name,
             Text(report.outcome.value, STYLES.get(report.outcome.value, "bold red")),
             len(report.changes),
-            Text(clean(report.message)),
+            Text("" if report.name in listed else clean(report.message)),
         )
         for report in reports
     )
     changes_title = "WOULD CHANGE" if check else "CHANGED"
     screen.print(table(("HOST", "OUTCOME", changes_title, ""), rows, fold=""))
     for report in reports:
+        if report.name in listed:
+            screen.print(Text(clean(f"\n{report.name}: {report.message}")), soft_wrap=True)
         if report.has_moved:
             lead = f"{report.name}: " if len(reports) > 1 else ""
             verb = "afterwards log in" if check else "log in"

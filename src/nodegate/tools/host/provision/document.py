@@ -23,6 +23,8 @@ Port = Annotated[int, Field(ge=1, le=65535)]
 _OWN = re.compile(r"nodegate\s*(\[[a-z, ]+\])?")
 """Matches `nodegate` with optional extras. That means the running nodegate, since no package index has one."""
 
+IRI_PEER_PORT = 15600
+
 Part = Literal["node", "gateway", "keepalived", "consul"]
 PARTS: tuple[Part, ...] = ("node", "gateway", "keepalived", "consul")
 
@@ -74,6 +76,18 @@ Checksum = Annotated[
     _matching(r"([0-9a-f]{64})?", "a SHA-256 checksum of 64 hexadecimal digits"),
 ]
 Version = Annotated[str, _matching(r"v?[0-9]+\.[0-9]+\.[0-9]+(-[a-z0-9.]+)?", "a version such as 1.36.2")]
+
+
+def _port_or_path(text: str) -> str | None:
+    if text.startswith("/") and text.isprintable():
+        return text.rstrip("/") or None
+    found = re.fullmatch(r"([1-9][0-9]{0,4})/(tcp|udp|ip)", text)
+    if found is None or int(found[1]) > (255 if found[2] == "ip" else 65535):
+        return None
+    return text
+
+
+Existing = Annotated[str, _is("a port such as 8080/tcp or 51820/udp, or an absolute path", _port_or_path)]
 PEER_ID = "/p2p/"
 """Occurs only in HORNET peer addresses."""
 Neighbour = Annotated[
@@ -166,7 +180,7 @@ class Node(Section):
     remote_limit: tuple[Annotated[str, _matching(r"[A-Za-z]+", "a command's name")], ...] = (
         "addNeighbors", "getNeighbors", "removeNeighbors", "attachToTangle", "interruptAttachingToTangle",
     )  # fmt: skip
-    peer_ports: tuple[Opening, ...] = (Opening(port=15600),)
+    peer_ports: tuple[Opening, ...] = (Opening(port=IRI_PEER_PORT),)
     fd_limit: Annotated[int, Field(ge=1024, le=1_048_576)] = WANTED.fd_limit
     memory: Annotated[str, _matching(_SIZE, "a size such as 6G")] | None = None
     snapshot: Literal["mainnet", "testnet", "devnet"] | None = None
@@ -263,7 +277,10 @@ class Consul(Section):
 
 
 class Host(Section):
-    """One host; `runs` None means all configured parts. Values here override [ssh] and [node]."""
+    """One host; `runs` None means all configured parts. Values here override [ssh] and [node].
+
+    `keep`, `adopt` and `give_up` say what happens to ports and paths that provisioning finds there and did not make.
+    """
 
     name: Annotated[str, _matching(r"[A-Za-z0-9][A-Za-z0-9.-]{0,62}", "a host's name")]
     address: Address
@@ -272,6 +289,14 @@ class Host(Section):
     own: Annotated[str, _is("an IP address", ip_address)] | None = None
     ssh_port: Port | None = None
     first_port: Port | None = None
+    keep: tuple[Existing, ...] = ()
+    adopt: tuple[Existing, ...] = ()
+    give_up: tuple[Existing, ...] = ()
+
+    def kept_ports(self, protocol: str) -> list[int]:
+        """For the protocol `ip`, these are numbers of IP protocols."""
+        pairs = (each.partition("/") for each in self.keep)
+        return [int(port) for port, _, name in pairs if port and name == protocol]
 
 
 class Fleet(Section):
@@ -312,11 +337,13 @@ def draft(
     kind: str,
     neighbours: Sequence[str] = (),
     release: Release | None = None,
+    keeps_node: bool = False,
 ) -> Mapping[str, str]:
     """Generate fleet.toml and nodegate.toml, keyed by file name. `key` is the private SSH key, with KEY.pub beside
-    it; `first_user` is a user who can log in now. With `release`, an IOTA Rebased node's files are downloaded."""
+    it; `first_user` is a user who can log in now. With `release`, an IOTA Rebased node's files are downloaded.
+    With `keeps_node`, the host's own node stays, and only its peer ports are opened."""
     text = json.dumps  # a JSON string is valid TOML
-    node = [f"kind = {text(kind)}"]
+    node = ["", "[node]", f"kind = {text(kind)}"]
     if kind == "iri":
         node += [
             'jar = "iri.jar"',
@@ -326,6 +353,11 @@ def draft(
         node.append(f"neighbours = {text(list(neighbours))}")
     if release is not None:
         node.append(release.toml())
+    known = KINDS.get(kind)
+    if keeps_node:
+        peers = [(IRI_PEER_PORT, "tcp")] if known is None else known.peers
+        ports = [f"{port}/{protocol}" for port, protocol in peers]
+        node = [f"keep = {text(ports)}"]
     fleet = f"""\
 [ssh]
 user = {text(user)}
@@ -336,15 +368,12 @@ keys = [{text(key + ".pub")}]
 [[hosts]]
 name = "node1"
 address = {text(address)}
-
-[node]
 {chr(10).join(node)}
 
 [gateway]
 config = "nodegate.toml"
 package = "nodegate[dashboard]"
 """
-    known = KINDS.get(kind)
     gateway = f"""\
 [gateway]
 listen = ["*:14267"]

@@ -25,6 +25,7 @@ def ssh_rules(fleet: Fleet, host: Host) -> list[str]:
 def accept_rules(fleet: Fleet, host: Host, settings: Settings | None) -> list[str]:
     """All other nftables rules, deduplicated, in the fleet file's order."""
     lines = [line for opening in _openings(fleet, host, settings) for line in _lines(opening)]
+    lines += [f"meta l4proto {number} accept" for number in host.kept_ports("ip")]
     vrrp = _sources(_vrrp_peers(fleet, host))
     return list(
         dict.fromkeys([*lines, *(f"{match} meta l4proto {WANTED.vrrp_protocol} accept" for match in vrrp)])
@@ -75,6 +76,8 @@ def _openings(fleet: Fleet, host: Host, settings: Settings | None) -> list[Openi
         openings += [
             Opening(port=port, protocol=protocol) for port in CONSUL_PORTS for protocol in ("tcp", "udp")
         ]
+    for protocol in ("tcp", "udp"):
+        openings += [Opening(port=port, protocol=protocol) for port in host.kept_ports(protocol)]
     return [*openings, *fleet.firewall.open]
 
 

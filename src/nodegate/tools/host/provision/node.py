@@ -37,6 +37,7 @@ class Build:
             "nodehost_part_files": [],
             "nodehost_uploads": [],
             "nodehost_part_units": [],
+            "nodehost_parts": [],
             "nodehost_node": {},
             "nodehost_pip": "",
         }
@@ -45,12 +46,29 @@ class Build:
     def fleet(self) -> Fleet:
         return self.source.fleet
 
-    def add(self, kind: str, **values: Any) -> None:
-        """Append an entry to `kind`: users, directories, uploads, part_files or part_units."""
-        self.variables[f"nodehost_{kind}"].append(values)
+    def begin(self, part: str) -> None:
+        """Start a part, such as the node. The role's `existing.py` explains its lists."""
+        self.add("parts", name=part, units=[], paths=[], data=[], hides=[], binds=[])
 
-    def directory(self, path: str, *, owner: str = "root", mode: str = "0755") -> None:
-        self.add("directories", path=path, owner=owner, group=owner, mode=mode)
+    def claim(self, kind: str, *values: object) -> None:
+        """Append to a list of the present part."""
+        self.variables["nodehost_parts"][-1][kind].extend(values)
+
+    def add(self, kind: str, **values: Any) -> None:
+        """Append an entry to `kind`: parts, users, directories, uploads, part_files or part_units."""
+        self.variables[f"nodehost_{kind}"].append(values)
+        if "path" in values:
+            self.claim("paths", values["path"])
+
+    def user(self, name: str, home: str, comment: str) -> None:
+        self.add("users", name=name, home=home, comment=comment)
+        self.claim("data", home)
+
+    def bind(self, address: str, port: int, protocol: str = "tcp") -> None:
+        self.claim("binds", {"address": address, "name": f"{port}/{protocol}"})
+
+    def directory(self, path: str, *, owner: str = "root", mode: str = "0755", **more: Any) -> None:
+        self.add("directories", path=path, owner=owner, group=owner, mode=mode, **more)
 
     def upload(self, name: str, path: str, *, owner: str = "root", mode: str = "0644") -> None:
         file = self.inputs.uploads[name]
@@ -82,6 +100,7 @@ class Build:
 
     def unit(self, name: str, *restart_on: str) -> None:
         self.add("part_units", name=name, restart_on=list(restart_on))
+        self.claim("units", name)
 
 
 def parents(path: str) -> list[str]:
@@ -97,12 +116,14 @@ def add_node(build: Build) -> None:
     node = build.fleet.node
     assert node is not None
     name = node.name
-    data = data_path(node)
-    build.add("users", name=name, home=data, comment=f"{name} node")
+    data = _data(node, build.host)
+    build.user(name, data, f"{name} node")
+    _add_ports(build, node)
     build.directory(data, owner=name, mode="0700")
     build.directory(f"/var/log/{name}", owner=name, mode="0750")
     defaults = f"/etc/default/{name}"
     restart_on = [f"/etc/systemd/system/{name}.service", defaults, f"{defaults}-neighbours"]
+    build.claim("paths", *restart_on, f"/etc/logrotate.d/{name}")  # the role has their templates
     if node.jar is not None:
         build.program(node.jar, jar_path(node), mode="0644")
         restart_on.append(jar_path(node))
@@ -120,8 +141,9 @@ def add_node(build: Build) -> None:
         else:
             build.upload(local, path, owner=name, mode="0600")
         restart_on.append(path)
-    if home := _home(node):
-        build.directory(home)  # where the unit sees the node's data
+    if home := _home(node, build.host):
+        build.directory(home, keep=True)
+        build.claim("hides", home)
     if node.kind == "iri" and node.java_package:
         build.variables["nodehost_packages"].append(node.java_package)
     if node.kind in KINDS:
@@ -131,6 +153,14 @@ def add_node(build: Build) -> None:
         variables["start"] = f"{_add_snapshot(build, node, node.snapshot)} {variables['start']}"
     build.variables["nodehost_node"] = variables
     build.unit(f"{node.name}.service", *restart_on)
+
+
+def _add_ports(build: Build, node: Node) -> None:
+    if node.kind == "command":  # its ports are only for the firewall
+        return
+    build.bind(api_host(node), node.port)
+    for opening in node.peer_ports:
+        build.bind("*", opening.port, opening.protocol)
 
 
 def _with_retention(build: Build, node: Node, name: str, config: str) -> str:
@@ -174,8 +204,8 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
         "kind": node.kind,
         "start": start,
         "stop": STOP_TIMEOUT if kind is None else kind.stop,
-        "home": _home(node),
-        "data": data_path(node),
+        "home": _home(node, host),
+        "data": _data(node, host),
         "unit": f"{node.name}.service",
         "environment": [environment_line(name, value) for name, value in sorted(environment.items())],
         "neighbours": list(neighbours or ()),
@@ -186,10 +216,16 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
     }
 
 
-def _home(node: Node) -> str:
-    if node.kind not in KINDS:
-        return ""
-    return KINDS[node.kind].home
+def _home(node: Node, host: Host) -> str:
+    """The folder over which the unit mounts the node's data; empty if there is none."""
+    kind = KINDS.get(node.kind)
+    return kind.home if kind and kind.home not in host.adopt else ""
+
+
+def _data(node: Node, host: Host) -> str:
+    """The node's data directory. An adopted one in the upstream layout is used in place."""
+    kind = KINDS.get(node.kind)
+    return kind.home if kind and kind.home in host.adopt else data_path(node)
 
 
 _API = re.compile(r"^(json-rpc-address:).*$", re.MULTILINE)

@@ -14,6 +14,9 @@ from nodegate.common.errors import BadDocument
 from nodegate.tools.host.provision.document import PEER_ID, Fleet, Host, Node
 from nodegate.tools.host.provision.rebased import CONFIG
 
+_KEPT_FILES = ("/etc/nftables.conf", "/authorized_keys", "/authorized_keys2")
+"""The owner's files to which provisioning can add its own lines."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FleetFile:
@@ -76,6 +79,7 @@ def _host_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
             if values.count(value) > 1:
                 yield ("hosts", number, field), f"{value!r} is named twice"
     for number, host in enumerate(fleet.hosts):
+        yield from ((("hosts", number, key), message) for key, message in _answer_errors(host))
         parts = fleet.parts(host)
         for part in parts:
             if getattr(fleet, part) is None:
@@ -87,6 +91,18 @@ def _host_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
         if {"keepalived", "consul"} & set(parts) and own_address(host) is None:
             message = "is missing: address is a name, and keepalived and Consul need an IP address"
             yield ("hosts", number, "own"), message
+
+
+def _answer_errors(host: Host) -> Iterator[tuple[str, str]]:
+    for name in host.keep:
+        if name.startswith("/") and not name.endswith(_KEPT_FILES):
+            yield "keep", f"to keep {name}, leave what would replace it out of runs"
+    for name in host.adopt:
+        if not name.startswith("/"):
+            yield "adopt", f"{name} is a port: keep it, or give it up"
+    for name in host.give_up:
+        if name in host.keep or name in host.adopt:
+            yield "give_up", f"{name} is also kept or adopted"
 
 
 def _node_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:

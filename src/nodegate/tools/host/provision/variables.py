@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import BadDocument, NodegateError
 from nodegate.tools.host.provision.document import Fleet, Host
-from nodegate.tools.host.provision.firewall import accept_rules, openings_by_port, ssh_rules
+from nodegate.tools.host.provision.firewall import CONSUL_PORTS, accept_rules, openings_by_port, ssh_rules
 from nodegate.tools.host.provision.inputs import OWN, Inputs
 from nodegate.tools.host.provision.node import Build, add_node, parents
 from nodegate.tools.host.provision.reading import FleetFile, own_address
@@ -33,6 +34,7 @@ def host_variables(source: FleetFile, inputs: Inputs, host: Host) -> dict[str, A
     build = Build(source, inputs, host)
     for part, add in _PARTS.items():
         if part in fleet.parts(host):
+            build.begin(part)
             add(build)
     return {
         **role_variables(),
@@ -47,6 +49,7 @@ def host_variables(source: FleetFile, inputs: Inputs, host: Host) -> dict[str, A
         "nodehost_needs": _needs(fleet, host) | {"glibc": build.glibc},
         "nodehost_tor4": list(inputs.tor4),
         "nodehost_tor6": list(inputs.tor6),
+        "nodehost_answers": host.model_dump(mode="json", include={"keep", "adopt", "give_up"}),
         "nodehost_rollback": fleet.firewall.rollback,
         "nodehost_system": fleet.system.model_dump(mode="json"),
         **build.variables,
@@ -77,7 +80,9 @@ def _add_gateway(build: Build) -> None:
     settings = build.inputs.settings
     assert gateway is not None
     assert settings is not None
-    build.add("users", name="nodegate", home="/var/lib/nodegate", comment="nodegate")
+    build.user("nodegate", "/var/lib/nodegate", "nodegate")
+    for address in settings.gateway.listen_addresses:
+        build.bind(*split_host_port(address))
     build.directory("/etc/nodegate")
     build.directory("/etc/sysusers.d")
     config = "/etc/nodegate/nodegate.toml"
@@ -102,6 +107,8 @@ def _add_gateway(build: Build) -> None:
             restart_on.append(requirement)
             requirement += gateway.own_extras or ""
         build.variables["nodehost_pip"] = requirement
+        build.claim("data", GATEWAY)
+        restart_on.append(f"{GATEWAY}/.provisioned")
         build.variables["nodehost_packages"].append("python3-venv")
         build.file(COMMAND, COMMAND_TEXT.format(program=f"{GATEWAY}/bin/nodegate"), mode="0755")
     if settings.gateway.acme is not None:
@@ -160,7 +167,9 @@ def _add_consul(build: Build) -> None:
         tls=tls if table.ca else None,
         modern=table.modern,
     )
-    build.add("users", name="consul", home="/var/lib/consul", comment="Consul agent")
+    build.user("consul", "/var/lib/consul", "Consul agent")
+    for port in CONSUL_PORTS:
+        build.bind(_own(build.host), port)
     build.directory("/var/lib/consul", owner="consul", mode="0700")
     build.directory("/etc/consul.d", owner="consul", mode="0750")
     if table.ca is not None:

@@ -195,6 +195,7 @@ def test_the_role_has_built_in_modules_only() -> None:
         "diff",
         "block",
         "rescue",
+        "ignore_unreachable",
         "vars",
     }
     for path in (ROLE / "roles/nodehost/tasks").glob("*.yml"):

@@ -19,5 +19,8 @@ nodehost_directories: []
 nodehost_part_files: []
 nodehost_uploads: []
 nodehost_part_units: []
+nodehost_parts: []
+# What to do with things that the role did not make. Kept ports also need rules above.
+nodehost_answers: {keep: [], adopt: [], give_up: []}
 nodehost_node: {}
 nodehost_pip: ""

@@ -65,10 +65,7 @@ def differs(item: Item) -> bool:
         return True
     if item.get("keep"):
         return False
-    wanted = item.get("sha256") or (
-        "content" in item and hashlib.sha256(item["content"].encode()).hexdigest()
-    )
-    if wanted and (os.path.islink(path) or not os.path.isfile(path) or digest(path) != wanted):
+    if has_other_content(item):
         return True
     if f"{facts.st_mode & 0o7777:04o}" != item["mode"]:
         return True
@@ -77,6 +74,34 @@ def differs(item: Item) -> bool:
     except KeyError:  # a missing user owns no files
         return True
     return (facts.st_uid, facts.st_gid) != owners
+
+
+def has_other_content(item: Item) -> bool:
+    """True if the item is a file, and something else is at its path."""
+    path = at(item["path"])
+    wanted = item.get("sha256")
+    if not wanted and "content" in item:
+        wanted = hashlib.sha256(item["content"].encode()).hexdigest()
+    return bool(wanted) and (os.path.islink(path) or not os.path.isfile(path) or digest(path) != wanted)
+
+
+def root_file(path: str, content: str, mode: str = "0644") -> Item:
+    """The item for a file that root owns."""
+    return {"path": path, "content": content, "owner": "root", "group": "root", "mode": mode}
+
+
+def is_packaged(path: str) -> bool:
+    """True for a package's configuration file that nobody has edited."""
+    checksum = output("md5sum", at(path)).partition(" ")[0]
+    return bool(checksum) and f" {path} {checksum}" in text_of("/var/lib/dpkg/status")
+
+
+def is_locked_down(home: str) -> bool:
+    """True for a home directory as `dismiss.sh` leaves it."""
+    if not os.path.isdir(at(home)):
+        return False
+    facts = os.stat(at(home))
+    return (facts.st_uid, facts.st_mode & 0o7777) == (0, 0o700)
 
 
 def digest(path: str) -> str:

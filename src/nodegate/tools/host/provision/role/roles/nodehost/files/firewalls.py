@@ -6,16 +6,32 @@ An opening has a `protocol` (tcp, udp or vrrp), a `port` (0 for vrrp) and `sourc
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import os
 import re
 from collections.abc import Iterator
 from functools import lru_cache
 
-from .facts import Item, at, output, text_of
+from .facts import Item, at, is_packaged, output, root_file, text_of
+from .sshd import Login
 
 NAME = "nodehost"
 DIGEST = "/var/lib/nodehost/nft.sha256"
+ARMED = "/var/lib/nodehost/kept/armed.sh"
+NFTABLES = "/etc/nftables.conf"
+INCLUDED = "/etc/nftables.nodehost.conf"
+"""Has the role's table if the owner keeps `NFTABLES`."""
+INCLUDE = f'include "{INCLUDED}"\n'
+MAX_INCLUDE_DEPTH = 16
+STOP_FILE = "/etc/systemd/system/nftables.service.d/nodehost.conf"
+STOP_TEXT = f"""\
+# The package's unit flushes all tables when it stops or restarts, also those of Docker and fail2ban.
+[Service]
+ExecStop=
+ExecStop=-/usr/sbin/nft delete table inet {NAME}
+"""
+UFW_ACCEPTS = re.compile(r"(?m)^DEFAULT_INPUT_POLICY=\W?ACCEPT.*")
 UFW_RULES = "### RULES ###\n"
 UFW_COMMENT = f" comment={NAME.encode().hex()}\n"
 UFW_RULE = re.compile(r"\n### tuple ### .*\n(?:-A .*\n)*")
@@ -42,20 +58,91 @@ def in_charge() -> str:
     return next(iter(front_ends()), "nftables")
 
 
-def guarded_files(wanted: Item, firewall: str) -> list[Item]:
-    """The files of SSH and the firewall, which are written under the rollback timer."""
+def is_hardened() -> bool:
+    """True if some run has completed its change of SSH and the firewall."""
+    return os.path.exists(at(DIGEST))
+
+
+def is_interrupted() -> bool:
+    """True if such a change is neither confirmed nor rolled back."""
+    return os.path.exists(at(ARMED))
+
+
+def closes_ports(firewall: str) -> bool:
+    """True if the role drops what the fleet file does not open. Otherwise the owner's rules go on deciding."""
+    if firewall == "ufw":
+        return UFW_ACCEPTS.search(text_of("/etc/default/ufw")) is not None
+    return firewall == "nftables"
+
+
+def firewall_files(wanted: Item, firewall: str) -> list[Item]:
+    """The firewall's files, which are written under the rollback timer."""
     if firewall == "nftables":
-        return list(wanted["guarded"])
+        return nftables_files(wanted)
     if firewall == "ufw":
         contents = ufw_files(wanted)
         mode = "0640"
     else:
         contents = firewalld_files(wanted)
         mode = "0644"
-    return [item for item in wanted["guarded"] if item["path"] == wanted["sshd_file"]] + [
-        {"path": path, "content": text, "owner": "root", "group": "root", "mode": mode_of(path, mode)}
-        for path, text in contents.items()
+    return [root_file(path, text, mode_of(path, mode)) for path, text in contents.items()]
+
+
+def firewall_trial_files(wanted: Item, firewall: str, login: Login) -> list[Item]:
+    """The same files, which also leave the port of the present login open."""
+    if login.port in {0, wanted["ssh_port"]}:
+        return firewall_files(wanted, firewall)
+    # An earlier firewall may have limited that port.
+    sources = [login.client] if is_hardened() or not closes_ports(firewall) else []
+    opening = {"protocol": "tcp", "port": login.port, "sources": sources, "only_adds": True}
+    rule = f"tcp dport {login.port} accept"
+    if sources:
+        rule = f"{'ip6' if version_of(login.client) == 6 else 'ip'} saddr {login.client} {rule}"
+    first_rule = 'iif "lo" accept'
+    guarded = [
+        {**item, "content": item["content"].replace(first_rule, f"{first_rule}; {rule}")}
+        for item in wanted["guarded"]
     ]
+    return firewall_files(
+        {**wanted, "guarded": guarded, "openings": [*wanted["openings"], opening]}, firewall
+    )
+
+
+def is_foreign_ruleset() -> bool:
+    """True if the owner has written the file that nftables loads at boot."""
+    text = text_of(NFTABLES)
+    return bool(text.strip()) and f"table inet {NAME}" not in text and not is_packaged(NFTABLES)
+
+
+def keeps_ruleset(wanted: Item) -> bool:
+    """True if the owner's file stays, and includes the role's table."""
+    answers = wanted["answers"]
+    is_kept = NFTABLES in answers["keep"] or INCLUDE in text_of(NFTABLES)
+    return is_kept and NFTABLES not in answers["give_up"] and is_foreign_ruleset()
+
+
+def nftables_files(wanted: Item) -> list[Item]:
+    table = [item for item in wanted["guarded"] if item["path"] == NFTABLES]
+    if not keeps_ruleset(wanted):
+        return [*table, root_file(STOP_FILE, STOP_TEXT)]
+    text = text_of(NFTABLES)
+    if INCLUDE not in text:
+        text += f"\n{INCLUDE}"
+    return [{**table[0], "path": INCLUDED}, {**table[0], "content": text, "mode": mode_of(NFTABLES, "0644")}]
+
+
+def owners_ruleset(path: str = NFTABLES, depth: int = 0) -> str:
+    """The text of the owner's nftables files, without comments."""
+    text = re.sub(r"#.*", "", text_of(path))
+    for pattern in re.findall(r'include\s+"([^"]+)"', text) if depth < MAX_INCLUDE_DEPTH else ():
+        for found in glob.glob(at(os.path.join("/etc", pattern))):
+            if found != at(INCLUDED):
+                text += owners_ruleset(os.path.relpath(found, at("/")), depth + 1)
+    return text
+
+
+def running_table() -> str:
+    return output("nft", "-s", "list", "table", "inet", NAME)
 
 
 def mode_of(path: str, default: str) -> str:
@@ -73,8 +160,7 @@ def is_loaded(wanted: Item, firewall: str) -> bool:
         policy = output("firewall-cmd", f"--info-policy={NAME}")
         complete = len(re.findall(r"^\s*rule ", policy, re.MULTILINE)) == len(list(policy_rules(wanted)))
         return bool(policy) and complete and all(NAME in zones()[name]["services"] for name in served_zones())
-    table = output("nft", "-s", "list", "table", "inet", NAME)
-    return hashlib.sha256(table.encode()).hexdigest() == text_of(DIGEST).strip()
+    return hashlib.sha256(running_table().encode()).hexdigest() == text_of(DIGEST).strip()
 
 
 def version_of(source: str) -> int:
@@ -83,7 +169,7 @@ def version_of(source: str) -> int:
 
 def is_limited(opening: Item) -> bool:
     """True if others than its sources must be dropped, even where a rule of the host's owner allows the port."""
-    return bool(opening["sources"] and opening["port"])
+    return bool(opening["sources"] and opening["port"]) and not opening.get("only_adds")
 
 
 def ufw_runs() -> bool:
@@ -96,9 +182,7 @@ def ufw_files(wanted: Item) -> dict[str, str]:
         path: ufw_merged(text_of(path), "".join(ufw_rules(wanted, version)))
         for version, path in ((4, "/etc/ufw/user.rules"), (6, "/etc/ufw/user6.rules"))
     }
-    contents["/etc/default/ufw"] = re.sub(
-        r"(?m)^DEFAULT_INPUT_POLICY=\W?ACCEPT.*", 'DEFAULT_INPUT_POLICY="DROP"', text_of("/etc/default/ufw")
-    )
+    contents["/etc/default/ufw"] = UFW_ACCEPTS.sub('DEFAULT_INPUT_POLICY="DROP"', text_of("/etc/default/ufw"))
     return contents
 
 

@@ -33,6 +33,8 @@ def write(item: Item, text: str) -> None:
     try:
         with open(descriptor, "w", encoding="utf-8", newline="") as stream:
             stream.write(text)
+            stream.flush()
+            os.fsync(descriptor)
         own(draft, item)
         if "validate" in item:
             argv = [word.replace("%s", draft) for word in shlex.split(item["validate"])]

@@ -87,7 +87,7 @@ def _strange_keys(login: str, wanted: Item) -> list[Item]:
     return [
         {"file": file, "key": key.split()[1], "name": f"{comment or key[-12:]} ({login})"}
         for file, key, comment in key_lines(login)
-        if given and key not in given
+        if given and key not in given and file not in wanted["answers"]["keep"]
     ]
 
 

@@ -8,12 +8,26 @@ import json
 import os
 import platform
 import re
+import shutil
 import sys
 import time
 from collections.abc import Iterator
 
 from .facts import Item, at, keys_of, names_in, os_release, output, text_of, user, without_comment
-from .firewalls import UFW_RULES, default_zone, front_ends, starts_at_boot, ufw_runs, unsaved_settings, zones
+from .firewalls import (
+    NFTABLES,
+    UFW_RULES,
+    default_zone,
+    front_ends,
+    is_hardened,
+    keeps_ruleset,
+    owners_ruleset,
+    starts_at_boot,
+    ufw_runs,
+    unsaved_settings,
+    zones,
+)
+from .sshd import next_login_options, present_login, values_of
 
 SSHD_CONFIG = "/etc/ssh/sshd_config"
 DROP_INS = "/etc/ssh/sshd_config.d"
@@ -33,6 +47,8 @@ def refusals(wanted: Item, packages: list[str]) -> Iterator[str]:
         yield "systemd is not the first process here, and everything is run by its units"
     if not os.path.isdir("/sys/class/net") or os.geteuid() != 0:
         yield "root privileges are needed"
+    if not is_hardened() and not shutil.which("ss"):
+        yield "without ss it is unknown which services the firewall would cut off: `apt-get install iproute2`"
     yield from room_refusals()
     yield from software_refusals(wanted)
     yield from library_refusals(wanted["needs"].get("glibc", {}), os.confstr("CS_GNU_LIBC_VERSION") or "")
@@ -126,18 +142,29 @@ def firewall_refusals(wanted: Item) -> Iterator[str]:
             yield from firewalld_refusals()
         for unit in filter(starts_at_boot, ("nftables", "netfilter-persistent")):
             yield f"{unit} starts at boot beside {active[0]}, and may replace its rules: `systemctl disable {unit}`"
-    if not active and starts_at_boot("netfilter-persistent"):
-        for path in filter(drops_input, ("/etc/iptables/rules.v4", "/etc/iptables/rules.v6")):
-            yield (
-                f"netfilter-persistent loads {path} at each boot, which drops incoming traffic: move its rules to "
-                "firewall.open, and `systemctl disable netfilter-persistent`"
-            )
+    else:
+        yield from boot_rule_refusals(wanted)
     for table in foreign_drops(output("nft", "-j", "list", "chains")):
         if "ufw" in active and table in {"ip filter", "ip6 filter"}:
             continue
         yield (
             f"nftables' table {table} drops incoming traffic, even if nodegate's table allows it: move its rules to "
             f"firewall.open, out of /etc/nftables.conf, and `nft delete table {table}`"
+        )
+
+
+def boot_rule_refusals(wanted: Item) -> Iterator[str]:
+    """Check the owner's rules that load at boot beside the role's table. They may differ from the running ones."""
+    if starts_at_boot("netfilter-persistent"):
+        for path in filter(drops_input, ("/etc/iptables/rules.v4", "/etc/iptables/rules.v6")):
+            yield (
+                f"netfilter-persistent loads {path} at each boot, which drops incoming traffic: move its rules to "
+                "firewall.open, and `systemctl disable netfilter-persistent`"
+            )
+    if keeps_ruleset(wanted) and drops_by_default(owners_ruleset()):
+        yield (
+            f"{NFTABLES} drops traffic by default, and could lock you out at the next boot: move its open ports to "
+            "firewall.open, and take that drop out"
         )
 
 
@@ -172,6 +199,13 @@ def drops_input(path: str) -> bool:
     return re.search(r"^(:INPUT DROP|-A INPUT -j (DROP|REJECT))\b", text_of(path), re.MULTILINE) is not None
 
 
+def drops_by_default(ruleset: str) -> bool:
+    """True if an nftables file has a chain, other than for forwarding, with such a policy or a catch-all rule."""
+    catch_all = r'(?m)(^|[;{])\s*((policy|counter|log|prefix|packets|bytes|\d+|"[^"]*")\s+)*(drop|reject)\b'
+    chains = re.split(r"\bchain\s", ruleset)
+    return any(re.search(catch_all, chain) for chain in chains if not re.search(r"hook\s+forward", chain))
+
+
 def foreign_drops(chains: str) -> list[str]:
     """Foreign tables whose input hook drops; `chains` is the output of `nft -j list chains`."""
     try:
@@ -203,7 +237,7 @@ def login_refusals(wanted: Item) -> Iterator[str]:
     # The role grants sudo itself if it creates, or created, the user.
     if not sudo_file(wanted) and "not allowed" in output("sudo", "-n", "-l", "-U", admin):
         yield f"user {admin} may not use sudo, and root login will be disabled: `usermod -aG sudo {admin}` first"
-    client = client_address()
+    client = present_login().client
     if client and wanted["ssh_from"] and not inside(client, wanted["ssh_from"]):
         yield f"firewall.ssh_from does not include {client}, where you come from: you would be locked out"
 
@@ -212,22 +246,6 @@ def inside(address: str, networks: list[str]) -> bool:
     known = ipaddress.ip_address(address.partition("%")[0])
     mapped = getattr(known, "ipv4_mapped", None) or known
     return any(mapped in ipaddress.ip_network(network) for network in networks)
-
-
-def client_address() -> str:
-    """The SSH client's address, or empty if unknown. sudo hides it, so parent processes are searched."""
-    process = os.getpid()
-    while process > 1:
-        try:
-            with open(f"/proc/{process}/environ", "rb") as stream:
-                for entry in stream.read().split(b"\0"):
-                    if entry.startswith(b"SSH_CONNECTION="):
-                        return entry.split(b"=", 1)[1].split()[0].decode()
-            with open(f"/proc/{process}/stat") as stream:
-                process = int(stream.read().rpartition(")")[2].split()[1])
-        except (OSError, IndexError, ValueError):
-            return ""
-    return ""
 
 
 def sshd_refusals(wanted: Item) -> Iterator[str]:
@@ -240,10 +258,13 @@ def sshd_refusals(wanted: Item) -> Iterator[str]:
         ports = re.findall(r"^\s*Port[\s=]+(\d+)", text_of(path), re.MULTILINE | re.IGNORECASE)
         for port in ports if path != wanted["sshd_file"] else ():
             if int(port) != wanted["ssh_port"]:
-                yield f"{path} sets `Port {port}`, which would stay open beside {wanted['ssh_port']}: take it out"
+                remedy = "take it out" if port == "22" else f"set `ssh_port = {port}` for this host"
+                yield f"{path} sets `Port {port}`, which would stay open beside {wanted['ssh_port']}: {remedy}"
     yield from override_refusals(wanted, main, drop_ins)
     yield from port_refusals(wanted["ssh_port"], output("ss", "-Hltnp"))
-    yield from allowed_refusals(wanted["admin"], output("/usr/sbin/sshd", "-T"))
+    options = next_login_options(wanted)
+    yield from allowed_refusals(wanted["admin"], options)
+    yield from method_refusals(wanted["admin"], options)
 
 
 def override_refusals(wanted: Item, main: str, drop_ins: list[str]) -> Iterator[str]:
@@ -266,15 +287,21 @@ def port_refusals(port: int, listeners: str) -> Iterator[str]:
 
 
 def allowed_refusals(admin: str, options: str) -> Iterator[str]:
-    """Check that AllowUsers and DenyUsers in the output of `sshd -T` admit the administrator."""
-    allowed, denied = (
-        " ".join(re.findall(rf"^{name} (.*)", options, re.MULTILINE)).split()
-        for name in ("allowusers", "denyusers")
-    )
-    if allowed and not any(fnmatch.fnmatch(admin, pattern.partition("@")[0]) for pattern in allowed):
-        yield f"sshd's AllowUsers leaves out {admin}: you would be locked out"
-    if any(fnmatch.fnmatch(admin, pattern) for pattern in denied if "@" not in pattern):
-        yield f"sshd's DenyUsers names {admin}: you would be locked out"
+    """Check that the lists of users and groups in the output of `sshd -T` admit the administrator."""
+    groups = output("id", "-Gn", admin).split() or [admin, "sudo"]
+    for kind, names in (("Users", [admin]), ("Groups", groups)):
+        allowed = [each.partition("@")[0] for each in values_of(f"allow{kind.lower()}", options)]
+        if allowed and not any(fnmatch.filter(names, pattern) for pattern in allowed):
+            yield f"sshd's Allow{kind} leaves out {admin}: you would be locked out"
+        if any(fnmatch.filter(names, pattern) for pattern in values_of(f"deny{kind.lower()}", options)):
+            yield f"sshd's Deny{kind} names {admin}: you would be locked out"
+
+
+def method_refusals(admin: str, options: str) -> Iterator[str]:
+    """Check that the administrator needs no password or code, since hardening turns those off."""
+    methods = values_of("authenticationmethods", options)
+    if methods and all(re.search("password|keyboard-interactive", each) for each in methods):
+        yield f"sshd's AuthenticationMethods asks {admin} for more than a key: you would be locked out"
 
 
 def sudo_file(wanted: Item) -> bool:

@@ -8,12 +8,34 @@ import sys
 import time
 from typing import Any
 
-from .facts import Item, at, differs, home_of, keys_of, needless, output, text_of, user, without_comment
-from .firewalls import guarded_files, in_charge, is_loaded, starts_at_boot
+from .existing import inspect
+from .facts import (
+    Item,
+    at,
+    differs,
+    home_of,
+    is_locked_down,
+    keys_of,
+    loaded,
+    needless,
+    output,
+    text_of,
+    user,
+    without_comment,
+)
+from .firewalls import (
+    firewall_files,
+    firewall_trial_files,
+    in_charge,
+    is_interrupted,
+    is_loaded,
+    starts_at_boot,
+)
 from .neighbours import dropped_peers, merge
 from .private import notes
 from .record import made, outdated, read, settled
 from .refusals import refusals, sudo_file
+from .sshd import present_login, ssh_files, ssh_trial_files
 
 UNIT_FACTS = ("ActiveState", "SubState", "UnitFileState", "ActiveEnterTimestampMonotonic", "ConditionResult",
               "ConditionTimestampMonotonic", "NRestarts")  # fmt: skip
@@ -73,28 +95,41 @@ def newer(path: str, moment: float) -> bool:
 
 
 def waiting_homes(wanted: Item) -> list[Item]:
-    """Home directories left by removed users, to hand over to new users of the same name. The user may already
-    exist if an earlier run was interrupted."""
+    """Home directories to hand over to their new users: adopted ones, and those left by removed users. The user may
+    already exist if an earlier run was interrupted."""
     homes = [*wanted["users"], {"name": wanted["admin"], "home": home_of(wanted["admin"])}]
     return [
-        {"name": item["name"], "home": item["home"]} for item in homes if waits(item["name"], item["home"])
+        {"name": item["name"], "home": item["home"]}
+        for item in homes
+        if waits(item["name"], item["home"], is_adopted=item["home"] in wanted["answers"]["adopt"])
     ]
 
 
-def waits(login: str, home: str) -> bool:
-    """True if the home exists and its user is missing, or it is still locked down by `dismiss.sh`."""
+def units_with_waiting_homes(wanted: Item) -> list[str]:
+    """They must not run while their data gets another owner, even if an interrupted run has recorded them."""
+    homes = {item["home"] for item in waiting_homes(wanted)}
+    return loaded([unit for part in wanted["parts"] if homes & set(part["data"]) for unit in part["units"]])
+
+
+def waits(login: str, home: str, *, is_adopted: bool = False) -> bool:
+    """True if the home exists, and is not yet its user's."""
     if not os.path.isdir(at(home)):
         return False
     entry = user(login)
-    facts = os.stat(at(home))
     if entry is None:
         return True
-    return entry.pw_uid != 0 and (facts.st_uid, facts.st_mode & 0o7777) == (0, 0o700)
+    return os.stat(at(home)).st_uid != entry.pw_uid and (is_adopted or is_locked_down(home))
+
+
+def needs_environment(wanted: Item) -> bool:
+    """True if nodegate's virtual environment is missing, or has lost its packages because the host has a new Python."""
+    python = at(os.path.join(os.path.dirname(wanted["pip_mark"]), "bin/python"))
+    return bool(wanted["pip"]) and not output(python, "-I", "-c", "import nodegate, pip; print('found')")
 
 
 def guard_needed(wanted: Item, firewall: str, guarded: list[Item]) -> bool:
     """True if SSH or the firewall, on disk or running, differs from the desired state."""
-    if any(differs(item) for item in guarded):
+    if is_interrupted() or any(differs(item) for item in guarded):
         return True
     listening = any(
         line.split()[1].endswith(f":{wanted['ssh_port']:04X}") and line.split()[3] == "0A"
@@ -113,17 +148,22 @@ def differences(wanted: Item) -> Item:
     files = [item for item in files if not needless(item)]
     stale = [item["path"] for item in (*files, *wanted["uploads"]) if differs(item) or item["path"] in unread]
     ours = made(wanted, before)
+    needs_venv = needs_environment(wanted)
+    needs_pip = needs_venv or (bool(wanted["pip"]) and text_of(wanted["pip_mark"]).strip() != wanted["pip"])
+    changed = {*stale, wanted["pip_mark"]} if needs_pip else set(stale)
     needed = [item for item in wanted["units"] if not needless(item)]
     facts = unit_facts([item["name"] for item in needed])
-    units = {
-        item["name"]: unit_steps(item, facts.get(item["name"], {}), set(stale), edited) for item in needed
-    }
+    units = {item["name"]: unit_steps(item, facts.get(item["name"], {}), changed, edited) for item in needed}
     present = keys_of(wanted["admin"])
-    pip = wanted["pip"]
     gone = outdated(wanted, ours)
     firewall = in_charge()
     packages = missing_packages(wanted["packages"])
-    guarded = guarded_files(wanted, firewall)
+    login = present_login()
+    guarded = ssh_files(wanted) + firewall_files(wanted, firewall)
+    existing = inspect(wanted, before, [*files, *wanted["uploads"]], firewall, guarded, gone["keys"])
+    # Once they are recorded, the run after an interrupted one removes them too.
+    ours["files"] += existing["drop_ins"]
+    gone["files"] += existing["drop_ins"]
     found = {
         "packages": packages,
         "users": [item["name"] for item in wanted["users"] if user(item["name"]) is None],
@@ -138,7 +178,8 @@ def differences(wanted: Item) -> Item:
             for path in stale + [item["path"] for item in guarded]
             if not os.path.isdir(at(os.path.dirname(path)))
         ],
-        "pip": bool(pip) and text_of(wanted["pip_mark"]).strip() != pip,
+        "venv": needs_venv,
+        "pip": needs_pip,
         "peers": dropped_peers(wanted),
         "remove": any(gone.values()),
         "guard": guard_needed(wanted, firewall, guarded) or bool(gone["keys"] or gone["administrators"]),
@@ -153,9 +194,20 @@ def differences(wanted: Item) -> Item:
         "settled": json.dumps(settled(wanted, ours)),
         "firewall": firewall,
         "guarded": guarded,
+        "trial": ssh_trial_files(wanted) + firewall_trial_files(wanted, firewall, login),
+        "login_port": login.port,
+        "interrupted": is_interrupted(),
+        "copies": existing["copies"],
+        "stop": sorted({*existing["units"], *units_with_waiting_homes(wanted)}),
+        "admin_group": output("id", "-gn", wanted["admin"]).strip() or wanted["admin"],
         "texts": {item["path"]: item["content"] for item in files if item["path"] == edited},
     }
-    return {**found, **details, "refusals": list(refusals(wanted, packages)), "steps": steps}
+    return {
+        **found,
+        **details,
+        "refusals": [*refusals(wanted, packages), *existing["questions"]],
+        "steps": steps,
+    }
 
 
 def main() -> None:

@@ -1,4 +1,12 @@
-# First, so that the record survives an interruption.
+# Before the record, which makes these files the role's own.
+- name: Keep a copy
+  ansible.builtin.command:
+    argv: [sh, -c, 'install -d -m 0700 "$2" && cp --archive --parents --backup=numbered "$1" "$2"', copy,
+           "{{ item }}", /var/lib/nodehost/replaced]
+  changed_when: true
+  loop: "{{ nodehost_state.copies }}"
+
+# Before any other change, so that the record survives an interruption.
 - name: Note what is going to be made
   ansible.builtin.command:
     argv: "{{ nodehost_put }}"
@@ -49,9 +57,16 @@
     append: true
   when: nodehost_state.admin_missing
 
+# By its own unit, which knows how, and before its data gets another owner.
+- name: Stop replaced services
+  ansible.builtin.systemd_service:
+    name: "{{ item }}"
+    state: stopped
+  loop: "{{ nodehost_state.stop }}"
+
 - name: Hand over existing home directories
   ansible.builtin.command:
-    argv: [chown, --recursive, --no-dereference, "{{ item.name }}:", "{{ item.home }}"]
+    argv: [chown, --recursive, --no-dereference, "{{ item.name }}:", "{{ item.home }}/"]
   changed_when: false
   loop: "{{ nodehost_state.homes }}"
   loop_control:
@@ -62,7 +77,7 @@
     path: "{{ nodehost_state.admin_home }}/.ssh"
     state: directory
     owner: "{{ nodehost_admin }}"
-    group: "{{ nodehost_admin }}"
+    group: "{{ nodehost_state.admin_group }}"
     mode: "0700"
   when: nodehost_state['keys'] | length > 0
 
@@ -72,7 +87,7 @@
     line: "{{ item }}"
     create: true
     owner: "{{ nodehost_admin }}"
-    group: "{{ nodehost_admin }}"
+    group: "{{ nodehost_state.admin_group }}"
     mode: "0600"
   loop: "{{ nodehost_state['keys'] }}"
   loop_control:
@@ -126,10 +141,12 @@
   when: nodehost_state.pip
   block:
     # Plain commands, because Ansible's pip module needs Python libraries that a bare host lacks.
+    # It is made again for a new Python, which does not find the old one's packages.
     - name: Create nodegate's virtual environment
       ansible.builtin.command:
-        argv: [python3, -m, venv, /opt/nodegate]
-        creates: /opt/nodegate/bin/pip
+        argv: [sh, -c, "rm -f /opt/nodegate/.provisioned /opt/nodegate/bin/python* && python3 -m venv /opt/nodegate"]
+      changed_when: true
+      when: nodehost_state.venv
 
     - name: Install nodegate with pip
       ansible.builtin.command:

@@ -1,39 +1,46 @@
-# Changes SSH and the firewall under a rollback timer on the host. Whatever happens to the connection or the control
-# machine, the host ends up either unchanged or fully changed.
+# Changes SSH and the firewall in two stages. The first opens the new way in beside the old one, and the second closes
+# the old one. Unless a new login works after each, the host rolls back by itself, even after a reboot.
 - name: Remember the way in
   ansible.builtin.set_fact:
-    nodehost_before: {user: "{{ ansible_user }}", port: "{{ ansible_port }}", become: "{{ ansible_become | default(true) }}"}
+    nodehost_ssh_arguments: "{{ ansible_ssh_extra_args | default('') }}"
 
 - name: Change under the timer
   block:
+    # A rollback since the inspection would have outdated its findings.
+    - name: Resume the interrupted change
+      ansible.builtin.command:
+        argv: ["{{ nodehost_guard }}", hold, "true"]
+      changed_when: false
+      when: nodehost_state.interrupted
+
     - name: Keep what there is and set the timer
       ansible.builtin.command:
-        argv: "{{ [nodehost_guard, 'arm', nodehost_rollback | string, nodehost_state.firewall]
+        argv: "{{ [nodehost_guard, 'arm', nodehost_rollback | string, nodehost_state.firewall, nodehost_state.login_port | string]
                   + (nodehost_state.guarded | map(attribute='path') | list)
                   + (nodehost_old_keys | map(attribute='file') | unique) }}"
       changed_when: false
 
-    - name: Remove keys
-      ansible.builtin.lineinfile:
-        path: "{{ item.file }}"
-        search_string: "{{ item.key }}"
-        state: absent
-      diff: false
-      loop: "{{ nodehost_old_keys }}"
-      loop_control:
-        label: "{{ item.name }}"
-
+    # Only reports the whole change, because each stage makes a part of it.
     - name: Write SSH and firewall
       ansible.builtin.command:
         argv: "{{ nodehost_put }}"
-        stdin: "{{ nodehost_put_how | combine({'items': nodehost_state.guarded}) | to_json }}"
+        stdin: "{{ nodehost_put_how | combine({'items': nodehost_state.guarded, 'check': true}) | to_json }}"
       register: nodehost_written
       changed_when: nodehost_written.stdout | length > 0
 
-    - name: Load SSH and firewall
+    - name: Write both ways in
       ansible.builtin.command:
-        argv: ["{{ nodehost_guard }}", apply, "{{ nodehost_ssh_port }}"]
-      changed_when: true
+        argv: "{{ [nodehost_guard, 'hold'] + nodehost_put }}"
+        stdin: "{{ nodehost_put_how | combine({'items': nodehost_state.trial}) | to_json }}"
+      changed_when: false
+
+    - name: Open both ways in
+      ansible.builtin.command:
+        argv: ["{{ nodehost_guard }}", trial, "{{ nodehost_ssh_port }}"]
+      changed_when: false
+
+    - name: Try the new way in
+      ansible.builtin.import_tasks: login.yml
 
     - name: Take the new way in
       ansible.builtin.set_fact:
@@ -41,14 +48,27 @@
         ansible_user: "{{ nodehost_admin }}"
         ansible_become: true
 
-    - name: Forget the old connection
-      ansible.builtin.meta: reset_connection
+    - name: Close the old way in
+      ansible.builtin.command:
+        argv: "{{ [nodehost_guard, 'hold'] + nodehost_put }}"
+        stdin: "{{ nodehost_put_how | combine({'items': nodehost_state.guarded}) | to_json }}"
+      changed_when: false
 
-    - name: Log in again
-      ansible.builtin.wait_for_connection:
-        connect_timeout: 5
-        sleep: 1
-        timeout: "{{ [nodehost_rollback | int - 10, 10] | max }}"
+    - name: Remove keys
+      ansible.builtin.command:
+        argv: ["{{ nodehost_guard }}", hold, sed, --in-place, --follow-symlinks, '\|{{ item.key }}|d', "{{ item.file }}"]
+      changed_when: true
+      loop: "{{ nodehost_old_keys }}"
+      loop_control:
+        label: "{{ item.name }}"
+
+    - name: Load SSH and firewall
+      ansible.builtin.command:
+        argv: ["{{ nodehost_guard }}", apply, "{{ nodehost_ssh_port }}"]
+      changed_when: true
+
+    - name: Try the only way in
+      ansible.builtin.import_tasks: login.yml
 
     - name: Stop the timer
       ansible.builtin.command:
@@ -63,24 +83,13 @@
           {{ ansible_failed_result.results | default([]) | selectattr('failed', 'defined') | selectattr('failed')
              | map(attribute='msg') | join('; ') or ansible_failed_result.stderr | default('', true)
              or ansible_failed_result.msg | default('no reason given') }}
-        ansible_port: "{{ nodehost_before.port | int }}"
-        ansible_user: "{{ nodehost_before.user }}"
-        ansible_become: "{{ nodehost_before.become | bool }}"
-
-    - name: Forget the new connection
-      ansible.builtin.meta: reset_connection
-
-    - name: Wait for the old way in
-      ansible.builtin.wait_for_connection:
-        connect_timeout: 5
-        sleep: 1
-        timeout: "{{ nodehost_rollback | int + 60 }}"
 
     - name: Put everything back
       ansible.builtin.command:
         argv: ["{{ nodehost_guard }}", rollback]
       changed_when: false
+      register: nodehost_rolled_back
 
     - name: Say so
       ansible.builtin.fail:
-        msg: "SSH and firewall were put back as they were. {{ nodehost_wrong }}"
+        msg: "{{ ['SSH and firewall were put back as they were. ' + nodehost_wrong, nodehost_rolled_back.stderr] | select | join('\n') }}"

@@ -5,6 +5,8 @@
   changed_when: true
   loop: >-
     {{ (['install ' + nodehost_state.packages | join(', ')] if nodehost_state.packages else [])
+       + (nodehost_state.copies | map('regex_replace', '^', 'keep a copy of ') | list)
+       + (nodehost_state.homes | map(attribute='home') | map('regex_replace', '^', 'change the owner of ') | list)
        + (nodehost_state.users | map('regex_replace', '^', 'add user ') | list)
        + (['add user ' + nodehost_admin] if nodehost_state.admin_missing else [])
        + (nodehost_state['keys'] | map('regex_replace', '^.* ', 'add a key of ') | list)

@@ -29,6 +29,11 @@ nodehost_system_files:
     owner: root
     group: root
     mode: "0755"
+  - path: /etc/systemd/system/nodehost-recover.service
+    content: "{{ lookup('ansible.builtin.file', 'recover.service', rstrip=false) }}"
+    owner: root
+    group: root
+    mode: "0644"
   - path: "{{ nodehost_sudo_file }}"
     content: "{{ nodehost_admin }} ALL=(ALL:ALL) NOPASSWD:ALL\n"
     validate: /usr/sbin/visudo -cf %s
@@ -115,8 +120,16 @@ nodehost_look:
   - "{{ lookup('ansible.builtin.file', 'record.py') }}"
   - neighbours
   - "{{ lookup('ansible.builtin.file', 'neighbours.py') }}"
+  - sshd
+  - "{{ lookup('ansible.builtin.file', 'sshd.py') }}"
   - firewalls
   - "{{ lookup('ansible.builtin.file', 'firewalls.py') }}"
+  - listeners
+  - "{{ lookup('ansible.builtin.file', 'listeners.py') }}"
+  - answers
+  - "{{ lookup('ansible.builtin.file', 'answers.py') }}"
+  - existing
+  - "{{ lookup('ansible.builtin.file', 'existing.py') }}"
   - refusals
   - "{{ lookup('ansible.builtin.file', 'refusals.py') }}"
   - state
@@ -155,6 +168,8 @@ nodehost_wanted:
   users: "{{ nodehost_users }}"
   packages: "{{ nodehost_packages + [{'name': 'systemd-timesyncd', 'unless': nodehost_others_keep_time}] }}"
   part_units: "{{ nodehost_part_units | map(attribute='name') }}"
+  parts: "{{ nodehost_parts }}"
+  answers: "{{ nodehost_answers }}"
   neighbours: "{{ nodehost_neighbours }}"
   units: "{{ nodehost_own_units + (nodehost_upgrade_units if nodehost_system.upgrades else []) + nodehost_part_units }}"
   pip: "{{ nodehost_pip }}"

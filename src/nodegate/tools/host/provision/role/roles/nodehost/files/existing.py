@@ -1,0 +1,233 @@
+"""Finds what provisioning would replace, take over or close although it did not make it. Read-only.
+
+The fleet file's `answers` list what the owner wants to `keep`, `adopt` or `give_up`. A `part`, such as the node, has
+`units`, the `paths` of its files and folders, its `data` folders, folders that its unit `hides`, and the ports that it
+`binds`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+
+from .answers import ADOPT, GIVE_UP, KEEP, Finding, questions
+from .facts import (
+    Item,
+    at,
+    differs,
+    has_other_content,
+    is_locked_down,
+    is_packaged,
+    names_in,
+    output,
+    text_of,
+)
+from .firewalls import NFTABLES, closes_ports, is_foreign_ruleset, is_hardened, is_interrupted, running_table
+from .listeners import Listener, carriers, is_wildcard, listeners, needs_opening
+from .record import RECORD, UNITS, Record
+from .sshd import present_login, present_ports
+
+
+def is_unrecorded() -> bool:
+    """True if the host was provisioned before the record existed. All that is wanted then counts as the role's."""
+    return is_hardened() and not text_of(RECORD)
+
+
+def part_of(wanted: Item, path: str) -> str:
+    return next((str(part["name"]) for part in wanted["parts"] if path in part["paths"]), "")
+
+
+def new_parts(wanted: Item, before: Record) -> list[Item]:
+    if is_unrecorded():
+        return []
+    return [part for part in wanted["parts"] if set(part["units"]).isdisjoint(before["units"])]
+
+
+# Files and units
+
+
+def foreign_files(wanted: Item, before: Record, files: list[Item]) -> list[Item]:
+    """Those of the wanted `files` that somebody else has written. The neighbours' file is merged, not replaced."""
+    if is_unrecorded():
+        return []
+    known = {*before["files"], wanted["neighbours"].get("file")}
+    return [item for item in files if item["path"] not in known and os.path.lexists(at(item["path"]))]
+
+
+def foreign_units(wanted: Item, before: Record) -> dict[str, str]:
+    """By name, the file of each unit that one of the role's would replace or shadow."""
+    found = {}
+    for part in new_parts(wanted, before):
+        for name in part["units"]:
+            path = output("systemctl", "show", "--property=FragmentPath", "--value", name).strip()
+            if path and f"{UNITS}/{name}" in part["paths"]:
+                found[name] = path
+    return found
+
+
+def foreign_drop_ins(wanted: Item, units: dict[str, str]) -> dict[str, str]:
+    """By path, the part of each drop-in of these units. It would apply to the role's unit too, so it is removed."""
+    ours = {item["path"] for item in wanted["files"]}
+    return {
+        path: part_of(wanted, f"{UNITS}/{unit}")
+        for unit in units
+        for name in names_in(f"{UNITS}/{unit}.d")
+        if (path := f"{UNITS}/{unit}.d/{name}") not in ours and name.endswith(".conf")
+    }
+
+
+def file_findings(wanted: Item, files: list[Item], units: dict[str, str]) -> Iterator[Finding]:
+    """For the `foreign_files` and `foreign_units`."""
+    for name, path in units.items():
+        yield Finding(path, "this service would be replaced", part=part_of(wanted, f"{UNITS}/{name}"))
+    for path, part in foreign_drop_ins(wanted, units).items():
+        yield Finding(path, "this drop-in would be removed", part=part)
+    for item in files:
+        path = item["path"]
+        if path not in units.values() and has_other_content(item) and not is_packaged(path):
+            yield Finding(path, "this file would be replaced", part=part_of(wanted, path))
+
+
+def setting_findings(firewall: str, old_keys: list[Item]) -> Iterator[Finding]:
+    """For the owner's firewall rules and SSH keys, which the first run would remove."""
+    if is_hardened():
+        return
+    if firewall == "nftables" and is_foreign_ruleset():
+        yield Finding(NFTABLES, "your rules would no longer be loaded", (KEEP, GIVE_UP))
+    for file in sorted({key["file"] for key in old_keys}):
+        names = ", ".join(key["name"] for key in old_keys if key["file"] == file)
+        yield Finding(file, f"keys that ssh.keys lacks would be removed: {names}", (KEEP, GIVE_UP))
+
+
+# Folders
+
+
+def has_files(folder: str) -> bool:
+    """A link to another disk counts as a file. A new file system with only lost+found is empty."""
+    return any(
+        files or any(os.path.islink(os.path.join(parent, each)) for each in folders)
+        for parent, folders, files in os.walk(at(folder))
+    )
+
+
+def is_left_over(wanted: Item, part: Item) -> bool:
+    """True if an earlier run has removed this part, and has left its folders."""
+    homes = [item["home"] for item in wanted["users"] if item["home"] in part["data"]]
+    return is_hardened() and any(map(is_locked_down, homes))
+
+
+def folder_findings(wanted: Item, before: Record) -> Iterator[Finding]:
+    changed = [item["path"] for item in wanted["directories"] if differs(item)]
+    for part in new_parts(wanted, before):
+        if is_left_over(wanted, part):
+            continue
+        for path in filter(has_files, part["data"]):
+            effect = f"the new {part['name']} would use and change this folder, unless you move it away"
+            yield Finding(path, effect, (ADOPT,), part["name"])
+        inside_data = tuple(f"{path}/" for path in part["data"])
+        for path in dict.fromkeys(changed):
+            if path in part["paths"] and not f"{path}/".startswith(inside_data) and has_files(path):
+                yield Finding(path, "this folder would get another owner or mode", (ADOPT,), part["name"])
+    for part in wanted["parts"]:
+        units = "".join(text_of(f"{UNITS}/{name}") for name in part["units"])
+        for path in filter(has_files, part["hides"]):
+            if f":{path}\n" not in units:  # BindPaths of an earlier run
+                yield Finding(path, "the new node would not use the data in this folder", part=part["name"])
+
+
+# Ports
+
+
+def port_findings(wanted: Item, before: Record, found: list[Listener]) -> Iterator[Finding]:
+    """For the listeners on the ports of a new part. Either service could win the port at the next boot."""
+    for part in new_parts(wanted, before):
+        for listener in found:
+            is_stopped = listener.units & {*before["units"], *part["units"]}
+            if not is_stopped and any(collides(listener, bind) for bind in part["binds"]):
+                effect = f"{owner_of(listener)} has a port of the new {part['name']}, unless you disable it"
+                yield Finding(listener.name, effect, (), part["name"])
+
+
+def collides(listener: Listener, bind: Item) -> bool:
+    if listener.name != bind["name"]:
+        return False
+    return (
+        is_wildcard(listener.address) or is_wildcard(bind["address"]) or listener.address == bind["address"]
+    )
+
+
+def owner_of(listener: Listener) -> str:
+    return listener.program or "the kernel (such as WireGuard)"
+
+
+def closing_findings(
+    wanted: Item, firewall: str, guarded: list[Item], found: list[Listener]
+) -> Iterator[Finding]:
+    """For the listeners that the firewall would cut off. `guarded` are its new files."""
+    opened = {f"{each['port']}/{each['protocol']}" for each in wanted["openings"]}
+    if "0/vrrp" in opened:
+        opened.add("112/ip")
+    opened |= {f"{port}/tcp" for port in present_ports()}  # SSH moves
+    closed = [each for each in found if each.name not in opened and needs_opening(each)]
+    is_first = not is_hardened() and closes_ports(firewall)
+    old_rules = running_table() + "".join(text_of(item["path"]) for item in guarded)
+    new_rules = "".join(item["content"] for item in guarded)
+    needed = carriers(present_login(), closed)
+    for listener in closed:
+        effect = f"the firewall would cut off {owner_of(listener)}"
+        rule = re.compile(rf'(port[ ="]+|l4proto ){listener.port}\b')
+        loses_rule = rule.search(old_rules) and not rule.search(new_rules)
+        if listener in needed and (is_first or loses_rule):
+            yield Finding(listener.name, f"{effect}, through which you may be logged in", (KEEP,))
+        elif is_first and not is_replaced(wanted, listener):
+            yield Finding(listener.name, effect, (KEEP, GIVE_UP))
+
+
+def is_replaced(wanted: Item, listener: Listener) -> bool:
+    """True if it belongs to a unit that the role writes, about which the owner is asked anyway."""
+    return not listener.units.isdisjoint(wanted["part_units"])
+
+
+def ports_of_parts(wanted: Item, found: list[Listener]) -> dict[str, list[str]]:
+    """By part, the ports that the owner's own service needs open if the part is left out."""
+    return {
+        part["name"]: [
+            each.name
+            for each in found
+            if each.units & set(part["units"]) or any(collides(each, bind) for bind in part["binds"])
+            if needs_opening(each)
+        ]
+        for part in wanted["parts"]
+    }
+
+
+def inspect(
+    wanted: Item, before: Record, files: list[Item], firewall: str, guarded: list[Item], old_keys: list[Item]
+) -> Item:
+    """The `questions` for the owner, and what follows from the answers: the files of which to make `copies`, the
+    `units` to stop, and the `drop_ins` to remove."""
+    sockets = listeners()
+    foreign = foreign_files(wanted, before, files)
+    units = foreign_units(wanted, before)
+    drop_ins = list(foreign_drop_ins(wanted, units))
+    findings = [
+        *file_findings(wanted, foreign, units),
+        *folder_findings(wanted, before),
+        *setting_findings(firewall, old_keys),
+        *port_findings(wanted, before, sockets),
+        *closing_findings(wanted, firewall, guarded, sockets),
+    ]
+    copies = {*(item["path"] for item in foreign), *drop_ins}
+    edited = {key["file"] for key in old_keys}
+    edited |= {item["path"] for item in guarded if text_of(item["path"]) not in {"", item["content"]}}
+    if is_hardened() or is_interrupted():  # the first run has copied the others
+        edited &= set(wanted["answers"][GIVE_UP])
+    if not is_foreign_ruleset():
+        edited.discard(NFTABLES)
+    return {
+        "questions": questions(findings, wanted["answers"], ports_of_parts(wanted, sockets)),
+        "copies": sorted(copies | edited),
+        "units": sorted(units),
+        "drop_ins": drop_ins,
+    }

@@ -1,0 +1,76 @@
+"""The present SSH login, sshd's settings, and the files that move it to another port. Read-only."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import NamedTuple
+
+from .facts import Item, output, root_file, text_of
+
+SOCKET_FILE = "/etc/systemd/system/ssh.socket.d/zz-nodehost.conf"
+"""The last drop-in wins, and Ubuntu generates one."""
+
+
+class Login(NamedTuple):
+    """The SSH connection of this run. `client` is empty if there is none."""
+
+    client: str = ""
+    client_port: int = 0
+    server: str = ""
+    port: int = 0
+
+
+def present_login() -> Login:
+    """sudo hides the connection, so parent processes are searched."""
+    process = os.getpid()
+    while process > 1:
+        environment = text_of(f"/proc/{process}/environ")
+        if found := re.search(r"(?:^|\0)SSH_CONNECTION=(\S+) (\d+) (\S+) (\d+)", environment):
+            return Login(found[1].partition("%")[0], int(found[2]), found[3], int(found[4]))
+        parent = re.search(r"(?m)^PPid:\s*(\d+)", text_of(f"/proc/{process}/status"))
+        process = int(parent[1]) if parent else 0
+    return Login()
+
+
+def next_login_options(wanted: Item) -> str:
+    """sshd's options for the administrator on the new port, including those in `Match` blocks."""
+    login = present_login()
+    connection = f"user={wanted['admin']},lport={wanted['ssh_port']}"
+    if login.client:
+        connection += f",host={login.client},addr={login.client},laddr={login.server}"
+    return output("/usr/sbin/sshd", "-T", "-C", connection)
+
+
+def values_of(name: str, options: str) -> list[str]:
+    """An option's words in the output of `sshd -T`."""
+    return " ".join(re.findall(rf"(?m)^{name} (.*)", options)).split()
+
+
+def present_ports() -> set[int]:
+    """The ports of SSH. With `ssh.socket`, the login's may not be among sshd's own."""
+    configured = values_of("port", output("/usr/sbin/sshd", "-T"))
+    return {*map(int, configured), present_login().port} - {0}
+
+
+def socket_file(ports: list[int]) -> Item:
+    """The drop-in that moves `ssh.socket`, which ignores sshd's `Port`. An upgrade may enable that unit at any time."""
+    streams = output("systemctl", "show", "--property=Listen", "ssh.socket")
+    addresses = sorted(set(re.findall(r"=([\d.]+:|\[\S+\]:)\d+ \(Stream\)", streams))) or [""]
+    # A bare port means the same as [::], but also works without IPv6.
+    lines = [f"ListenStream={each.replace('[::]:', '')}{port}\n" for each in addresses for port in ports]
+    return root_file(SOCKET_FILE, "[Socket]\nListenStream=\n" + "".join(lines))
+
+
+def ssh_files(wanted: Item) -> list[Item]:
+    """The files of the hardened SSH."""
+    own = [item for item in wanted["guarded"] if item["path"] == wanted["sshd_file"]]
+    return [*own, socket_file([wanted["ssh_port"]])]
+
+
+def ssh_trial_files(wanted: Item) -> list[Item]:
+    """The same files with only one change: SSH listens on the new port too."""
+    ports = sorted({*present_ports(), wanted["ssh_port"]})
+    settings = re.sub(r"(?m)^Port .*\n", "", text_of(wanted["sshd_file"]))
+    text = "".join(f"Port {port}\n" for port in ports) + settings
+    return [root_file(wanted["sshd_file"], text, "0600"), socket_file(ports)]
