@@ -115,7 +115,7 @@ def _the_guide_is_true(bed: Bed) -> None:
     assert "latestMilestoneIndex" in bed.typed(curl).stdout
     assert bed.host.must("/opt/nodegate/bin/python", *LIST_UNCOMPILED) == ""
     found = _audit(bed, doctor)
-    assert found["fail"] <= {"haproxy-fixes"}  # fails once the newest package of HAProxy is some months old
+    assert found["fail"] == set()
     assert {
         "node-runs",
         "node-answers",
