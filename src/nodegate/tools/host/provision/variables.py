@@ -6,6 +6,7 @@ from typing import Any
 
 from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import BadDocument, NodegateError
+from nodegate.common.settings import GatewaySettings
 from nodegate.tools.host.provision.document import Fleet, Host
 from nodegate.tools.host.provision.firewall import CONSUL_PORTS, accept_rules, openings_by_port, ssh_rules
 from nodegate.tools.host.provision.inputs import OWN, Inputs
@@ -15,7 +16,7 @@ from nodegate.tools.host.rules import role_variables
 from nodegate.tools.render import Rendered
 from nodegate.tools.render.consul import ConsulHost, render_consul
 from nodegate.tools.render.keepalived import Vrrp, render_keepalived
-from nodegate.tools.render.systemd import JIT_DROP_INS, render_systemd
+from nodegate.tools.render.systemd import CONTROL, JIT_DROP_INS, TRAFFIC, render_systemd
 from nodegate.tools.render.systemd import Host as Machine
 
 WHEEL = "/var/lib/nodehost/"
@@ -116,14 +117,20 @@ def _add_gateway(build: Build) -> None:
     if settings.gateway.haproxy is None:
         build.variables["nodehost_packages"].append({"name": "haproxy", "systems": list(HAPROXY_SYSTEMS)})
         for file in JIT_DROP_INS:
-            build.directory(file.install.rpartition("/")[0])
             build.file(file.install, file.text, systems=list(HAPROXY_SYSTEMS))
-    machine = Machine.of(settings.gateway, program=gateway.program or f"{GATEWAY}/bin/nodegate")
-    paths = build.rendered(render_systemd(machine))
-    build.unit("nodegate-haproxy.service", *(path for path in paths if "haproxy" in path))
-    build.unit(
-        "nodegate.service", *restart_on, *(path for path in paths if path.endswith("nodegate.service"))
-    )
+    _add_gateway_units(build, gateway.program, settings.gateway, restart_on)
+
+
+def _add_gateway_units(
+    build: Build, own_program: str | None, settings: GatewaySettings, restart_on: list[str]
+) -> None:
+    for unit in (TRAFFIC, CONTROL):
+        build.directory(f"/etc/systemd/system/{unit}.d")
+    program = own_program or f"{GATEWAY}/bin/nodegate"
+    repair = "" if own_program else "nodegate provision"
+    build.rendered(render_systemd(Machine.of(settings, program=program, repair=repair)))
+    build.unit(TRAFFIC, f"/etc/systemd/system/{TRAFFIC}")
+    build.unit(CONTROL, *restart_on, f"/etc/systemd/system/{CONTROL}")
 
 
 def _add_keepalived(build: Build) -> None:
