@@ -312,6 +312,8 @@ def test_a_crash_looping_unit_is_restarted_and_an_edited_list_restarts_nothing(
         False,
         True,
     )
+    between_attempts = {**up, "ActiveState": "deactivating", "SubState": "stop-post"}
+    assert state.unit_steps(unit, between_attempts, set()) == (False, True)
     put(tmp_path, "/etc/default/iri-neighbours")
     assert state.unit_steps(unit, up, set()) == (False, True)
     assert state.unit_steps(unit, up, set(), "/etc/default/iri-neighbours") == (False, False)

@@ -72,8 +72,8 @@ def unit_steps(
     tried = int(facts.get("ConditionTimestampMonotonic") or 0) / 1e6
     now = time.clock_gettime(time.CLOCK_MONOTONIC)
     restarted = facts.get("NRestarts", "0") != "0" and now - since < STEADY
-    crash_looping = restarted or facts.get("SubState") == "auto-restart"
-    active = facts.get("ActiveState") in {"active", "activating", "reloading"}
+    crash_looping = restarted or facts.get("SubState") in {"auto-restart", "stop-post"}
+    active = facts.get("ActiveState") in {"active", "activating", "reloading"} or crash_looping
     enabled = facts.get("UnitFileState") in {"enabled", "static", "alias", "generated"}
     # A package may have tried to start it before it had its files.
     impossible = (

@@ -1,8 +1,8 @@
-# Before the record, which makes these files the role's own.
+# Before the record, which makes these files the role's own. Debian 12's `cp --parents` fails on absolute paths.
 - name: Keep a copy
   ansible.builtin.command:
-    argv: [sh, -c, 'install -d -m 0700 "$2" && cp --archive --parents --backup=numbered "$1" "$2"', copy,
-           "{{ item }}", /var/lib/nodehost/replaced]
+    argv: [sh, -c, 'install -d -m 0700 "$2" && mkdir -p "$2${1%/*}" && cp -aT --backup=numbered "$1" "$2$1"',
+           copy, "{{ item }}", /var/lib/nodehost/replaced]
   changed_when: true
   loop: "{{ nodehost_state.copies }}"
 

@@ -1,4 +1,4 @@
-# Only one attempt: fail2ban and sshd's own penalties would answer more by closing the old way in too.
+# Only one attempt: after several failures, fail2ban or sshd's own penalties would close the old way in too.
 - name: Log in again
   ansible.builtin.command:
     argv: ["{{ nodehost_guard }}", hold, "true"]
