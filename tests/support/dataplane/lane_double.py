@@ -163,7 +163,8 @@ class LaneDouble:
     async def read_record(self, query: RecordQuery) -> RecordText:
         height = None
         if query.release:
-            self.floor = max(node.known for node in self.nodes if node.is_reachable)
+            available = max(node.known for node in self.nodes if node.is_reachable)
+            self.floor = available if available < self.floor else 0
         if query.unreachable:
             self.node(query.unreachable).is_reachable = False
             self.open_reads.discard(query.unreachable)

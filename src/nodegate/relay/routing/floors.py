@@ -215,6 +215,10 @@ async def _best_after_closing(case: Case) -> Node | None:
 
 
 async def _best_after_release(case: Case) -> Node | None:
+    # The floor belongs to all of the client's calls. A node that only lacks this call's index still has it for the others.
+    holders = (node for node in case.record.by_floor if node.has_floor and node.is_reachable and node.is_up)
+    if any(node.is_trusted and case.lacks_state(node.server) for node in holders):
+        return None
     for _ in range(RELEASE_STEPS):
         if case.record.is_held:
             break

@@ -6,7 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nodegate.common.model.holdings import Holdings
 from nodegate.haproxy.contract.referrals import Action, Cause
+from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.members import Members
 from nodegate.relay.routing.case import LOOK_DELAYS, MAX_WAIT, PROBE_TIMEOUT, SHORT_WAIT
 from nodegate.relay.routing.logs import NOT_INDEXED
@@ -105,6 +107,14 @@ async def test_a_block_that_no_node_has_is_given_up_after_its_hold() -> None:
     while (await lane.refer(Cause.UNDECIDED)).refusal:
         assert lane.time <= HOLD_SECONDS
     assert lane.time >= HOLD_SECONDS
+
+
+async def test_a_block_is_not_given_up_while_a_node_without_the_calls_index_has_it() -> None:
+    lane = lane_of(0, NEVER, floor=HEAD + 1, time=HOLD_SECONDS, rules=ResultRules(state_index=True))
+    lane.nodes[0].known = HEAD + 1
+    lane.holdings = {"n0": Holdings(state=1), "n1": Holdings(state=0)}
+    assert (await lane.refer(Cause.UNDECIDED)).refusal
+    assert lane.floor == HEAD + 1
 
 
 async def test_hung_nodes_do_not_stretch_the_wait() -> None:
