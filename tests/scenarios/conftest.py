@@ -15,6 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from support.links import Internet, internet
 from support.shared import Facts, run_folder, shared
 
 NewCertificate = Callable[[str], bytes]
@@ -41,6 +42,13 @@ def calm_cloud(cloud: Facts, request: pytest.FixtureRequest) -> Iterator[None]:
     with (Path(cloud["folder"]) / ".calm").open("a") as file:
         fcntl.flock(file, fcntl.LOCK_EX if alone else fcntl.LOCK_SH)
         yield
+
+
+@pytest.fixture
+def net() -> Iterator[Internet]:
+    """Runs the test in a private network, in which it can put servers behind links."""
+    with internet() as private:
+        yield private
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 """A program for `starting.py`: it has nodegate's modules loaded, and forks a `nodegate` for each request that it gets.
 
 It is given the number of a socket. A request is a JSON object with `arguments`, `environ` and `folder`, and comes with
-files: a socket that receives the process id and later its exit code, standard output, standard error, and standard
-input if the process has any.
+files: a socket that receives the process id and later its exit code, the network namespace, standard output,
+standard error, and standard input if the process has any.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import Any
 from nodegate.cli import COMMANDS, main, module_of
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.web.api.app import api_router
+from support.namespaces import enter_network
 
 LONGEST = 200_000
 """Bytes of a request: mostly the environment."""
@@ -59,7 +60,7 @@ def serve(requests: socket.socket) -> None:
                 os.close(reports)
                 os.close(ready)
                 continue
-            request, files, _, _ = socket.recv_fds(requests, LONGEST, 4)
+            request, files, _, _ = socket.recv_fds(requests, LONGEST, 5)
             if not request:
                 sys.exit()
             pid = os.fork()
@@ -78,7 +79,8 @@ def serve(requests: socket.socket) -> None:
 
 def become(request: dict[str, Any], files: list[int]) -> None:
     """Take over what a program gets from whoever starts it."""
-    for file, number in zip(files[1:], (1, 2, 0), strict=False):
+    enter_network(files[1])
+    for file, number in zip(files[2:], (1, 2, 0), strict=False):
         os.dup2(file, number)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
     path = os.environ.get("PYTHONPATH")

@@ -15,9 +15,11 @@ import subprocess
 import sys
 from collections.abc import Mapping
 from functools import cache
+from pathlib import Path
 from typing import IO
 
 from support.daemon import preloaded
+from support.namespaces import open_network
 
 
 class Started:
@@ -54,12 +56,12 @@ async def start(
     stdin: IO[bytes] | None = None,
     environ: Mapping[str, str] | None = None,
 ) -> Started:
-    """`nodegate` with these arguments, in this folder and this environment with `environ` on top."""
+    """`nodegate` with these arguments, in this folder, network namespace and environment, with `environ` on top."""
     request = {"arguments": arguments, "environ": {**os.environ, **(environ or {})}, "folder": os.getcwd()}
     reports, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     reports.setblocking(False)
-    with theirs:
-        files = (theirs, stdout, stderr, *([stdin] if stdin else []))
+    with theirs, open_network() as network:
+        files = (theirs, network, stdout, stderr, *([stdin] if stdin else []))
         socket.send_fds(_server(), [json.dumps(request).encode()], [file.fileno() for file in files])
     return Started(int(await asyncio.get_running_loop().sock_recv(reports, 32)), reports)
 
@@ -68,8 +70,10 @@ async def start(
 def _server() -> socket.socket:
     requests, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
-        command = [sys.executable, preloaded.__file__, str(theirs.fileno())]
-        process = subprocess.Popen(command, pass_fds=[theirs.fileno()], stdin=subprocess.DEVNULL)
+        command = [sys.executable, "-m", preloaded.__name__, str(theirs.fileno())]
+        process = subprocess.Popen(
+            command, pass_fds=[theirs.fileno()], stdin=subprocess.DEVNULL, cwd=Path(__file__).parents[2]
+        )
 
     def end() -> None:
         requests.close()

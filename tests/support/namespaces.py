@@ -1,0 +1,32 @@
+"""Moves the calling thread between network namespaces. Python has these calls only from 3.12 on."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+from typing import IO
+
+_CLONE_NEWNET = 0x40000000
+_OWN = "/proc/thread-self/ns/net"
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def open_network() -> IO[bytes]:
+    """The present namespace, for `enter_network`."""
+    return open(_OWN, "rb")
+
+
+def enter_new_network() -> None:
+    """Raises OSError without root."""
+    _check(_libc.unshare(_CLONE_NEWNET))
+
+
+def enter_network(descriptor: int) -> None:
+    """Needs root, unless the thread is in that namespace already."""
+    if not os.path.samestat(os.fstat(descriptor), os.stat(_OWN)):
+        _check(_libc.setns(descriptor, _CLONE_NEWNET))
+
+
+def _check(result: int) -> None:
+    if result:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
