@@ -10,7 +10,7 @@ from nodegate.common.model.lanes import MAIN_LANE, TRUSTED_SUFFIX, Topology, bac
 from nodegate.common.routes import PlacedRoute
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config import pools
-from nodegate.haproxy.config.backend.backends import pool_ca_bundle
+from nodegate.haproxy.config.backend.backends import connections_of, pool_ca_bundle
 from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
@@ -66,7 +66,7 @@ def build_static_config(
         config_hash=hash_config(config),
         maps=map_entries(gateway),
         transports={
-            backend_name(name, lane) + suffix: _transport(gateway, name)
+            backend_name(name, lane) + suffix: _transport(gateway, name, lane)
             for name in gateway.pools
             for lane in (MAIN_LANE, *pools.other_lanes(guarded, name))
             for suffix in (("", TRUSTED_SUFFIX) if name in gateway.with_trusted_backends else ("",))
@@ -85,12 +85,15 @@ def build_static_config(
     )
 
 
-def _transport(gateway: GatewaySpec, pool: str) -> Transport:
+def _transport(gateway: GatewaySpec, pool: str, lane: str) -> Transport:
     paths = gateway.paths
     traffic = gateway.traffic_of(pool)
     socket = paths.providers_by_header_socket if traffic.tells_server else paths.providers_socket
     return Transport(
-        ca_bundle=pool_ca_bundle(gateway.settings, pool, paths), http2=traffic.http2, providers=str(socket)
+        ca_bundle=pool_ca_bundle(gateway.settings, pool, paths),
+        http2=traffic.http2,
+        providers=str(socket),
+        connections=connections_of(gateway, pool, lane),
     )
 
 

@@ -5,6 +5,7 @@
 
 const std = @import("std");
 const accounts = @import("accounts.zig");
+const ack_timeout = @import("failover/ack_timeout.zig");
 const address_limits = @import("keys/address_limits.zig");
 const block_routing = @import("routing/block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
@@ -106,6 +107,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 
 /// The module: a table of functions.
 export fn luaopen_guard(lua: *Lua) c_int {
+    ack_timeout.allowAtRunTime();
     api.createTable(lua);
     const own = .{
         .{ "cut", luaCut },

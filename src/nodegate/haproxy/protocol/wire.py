@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from nodegate.common.errors import Malformed, Refused, Unsafe
 from nodegate.common.model import Heights, Server
+from nodegate.haproxy.config.backend.connections import ACK_TIMEOUT_KEYWORD
 from nodegate.haproxy.config.backend.server_names import node_entries, server_name
 from nodegate.haproxy.config.backend.servers import Transport, address_of, server_options, target_address
 from nodegate.haproxy.config.language.syntax import section_name
@@ -62,6 +63,11 @@ def add_server(server: Server, transport: Transport, number: int) -> tuple[str, 
         f"enable health {target(server)}",
         *set_state(server),
     )
+
+
+def without_ack_timeout(command: str) -> str:
+    """One of the commands of `add_server`, without that option."""
+    return re.sub(rf" {ACK_TIMEOUT_KEYWORD} \d+ms", "", command)
 
 
 def name_nodes(

@@ -10,6 +10,7 @@ from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import (
     HISTORY_FEATURES,
     TRUSTED_SUFFIX,
+    UPGRADE_LANE,
     LaneConfig,
     backend_name,
 )
@@ -24,6 +25,7 @@ from nodegate.haproxy.config.backend.affinity import (
     range_rules,
     selection_lines,
 )
+from nodegate.haproxy.config.backend.connections import Connections, ack_timeout_for
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
 from nodegate.haproxy.config.backend.timeouts import deadline_line
@@ -35,7 +37,7 @@ from nodegate.haproxy.config.firewall import api_keys, rules, tokens
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import any_of, cond, if_found, set_var
-from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
+from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, milliseconds, words
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.relay.audits import sampling_lines
 from nodegate.haproxy.config.retries import (
@@ -204,7 +206,9 @@ class _LaneRules:
         yield words("timeout", "server", milliseconds(self.pool.server_timeout))
         yield words("timeout", "queue", milliseconds(self.queue_timeout))
         yield words("timeout", "tunnel", milliseconds(self.pool.tunnel_timeout))
-        yield _connection_reuse(self.config)
+        connections = connections_of(self.gateway, self.name, self.lane)
+        yield connections.reuse_line()
+        yield from connections.keepalive_lines()
         if self.traffic.grpc or self.streams:
             yield NO_DELAY
         if self.streams and self.policy is not None:
@@ -348,11 +352,20 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
     return (words("balance", balance),)
 
 
-def _connection_reuse(lane_config: LaneConfig | None) -> Words:
-    """A node closing a connection just as a request is sent costs a retry, or the response if it cannot be retried."""
-    if lane_config is not None and lane_config.once:
-        return words("option", "http-server-close")
-    return words("http-reuse", "always")
+def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:
+    """How a lane of the pool `name` treats its connections to nodes."""
+    pool = gateway.pool(name)
+    config = gateway.guarded.lanes(name).get(lane)
+    if config is not None and config.once:
+        resends_all = bool(config.transactions) and config.transactions == config.methods
+        if not (resends_all and pool.retries):
+            return Connections(are_kept=False)
+    has_one_lane = gateway.guarded.of(name) is None or name in gateway.guarded.crowded
+    # A WebSocket is not retried, so it must outlast a short outage of its link.
+    if lane == UPGRADE_LANE or (has_one_lane and pool.websocket) or not pool.retries:
+        return Connections()
+    has_streams = _has_streams(gateway, name, lane) or gateway.traffic_of(name).http2
+    return Connections(ack_timeout=ack_timeout_for(pool.connect_timeout), has_streams=has_streams)
 
 
 def _retry_on(traffic: Traffic, *, once: bool) -> Words:
@@ -485,8 +498,3 @@ def _forwarding(gateway: GatewaySpec, pool: PoolSettings, traffic: Traffic) -> t
         elif gateway.settings.gateway.tls_certificate:
             headers["X-Forwarded-Proto"] = "https"
     return tuple(words("http-request", "set-header", name, text) for name, text in headers.items())
-
-
-def milliseconds(seconds: float) -> str:
-    """Format seconds as an HAProxy duration of at least 1 ms."""
-    return f"{max(1, round(seconds * 1000))}ms"

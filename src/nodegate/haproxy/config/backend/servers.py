@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
 from nodegate.common.addresses import host_port
 from nodegate.common.errors import Malformed, Unsafe
 from nodegate.common.model import Server, ServerState
+from nodegate.haproxy.config.backend.connections import Connections
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.language.syntax import Words, words
 
@@ -53,6 +54,7 @@ class Transport:
     http2: bool = False
     providers: str = "providers.sock"
     """The socket of the frontend that rewrites requests."""
+    connections: Connections = field(default_factory=Connections)
 
 
 Transports = Mapping[str, Transport]
@@ -102,6 +104,7 @@ def server_options(server: Server, transport: Transport) -> Words:
     if server.maxconn is not None:
         options += ("maxconn", server.maxconn)
     options += _check(server)
+    options += transport.connections.server_options()
     if server.backup:
         options.append("backup")
     options += _tls(server, transport.ca_bundle)

@@ -210,3 +210,8 @@ def _is_unicode(text: str) -> bool:
     except UnicodeEncodeError:
         return False
     return True
+
+
+def milliseconds(seconds: float) -> str:
+    """Format seconds as an HAProxy duration of at least 1 ms."""
+    return f"{max(1, round(seconds * 1000))}ms"

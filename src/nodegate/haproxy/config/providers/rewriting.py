@@ -18,11 +18,11 @@ from nodegate.common.model.runtime_maps import (
     WHOLE_PATH,
     transport_name,
 )
-from nodegate.haproxy.config.backend.backends import milliseconds
+from nodegate.haproxy.config.backend.connections import Connections, ack_timeout_for
 from nodegate.haproxy.config.frontend.listeners import CLEAR_HTTP2
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
-from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
+from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, milliseconds, words
 from nodegate.haproxy.config.providers import key_mask, quotas
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.paths import map_reference
@@ -216,13 +216,18 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def _backend(name: str, options: Words, connect_timeout: float, own_lines: Iterable[Words]) -> Backend:
+    connections = Connections(ack_timeout=ack_timeout_for(connect_timeout), has_streams=True)
     lines = (
         words("timeout", "connect", milliseconds(connect_timeout)),
         words("timeout", "server", _NO_TIMEOUT),
         words("timeout", "tunnel", _NO_TIMEOUT),
         words("retries", 0),  # the pool's backend has other nodes to try
+        *connections.keepalive_lines(),
         *own_lines,
+        # A WebSocket is not retried, so it gets no `ack_timeout`.
+        words("use-server", "websocket1", "if", *cond("req.hdr(upgrade)", "-m", "found")),
         # `server-template`, because `server` lines are reserved for nodes. `set-dst` supplies the address.
-        words("server-template", "node", 1, "0.0.0.0:0", *options),
+        words("server-template", "node", 1, "0.0.0.0:0", *options, *connections.server_options()),
+        words("server-template", "websocket", 1, "0.0.0.0:0", *options, "weight", 0),
     )
     return Backend(name=BACKEND + name, lines=lines)

@@ -1,0 +1,25 @@
+//! Lets `add server` take the option `tcp-ut`: see config/backend/connections.py.
+//!
+//! The option only stores a number for the server's future connections. But HAProxy's table of keywords allows it only
+//! in a configuration file, and nodes are added without a reload.
+
+const api = @import("../lua.zig");
+
+/// HAProxy's `struct srv_kw`.
+const Keyword = extern struct {
+    name: [*:0]const u8,
+    parse: ?*const anyopaque,
+    arguments: c_int,
+    is_allowed_in_defaults: c_int,
+    is_allowed_at_run_time: c_int,
+};
+
+const srv_find_kw = api.symbol(*const fn ([*:0]const u8) callconv(.c) ?*Keyword, "srv_find_kw");
+
+/// Does nothing if the entry is not as expected. The daemon then adds servers without the option.
+pub fn allowAtRunTime() void {
+    const find = srv_find_kw orelse return;
+    const keyword = find("tcp-ut") orelse return;
+    const is_expected = keyword.arguments == 1 and keyword.is_allowed_in_defaults == 1;
+    if (is_expected and keyword.is_allowed_at_run_time == 0) keyword.is_allowed_at_run_time = 1;
+}
