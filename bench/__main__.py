@@ -63,6 +63,11 @@ BENCHMARKS = {
     "consistency": Benchmark(
         module="consistency", title="violations of the guarantees, beside other proxies", entry_point="run"
     ),
+    "distance": Benchmark(
+        module="distance.compare",
+        title="wallets on distant volunteers, beside plain HAProxy",
+        entry_point="run",
+    ),
     "firewall": Benchmark(module="firewall", title="what each part of the gateway costs", entry_point="iri"),
     "jsonrpc": Benchmark(module="firewall", title="the same for EVM nodes", entry_point="evm"),
     "rebased": Benchmark(module="firewall", title="the same for IOTA Rebased", entry_point="rebased"),

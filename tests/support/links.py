@@ -136,11 +136,22 @@ class Internet:
             heapq.heappush(self._in_flight, (due, next(self._order), packet))
 
 
+def missing() -> str:
+    """Why this machine cannot make links; empty if it can."""
+    if not shutil.which("ip") or not os.access(TUN, os.W_OK):
+        return f"links need iproute2 and {TUN}"
+    try:
+        with _private_namespace():
+            return ""
+    except OSError as error:
+        return f"links need root for a network namespace: {error}"
+
+
 @contextmanager
 def internet(seed: int = 1) -> Iterator[Internet]:
     """A private network whose losses follow the seed. Skips the test where it cannot be made."""
-    if not shutil.which("ip") or not os.access(TUN, os.W_OK):
-        pytest.skip(f"links need iproute2 and {TUN}")
+    if why := missing():
+        pytest.skip(why)
     with _private_namespace(), ExitStack() as stack:
         device = os.open(TUN, os.O_RDWR | os.O_NONBLOCK)
         stack.callback(os.close, device)
@@ -158,10 +169,7 @@ def internet(seed: int = 1) -> Iterator[Internet]:
 @contextmanager
 def _private_namespace() -> Iterator[None]:
     with open_network() as original:
-        try:
-            enter_new_network()
-        except OSError as error:
-            pytest.skip(f"links need a network namespace: {error}")
+        enter_new_network()
         try:
             yield
         finally:

@@ -1,0 +1,1 @@
+"""A community pool whose nodes are far away, behind and pruned."""
