@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import tomllib
+import venv
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -438,3 +439,24 @@ def test_a_private_files_diff_shows_names_and_counts_but_no_secret(
     items = [item('TOKEN="other"\nMODE="a"\n', mode="0600")]
     assert state.notes(items) == {"/etc/x": "1 line added, 2 lines removed: TOKEN"}
     assert state.notes([item("b", mode="0644")]) == {}
+
+
+def test_the_environment_is_inspected_without_running_it(state: SimpleNamespace, tmp_path: Path) -> None:
+    document = wanted(pip="nodegate", pip_mark="/opt/nodegate/.provisioned")
+    put(tmp_path, "/opt/nodegate/bin/python", f"#!/bin/sh\ntouch {tmp_path}/ran\n", 0o755)
+    assert state.needs_environment(document)
+    assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.parametrize("lost", ["bin/python", "lib/python3.*", "lib/*/*/nodegate", "lib/*/*/pip"])
+def test_an_incomplete_environment_is_made_again(state: SimpleNamespace, tmp_path: Path, lost: str) -> None:
+    document = wanted(pip="nodegate", pip_mark="/.provisioned")
+    venv.create(tmp_path, symlinks=True)
+    (packages,) = tmp_path.glob("lib/*/site-packages")
+    for name in ("nodegate", "pip"):
+        put(packages, f"{name}/__init__.py")
+    assert not state.needs_environment(document)
+    (path,) = tmp_path.glob(lost)
+    path.rename(path.with_suffix(".0"))
+    assert state.needs_environment(document)
+    assert not state.needs_environment(document | {"pip": ""})

@@ -122,9 +122,14 @@ def waits(login: str, home: str, *, is_adopted: bool = False) -> bool:
 
 
 def needs_environment(wanted: Item) -> bool:
-    """True if nodegate's virtual environment is missing, or has lost its packages because the host has a new Python."""
-    python = at(os.path.join(os.path.dirname(wanted["pip_mark"]), "bin/python"))
-    return bool(wanted["pip"]) and not output(python, "-I", "-c", "import nodegate, pip; print('found')")
+    """True if nodegate's virtual environment is missing, or has lost its packages because the host has a new Python.
+
+    Nothing in the folder is run, because it may be somebody else's.
+    """
+    folder = at(os.path.dirname(wanted["pip_mark"]))
+    packages = f"lib/python3.{sys.version_info.minor}/site-packages"
+    needed = ("bin/python", f"{packages}/nodegate/__init__.py", f"{packages}/pip/__init__.py")
+    return bool(wanted["pip"]) and not all(os.path.isfile(os.path.join(folder, name)) for name in needed)
 
 
 def guard_needed(wanted: Item, firewall: str, guarded: list[Item]) -> bool:
