@@ -1,4 +1,4 @@
-"""Loader for the adjacent modules: `python3 -c LOADER NAME SOURCE…` imports each and runs `main` of the last.
+"""Loader for the adjacent modules: `python3 -I -c LOADER NAME SOURCE…` imports each and runs `main` of the last.
 
 The desired state is read as JSON from standard input; differences or changes are printed as JSON. The role runs it
 as root with the host's Python (3.8 or newer), which has no nodegate.

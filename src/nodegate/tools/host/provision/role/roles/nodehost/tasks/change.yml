@@ -144,7 +144,7 @@
     # It is made again for a new Python, which does not find the old one's packages.
     - name: Create nodegate's virtual environment
       ansible.builtin.command:
-        argv: [sh, -c, "rm -f /opt/nodegate/.provisioned /opt/nodegate/bin/python* && python3 -m venv /opt/nodegate"]
+        argv: [sh, -c, "rm -f /opt/nodegate/.provisioned /opt/nodegate/bin/python* && python3 -I -m venv /opt/nodegate"]
       changed_when: true
       when: nodehost_state.venv
 

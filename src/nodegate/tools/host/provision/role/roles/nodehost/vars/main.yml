@@ -110,6 +110,7 @@ nodehost_upgrade_units:
 
 nodehost_look:
   - python3
+  - -I  # keeps the working directory out of the module path
   - -c
   - "{{ lookup('ansible.builtin.file', 'look.py') }}"
   - facts
@@ -136,7 +137,7 @@ nodehost_look:
   - "{{ lookup('ansible.builtin.file', 'state.py') }}"
 
 # Creates directories and writes files; reads the items from `stdin`.
-nodehost_put: "{{ nodehost_look[:5] + ['put', lookup('ansible.builtin.file', 'put.py')] }}"
+nodehost_put: "{{ nodehost_look[:6] + ['put', lookup('ansible.builtin.file', 'put.py')] }}"
 nodehost_services: [sh, -c, "{{ lookup('ansible.builtin.file', 'services.sh') }}", services]
 nodehost_put_how:
   texts: "{{ nodehost_state.texts }}"
