@@ -33,12 +33,17 @@ def accept_rules(fleet: Fleet, host: Host, settings: Settings | None) -> list[st
 
 
 def openings_by_port(fleet: Fleet, host: Host, settings: Settings | None) -> list[dict[str, Any]]:
-    """The same rules for ufw and firewalld: protocol, port and sources (empty: everybody) of each port, SSH first."""
+    """The same rules for ufw and firewalld: protocol, port and sources (empty: everybody) of each port, SSH first.
+
+    With the protocol `ip`, the port is the number of an IP protocol.
+    """
     ports: dict[tuple[str, int], list[tuple[str, ...]]] = {}
     for opening in (_ssh(fleet, host), *_openings(fleet, host, settings)):
         ports.setdefault((opening.protocol, opening.port), []).append(opening.sources)
     if peers := _vrrp_peers(fleet, host):
-        ports["vrrp", 0] = [peers]
+        ports["ip", WANTED.vrrp_protocol] = [peers]
+    for number in host.kept_ports("ip"):
+        ports["ip", number] = [()]
     return [
         {"protocol": protocol, "port": port, "sources": _networks(chain(*sources)) if all(sources) else []}
         for (protocol, port), sources in ports.items()

@@ -10,7 +10,7 @@ import pytest
 
 from nodegate.common.errors import BadDocument
 from nodegate.tools.host.provision.document import draft
-from nodegate.tools.host.provision.firewall import accept_rules
+from nodegate.tools.host.provision.firewall import accept_rules, openings_by_port
 from nodegate.tools.host.provision.reading import read_fleet
 from support.hosts.rolefiles import item, put, wanted
 
@@ -183,3 +183,62 @@ def test_the_draft_for_a_kept_node_installs_none_and_opens_what_is_kept(tmp_path
 def test_an_answer_that_cannot_apply_is_refused_with_its_line(tmp_path, answers, message) -> None:
     with pytest.raises(BadDocument, match=rf"fleet.toml:1[01].*{message}"):
         fleet_with_kept_node(tmp_path, answers)
+
+
+def keeping(tmp_path, name: str):
+    """The role's input for a host that keeps this port or protocol."""
+    fleet = fleet_with_kept_node(tmp_path, f', "{name}"')
+    return wanted(openings=openings_by_port(fleet, fleet.hosts[0], None), tor4=[], tor6=[])
+
+
+@pytest.mark.parametrize(("kept", "name", "has_ipv6"), [("47/ip", "gre", True), ("41/ip", "ipv6", False)])
+def test_ufw_opens_a_kept_protocol(state, tmp_path, kept, name, has_ipv6) -> None:
+    ipv4, ipv6 = ("".join(state.ufw_rules(keeping(tmp_path, kept), version)) for version in (4, 6))
+    assert f"### allow {name} any 0.0.0.0/0 any 0.0.0.0/0 in" in ipv4
+    assert f"-p {name} -j ACCEPT" in ipv4
+    assert (f"-p {name} -j ACCEPT" in ipv6) == has_ipv6
+
+
+@pytest.mark.parametrize(("kept", "name"), [("47/ip", "gre"), ("89/ip", "89")])
+def test_firewalld_opens_a_kept_protocol(state, tmp_path, monkeypatch, kept, name) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    files = state.firewalld_files(keeping(tmp_path, kept))
+    assert f'<protocol value="{name}"/>' in files["/etc/firewalld/services/nodehost.xml"]
+
+
+def test_a_kept_protocol_that_ufw_does_not_know_is_refused(state, tmp_path, monkeypatch) -> None:
+    script = '#!/bin/sh\ncase "$*" in status | *"proto gre"*) echo "Status: active" ;; *) exit 1 ;; esac\n'
+    put(tmp_path, "/bin/ufw", script, 0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
+    for name in ("user", "user6"):
+        put(tmp_path, f"/etc/ufw/{name}.rules", state.UFW_RULES)
+    assert not list(state.ufw_refusals(keeping(tmp_path, "47/ip")))
+    for kept, name in {"89/ip": "89/ip", "112/ip": "VRRP"}.items():
+        (reason,) = state.ufw_refusals(keeping(tmp_path, kept))
+        assert f"cannot allow {name}" in reason
+
+
+@pytest.mark.parametrize("firewall", ["ufw", "firewalld"])
+def test_a_kept_protocol_cannot_be_closed_while_it_carries_the_login(
+    state, tmp_path, monkeypatch, firewall
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setitem(state.closing_findings.__globals__, "carriers", lambda _, found: found)
+    put(tmp_path, state.DIGEST)
+    for file in state.firewall_files(keeping(tmp_path, "47/ip"), firewall):
+        put(tmp_path, file["path"], file["content"])
+    document = keeping(tmp_path, "80/tcp")
+    guarded = [item("", path=file["path"]) for file in state.firewall_files(document, firewall)]
+    (finding,) = state.closing_findings(document, firewall, guarded, [state.Listener("ip", 47)])
+    assert (finding.name, finding.answers) == ("47/ip", ("keep",))
+
+
+@pytest.mark.parametrize(("protocol", "port"), [("ip", 112), ("vrrp", 0)])
+def test_vrrp_has_the_same_rules_by_number_and_by_name(state, protocol, port) -> None:
+    ssh = {"protocol": "tcp", "port": 22, "sources": []}
+    vrrp = {"protocol": protocol, "port": port, "sources": ["192.0.2.2"]}
+    document = wanted(openings=[ssh, vrrp], tor4=[], tor6=[])
+    _, ufw = state.ufw_rules(document, 4)
+    (firewalld,) = state.policy_rules(document)
+    assert ufw.endswith("-A ufw-user-input -p vrrp -s 192.0.2.2 -j ACCEPT\n")
+    assert '<source address="192.0.2.2"/><protocol value="vrrp"/><accept/>' in firewalld

@@ -8,7 +8,6 @@ The fleet file's `answers` list what the owner wants to `keep`, `adopt` or `give
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator
 
 from .answers import ADOPT, GIVE_UP, KEEP, Finding, questions
@@ -23,7 +22,15 @@ from .facts import (
     output,
     text_of,
 )
-from .firewalls import NFTABLES, closes_ports, is_foreign_ruleset, is_hardened, is_interrupted, running_table
+from .firewalls import (
+    NFTABLES,
+    closes_ports,
+    has_rule,
+    is_foreign_ruleset,
+    is_hardened,
+    is_interrupted,
+    running_table,
+)
 from .listeners import Listener, carriers, is_wildcard, listeners, needs_opening
 from .record import RECORD, UNITS, Record
 from .sshd import present_login, present_ports
@@ -166,8 +173,6 @@ def closing_findings(
 ) -> Iterator[Finding]:
     """For the listeners that the firewall would cut off. `guarded` are its new files."""
     opened = {f"{each['port']}/{each['protocol']}" for each in wanted["openings"]}
-    if "0/vrrp" in opened:
-        opened.add("112/ip")
     opened |= {f"{port}/tcp" for port in present_ports()}  # SSH moves
     closed = [each for each in found if each.name not in opened and needs_opening(each)]
     is_first = not is_hardened() and closes_ports(firewall)
@@ -176,8 +181,8 @@ def closing_findings(
     needed = carriers(present_login(), closed)
     for listener in closed:
         effect = f"the firewall would cut off {owner_of(listener)}"
-        rule = re.compile(rf'(port[ ="]+|l4proto ){listener.port}\b')
-        loses_rule = rule.search(old_rules) and not rule.search(new_rules)
+        had_rule = has_rule(old_rules, listener.protocol, listener.port)
+        loses_rule = had_rule and not has_rule(new_rules, listener.protocol, listener.port)
         if listener in needed and (is_first or loses_rule):
             yield Finding(listener.name, f"{effect}, through which you may be logged in", (KEEP,))
         elif is_first and not is_replaced(wanted, listener):

@@ -1,7 +1,8 @@
 """Finds the firewall in charge of a host, and builds the files that configure ufw or firewalld. Read-only.
 
 Each firewall is configured by files and one reload, so `guard.sh` applies and rolls back all of them in the same way.
-An opening has a `protocol` (tcp, udp or vrrp), a `port` (0 for vrrp) and `sources` (empty: everybody).
+An opening has a `protocol` (tcp, udp or ip), a `port` and `sources` (empty: everybody). With ip, the port is the number
+of an IP protocol. A playbook may also name such a protocol, with the port 0.
 """
 
 from __future__ import annotations
@@ -35,6 +36,9 @@ UFW_ACCEPTS = re.compile(r"(?m)^DEFAULT_INPUT_POLICY=\W?ACCEPT.*")
 UFW_RULES = "### RULES ###\n"
 UFW_COMMENT = f" comment={NAME.encode().hex()}\n"
 UFW_RULE = re.compile(r"\n### tuple ### .*\n(?:-A .*\n)*")
+UFW_IPV4_ONLY = ("igmp", "ipv6")
+PROTOCOL_NAMES = {2: "igmp", 41: "ipv6", 47: "gre", 50: "esp", 51: "ah", 112: "vrrp"}
+"""The IP protocols that ufw can allow. It takes no numbers, but firewalld does."""
 ANYWHERE = {4: "0.0.0.0/0", 6: "::/0"}
 XML = '<?xml version="1.0" encoding="utf-8"?>\n'
 NOTICE = "<description>Written by `nodegate provision`.</description>"
@@ -167,9 +171,27 @@ def version_of(source: str) -> int:
     return 6 if ":" in source else 4
 
 
+def protocol_and_port(opening: Item) -> tuple[str, int]:
+    """The opening as ufw and firewalld name it. The port is 0 for a whole IP protocol."""
+    protocol, port = opening["protocol"], opening["port"]
+    if protocol == "ip":
+        return PROTOCOL_NAMES.get(port, str(port)), 0
+    return protocol, port
+
+
+def has_rule(rules: str, protocol: str, port: int) -> bool:
+    """True if the rules of any of the firewalls mention this port or IP protocol."""
+    if protocol == "ip":
+        pattern = rf'(l4proto |-p |protocol value=")({port}|{PROTOCOL_NAMES.get(port, port)})[ "]'
+    else:
+        pattern = rf'port[ ="]+{port}\b'
+    return re.search(pattern, rules) is not None
+
+
 def is_limited(opening: Item) -> bool:
     """True if others than its sources must be dropped, even where a rule of the host's owner allows the port."""
-    return bool(opening["sources"] and opening["port"]) and not opening.get("only_adds")
+    _, port = protocol_and_port(opening)
+    return bool(opening["sources"] and port) and not opening.get("only_adds")
 
 
 def ufw_runs() -> bool:
@@ -220,11 +242,13 @@ def ufw_rules(wanted: Item, version: int) -> Iterator[str]:
         )
 
     def rules(opening: Item) -> Iterator[str]:
+        protocol, port = protocol_and_port(opening)
+        is_supported = version == 4 or protocol not in UFW_IPV4_ONLY
         for source in opening["sources"] or [anywhere]:
-            if version_of(source) == version:
-                yield rule("allow", opening["protocol"], opening["port"], source)
+            if is_supported and version_of(source) == version:
+                yield rule("allow", protocol, port, source)
         if is_limited(opening):
-            yield rule("deny", opening["protocol"], opening["port"], anywhere)
+            yield rule("deny", protocol, port, anywhere)
 
     ssh, *others = wanted["openings"]
     yield from rules(ssh)
@@ -327,9 +351,10 @@ def policy_rules(wanted: Item) -> Iterator[str]:
 
 
 def xml_match(opening: Item) -> str:
-    if opening["port"]:
-        return f'<port port="{opening["port"]}" protocol="{opening["protocol"]}"/>'
-    return f'<protocol value="{opening["protocol"]}"/>'
+    protocol, port = protocol_and_port(opening)
+    if port:
+        return f'<port port="{port}" protocol="{protocol}"/>'
+    return f'<protocol value="{protocol}"/>'
 
 
 def xml(tag: str, attributes: str, children: list[str]) -> str:

@@ -22,6 +22,7 @@ from .firewalls import (
     is_hardened,
     keeps_ruleset,
     owners_ruleset,
+    protocol_and_port,
     starts_at_boot,
     ufw_runs,
     unsaved_settings,
@@ -174,9 +175,17 @@ def ufw_refusals(wanted: Item) -> Iterator[str]:
     for path in ("/etc/ufw/user.rules", "/etc/ufw/user6.rules"):
         if UFW_RULES not in text_of(path):
             yield f"{path} is missing or was not written by ufw"
-    vrrp = any(opening["protocol"] == "vrrp" for opening in wanted["openings"])
-    if vrrp and not output("ufw", "--dry-run", "allow", "proto", "vrrp", "from", "192.0.2.1"):
-        yield "this ufw cannot allow VRRP, which keepalived needs: upgrade it, or `ufw disable`"
+    for opening in wanted["openings"]:
+        protocol, port = protocol_and_port(opening)
+        if port or output("ufw", "--dry-run", "allow", "proto", protocol, "from", "192.0.2.1"):
+            continue
+        if protocol == "vrrp":
+            yield "this ufw cannot allow VRRP, which keepalived needs: upgrade it, or `ufw disable`"
+        else:
+            yield (
+                f"this ufw cannot allow {opening['port']}/ip, which you keep: `ufw disable`, or allow it in "
+                "/etc/ufw/before.rules and move it to give_up"
+            )
 
 
 def firewalld_refusals() -> Iterator[str]:
