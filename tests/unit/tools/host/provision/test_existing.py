@@ -93,7 +93,9 @@ def test_an_unedited_or_equal_file_needs_no_answer(state, tmp_path) -> None:
     put(tmp_path, "/var/lib/dpkg/status", f"Conffiles:\n /etc/stock {checksum}\n /etc/edited {checksum}\n")
     files = [item(path=f"/etc/{name}") for name in ("edited", "stock", "equal", "absent")]
     foreign = state.foreign_files(wanted(), state.read(), files)
-    assert [each.name for each in state.file_findings(wanted(files=files), foreign, {})] == ["/etc/edited"]
+    assert [each.name for each in state.file_findings(wanted(files=files), foreign, {}, {})] == [
+        "/etc/edited"
+    ]
 
 
 def test_each_offered_answer_settles_all_findings_and_keeps_the_earlier_answers(state) -> None:

@@ -106,7 +106,7 @@ def test_an_earlier_file_that_overrides_the_hardening_is_refused(
 )
 def test_a_busy_ssh_port_is_refused(state: SimpleNamespace, program: str, port: int, refused: int) -> None:
     listeners = f'LISTEN 0      128    0.0.0.0:{port} 0.0.0.0:*    users:(("{program}",pid=7,fd=3))\n'
-    assert len(list(state.port_refusals(19522, listeners))) == refused
+    assert len(list(state.port_refusals(19522, list(state.parse_sockets("tcp", listeners))))) == refused
 
 
 def test_missing_software_is_refused(

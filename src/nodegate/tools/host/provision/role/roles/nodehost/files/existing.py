@@ -84,11 +84,13 @@ def foreign_drop_ins(wanted: Item, units: dict[str, str]) -> dict[str, str]:
     }
 
 
-def file_findings(wanted: Item, files: list[Item], units: dict[str, str]) -> Iterator[Finding]:
-    """For the `foreign_files` and `foreign_units`."""
+def file_findings(
+    wanted: Item, files: list[Item], units: dict[str, str], drop_ins: dict[str, str]
+) -> Iterator[Finding]:
+    """For the `foreign_files`, `foreign_units` and `foreign_drop_ins`."""
     for name, path in units.items():
         yield Finding(path, "this service would be replaced", part=part_of(wanted, f"{UNITS}/{name}"))
-    for path, part in foreign_drop_ins(wanted, units).items():
+    for path, part in drop_ins.items():
         yield Finding(path, "this drop-in would be removed", part=part)
     for item in files:
         path = item["path"]
@@ -215,9 +217,9 @@ def inspect(
     sockets = listeners()
     foreign = foreign_files(wanted, before, files)
     units = foreign_units(wanted, before)
-    drop_ins = list(foreign_drop_ins(wanted, units))
+    drop_ins = foreign_drop_ins(wanted, units)
     findings = [
-        *file_findings(wanted, foreign, units),
+        *file_findings(wanted, foreign, units, drop_ins),
         *folder_findings(wanted, before),
         *setting_findings(firewall, old_keys),
         *port_findings(wanted, before, sockets),
@@ -234,5 +236,5 @@ def inspect(
         "questions": questions(findings, wanted["answers"], ports_of_parts(wanted, sockets)),
         "copies": sorted(copies | edited),
         "units": sorted(units),
-        "drop_ins": drop_ins,
+        "drop_ins": list(drop_ins),
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import NamedTuple
 
 from .facts import names_in, output, text_of
@@ -65,6 +66,7 @@ def parse_sockets(protocol: str, text: str) -> Iterator[Listener]:
         yield Listener(protocol, int(port), address, program, pid, is_connected=state == "ESTAB")
 
 
+@lru_cache(maxsize=None)  # noqa: UP033  # `cache` is newer than Python 3.8
 def listeners() -> list[Listener]:
     """All of them, also on loopback."""
     found = list(parse_sockets("tcp", output("ss", "-Hltnp")))

@@ -28,6 +28,7 @@ from .firewalls import (
     unsaved_settings,
     zones,
 )
+from .listeners import Listener, listeners
 from .sshd import next_login_options, present_login, values_of
 
 SSHD_CONFIG = "/etc/ssh/sshd_config"
@@ -270,7 +271,7 @@ def sshd_refusals(wanted: Item) -> Iterator[str]:
                 remedy = "take it out" if port == "22" else f"set `ssh_port = {port}` for this host"
                 yield f"{path} sets `Port {port}`, which would stay open beside {wanted['ssh_port']}: {remedy}"
     yield from override_refusals(wanted, main, drop_ins)
-    yield from port_refusals(wanted["ssh_port"], output("ss", "-Hltnp"))
+    yield from port_refusals(wanted["ssh_port"], listeners())
     options = next_login_options(wanted)
     yield from allowed_refusals(wanted["admin"], options)
     yield from method_refusals(wanted["admin"], options)
@@ -288,9 +289,9 @@ def override_refusals(wanted: Item, main: str, drop_ins: list[str]) -> Iterator[
                 yield f"{path} sets `{option} {found[1]}`, which would override `{value}`: take it out"
 
 
-def port_refusals(port: int, listeners: str) -> Iterator[str]:
-    """Check that SSH can bind its port; `listeners` is the output of `ss -Hltnp`."""
-    programs = set(re.findall(rf'(?m)^(?:\S+ +){{3}}\S+:{port} .*?users:\(\("([^"]+)"', listeners))
+def port_refusals(port: int, found: list[Listener]) -> Iterator[str]:
+    """Check that SSH can bind its port."""
+    programs = {each.program for each in found if each.name == f"{port}/tcp" and each.program}
     for program in sorted(programs - {"sshd", "systemd"}):
         yield f"{program} listens on port {port}, which SSH is to use: choose another ssh.port"
 

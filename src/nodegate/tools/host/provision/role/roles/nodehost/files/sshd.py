@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from functools import lru_cache
 from typing import NamedTuple
 
 from .facts import Item, output, root_file, text_of
@@ -21,6 +22,7 @@ class Login(NamedTuple):
     port: int = 0
 
 
+@lru_cache(maxsize=None)  # noqa: UP033  # `cache` is newer than Python 3.8
 def present_login() -> Login:
     """sudo hides the connection, so parent processes are searched."""
     process = os.getpid()
@@ -47,6 +49,7 @@ def values_of(name: str, options: str) -> list[str]:
     return " ".join(re.findall(rf"(?m)^{name} (.*)", options)).split()
 
 
+@lru_cache(maxsize=None)  # noqa: UP033
 def present_ports() -> set[int]:
     """The ports of SSH. With `ssh.socket`, the login's may not be among sshd's own."""
     configured = values_of("port", output("/usr/sbin/sshd", "-T"))

@@ -105,9 +105,9 @@ def waiting_homes(wanted: Item) -> list[Item]:
     ]
 
 
-def units_with_waiting_homes(wanted: Item) -> list[str]:
-    """They must not run while their data gets another owner, even if an interrupted run has recorded them."""
-    homes = {item["home"] for item in waiting_homes(wanted)}
+def units_with_waiting_homes(wanted: Item, waiting: list[Item]) -> list[str]:
+    """The units to stop while their data gets another owner, even if an interrupted run has recorded them."""
+    homes = {item["home"] for item in waiting}
     return loaded([unit for part in wanted["parts"] if homes & set(part["data"]) for unit in part["units"]])
 
 
@@ -163,6 +163,7 @@ def differences(wanted: Item) -> Item:
     gone = outdated(wanted, ours)
     firewall = in_charge()
     packages = missing_packages(wanted["packages"])
+    homes = waiting_homes(wanted)
     login = present_login()
     guarded = ssh_files(wanted) + firewall_files(wanted, firewall)
     existing = inspect(wanted, before, [*files, *wanted["uploads"]], firewall, guarded, gone["keys"])
@@ -174,7 +175,7 @@ def differences(wanted: Item) -> Item:
         "users": [item["name"] for item in wanted["users"] if user(item["name"]) is None],
         "admin_missing": user(wanted["admin"]) is None,
         "admin_home": home_of(wanted["admin"]),
-        "homes": waiting_homes(wanted),
+        "homes": homes,
         "keys": [key for key in wanted["admin_keys"] if without_comment(key) not in present],
         "directories": [item["path"] for item in wanted["directories"] if differs(item)],
         "files": stale,
@@ -203,7 +204,7 @@ def differences(wanted: Item) -> Item:
         "login_port": login.port,
         "interrupted": is_interrupted(),
         "copies": existing["copies"],
-        "stop": sorted({*existing["units"], *units_with_waiting_homes(wanted)}),
+        "stop": sorted({*existing["units"], *units_with_waiting_homes(wanted, homes)}),
         "admin_group": output("id", "-gn", wanted["admin"]).strip() or wanted["admin"],
         "texts": {item["path"]: item["content"] for item in files if item["path"] == edited},
     }
