@@ -20,12 +20,11 @@ from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.config.rendering import parse_binds
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.listeners import wait_for_addresses
+from nodegate.tools.host.doctor.gather.network import LISTEN, tcp_table
 from nodegate.tools.host.takeover import Obstacle
 from nodegate.tools.render.systemd import UNITS
 
 PROC = Path("/proc")
-LISTENING = "0A"
-"""The state of a listener in /proc/net/tcp."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,11 +122,8 @@ def _how_to_stop(holder: Process) -> str:
 
 def _holders(port: int) -> list[Process]:
     """The processes that listen on a TCP port, on any address."""
-    sockets = set()
-    for table in PROC.glob("net/tcp*"):
-        for row in map(str.split, table.read_text().splitlines()[1:]):
-            if row[3] == LISTENING and row[1].endswith(f":{port:04X}"):
-                sockets.add(f"socket:[{row[9]}]")
+    rows = (row for row in tcp_table() if row["state"] == LISTEN and row["port"] == port)
+    sockets = {f"socket:[{row['inode']}]" for row in rows}
     if not sockets:
         return []
     pids = sorted(int(entry.name) for entry in PROC.glob("[0-9]*"))
