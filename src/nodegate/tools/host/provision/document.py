@@ -343,21 +343,22 @@ def draft(
     it; `first_user` is a user who can log in now. With `release`, an IOTA Rebased node's files are downloaded.
     With `keeps_node`, the host's own node stays, and only its peer ports are opened."""
     text = json.dumps  # a JSON string is valid TOML
-    node = ["", "[node]", f"kind = {text(kind)}"]
-    if kind == "iri":
-        node += [
-            'jar = "iri.jar"',
-            'java_options = ["-Xmx4g"]            # memory for Java: half of what the host has',
-        ]
-    if neighbours:
-        node.append(f"neighbours = {text(list(neighbours))}")
-    if release is not None:
-        node.append(release.toml())
     known = KINDS.get(kind)
     if keeps_node:
         peers = [(IRI_PEER_PORT, "tcp")] if known is None else known.peers
         ports = [f"{port}/{protocol}" for port, protocol in peers]
         node = [f"keep = {text(ports)}"]
+    else:
+        node = ["", "[node]", f"kind = {text(kind)}"]
+        if kind == "iri":
+            node += [
+                'jar = "iri.jar"',
+                'java_options = ["-Xmx4g"]            # memory for Java: half of what the host has',
+            ]
+        if neighbours:
+            node.append(f"neighbours = {text(list(neighbours))}")
+        if release is not None:
+            node.append(release.toml())
     fleet = f"""\
 [ssh]
 user = {text(user)}
