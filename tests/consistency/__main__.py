@@ -9,6 +9,7 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 
+from consistency import distance
 from consistency.report import format_counterexamples, format_seed, format_summary
 from consistency.runner import Options, run_seeds
 
@@ -57,6 +58,7 @@ def _parser() -> argparse.ArgumentParser:
         "--warm-up", type=float, default=5.0, help="seconds for that proxy to probe its nodes"
     )
     parser.add_argument("--http-only", action="store_true", help="for a proxy without WebSockets")
+    parser.add_argument("--distance", action="store_true", help=distance.HELP)
     parser.add_argument("--executable", help="another nodegate than this checkout's")
     parser.add_argument("--seeds", type=parse_seeds, default=[1], help="such as 7, 1-100 or 3,9")
     parser.add_argument("--operations", type=int, default=10_000, help="per seed")
@@ -94,6 +96,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         faults=None if parsed.faults is None else parsed.faults.replace(",", " ").split(),
         frequency=parsed.frequency,
         is_http_only=parsed.http_only,
+        is_distant=parsed.distance,
     )
     for name in [name for name in os.environ if name.startswith("NODEGATE_")]:
         del os.environ[name]  # the gateway must have its default settings

@@ -24,6 +24,7 @@ from consistency.checks import (
     count_exempt,
     turn_seconds,
 )
+from consistency.distance import at_distances
 from consistency.history import Ejection, Exemption, Harm, Violation
 from consistency.schedule import Episode, Fault, choose, draw
 from consistency.targets import Target
@@ -50,6 +51,8 @@ class Options:
     """See `schedule.draw`."""
     is_http_only: bool = False
     """No client opens a WebSocket."""
+    is_distant: bool = False
+    """See `distance.py`."""
     limits: Limits = field(default_factory=Limits)
 
 
@@ -89,7 +92,8 @@ async def run_seed(seed: int, options: Options) -> Result:
     episodes = draw(faults, seed, options.duration, options.frequency)
     schedule: list[str] = []
     async with AsyncExitStack() as stack:
-        pool = await stack.enter_async_context(workload.nodes())
+        nodes = at_distances(run, workload.nodes()) if options.is_distant else workload.nodes()
+        pool = await stack.enter_async_context(nodes)
         for episode in episodes:
             if episode.seconds is None:
                 await stack.enter_async_context(episode.fault.inject(Random(episode.seed)))

@@ -22,6 +22,7 @@ from consistency.audits.kind import AuditedKind, Caller
 from consistency.audits.legacy import AuditedHornet, AuditedIri
 from consistency.audits.rebased import AuditedRebased
 from consistency.audits.verdict import MAX_LIES, Plan, Verdict
+from consistency.distance import add_links
 from consistency.volunteers.balancing import Ring
 from consistency.volunteers.gateway import VolunteerGateway
 from consistency.volunteers.iota_lies import is_forged
@@ -29,6 +30,7 @@ from consistency.volunteers.plan import LIAR, OPERATOR
 from consistency.volunteers.runner import Options
 from consistency.workload import Pool, Run, client_address, client_session
 from support import running
+from support.links import internet
 
 KINDS: Mapping[str, type[AuditedKind]] = {
     "evm": AuditedEvm,
@@ -91,6 +93,7 @@ async def run_plan(plan: Plan, options: Options) -> Verdict:
     liar = _Liar(run, plan, kind)
     gateway = VolunteerGateway(run, options.executable)
     async with AsyncExitStack() as stack:
+        net = stack.enter_context(internet(plan.seed)) if options.is_distant else None
         upstreams = await stack.enter_async_context(kind.nodes())
         session = await stack.enter_async_context(
             aiohttp.ClientSession(headers={"Accept-Encoding": "identity"})
@@ -101,6 +104,8 @@ async def run_plan(plan: Plan, options: Options) -> Verdict:
         for name, front in fronts.items():
             server = await stack.enter_async_context(RawTestServer(front.handle, access_log=None))
             urls[name] = f"http://127.0.0.1:{server.port}"
+        if net:
+            add_links(net, run, urls.values())
         url = await stack.enter_async_context(gateway.serve(Pool(plan.kind, urls)))
         ring = await gateway.register(plan.members)
         punished: dict[str, str] = {}

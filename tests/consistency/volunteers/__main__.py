@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
+from consistency import distance
 from consistency.__main__ import parse_seeds
 from consistency.audits import runner as audit_runner
 from consistency.audits import verdict as audit_verdict
@@ -27,6 +28,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--seeds", type=parse_seeds, default=[1], help="such as 7, 1-30 or 3,9")
     parser.add_argument("--lies", nargs="*", type=Lie, choices=list(Lie), help="instead of the seed's choice")
     parser.add_argument("--audit", action="store_true", help="check audits instead: see consistency.audits")
+    parser.add_argument("--distance", action="store_true", help=distance.HELP)
     parser.add_argument("--executable", help="another nodegate than this checkout's")
     parser.add_argument("--operations", type=int, default=defaults.operations, help="per seed")
     parser.add_argument("--duration", type=float, default=defaults.duration, help="seconds per seed")
@@ -50,7 +52,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
             plans = [replace(plan, lies=frozenset(parsed.lies)) for plan in plans]
         run, describe = run_plan, partial(format_verdict, examples=parsed.examples)
         rows_of, failures_of = table_rows, total_failures
-    options = Options(operations=parsed.operations, duration=parsed.duration, executable=parsed.executable)
+    options = Options(
+        operations=parsed.operations,
+        duration=parsed.duration,
+        executable=parsed.executable,
+        is_distant=parsed.distance,
+    )
     by_kind: dict[str, list[Verdict]] = defaultdict(list)
     failures = []
     for plan, future in zip(plans, run_plans(plans, options, parsed.jobs, run), strict=True):

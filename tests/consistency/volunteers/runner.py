@@ -15,6 +15,7 @@ from typing import Any
 
 import uvloop
 
+from consistency.distance import at_distances
 from consistency.runner import record_freezes
 from consistency.truth import Condition, NodeFault
 from consistency.volunteers.balancing import Ring
@@ -43,6 +44,7 @@ class Options:
     operations: int = 1300
     duration: float = 20.0
     executable: str | None = None
+    is_distant: bool = False
 
 
 def run_plans(
@@ -69,7 +71,8 @@ async def run_plan(plan: Plan, options: Options) -> Verdict:
     run = Run(plan.seed, options.operations, duration)
     workload = WORKLOADS[plan.kind](run, plan)
     gateway = VolunteerGateway(run, options.executable)
-    async with workload.nodes() as pool, running(record_freezes(run, pool)), gateway.serve(pool) as url:
+    nodes = at_distances(run, workload.nodes()) if options.is_distant else workload.nodes()
+    async with nodes as pool, running(record_freezes(run, pool)), gateway.serve(pool) as url:
         ring = await gateway.register(plan.members)
         clients = list(workload.tasks(url, _hosts(plan, ring)))
         started = run.now()
