@@ -13,6 +13,12 @@ from nodegate.common.model.trust import Trust
 MIN_INDEXING_BLOCKS = 16
 """Also while the block time is unknown, as on a chain that has made no block yet."""
 
+DISTANT_ROUND_TRIP = 0.06
+"""Seconds from which on a node is distant. For a nearer one, the relay's timeouts cover a new connection."""
+
+DISTANCE_ALLOWANCE = 1.5
+"""Seconds that a call to a distant node may take longer: handshakes, the call and a lost packet, at 300 ms."""
+
 
 class Members(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. `servers` has HAProxy's name for each node in service, by id, and `backups` are those of them on standby.
@@ -26,6 +32,13 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
     spares_calls: bool = False
     holdings: dict[str, Holdings] = {}
     indexing_blocks: int = MIN_INDEXING_BLOCKS
+    distant: frozenset[str] = frozenset()
+    """HAProxy's names of the distant nodes."""
+
+    def allowance(self, server: str = "") -> float:
+        """The seconds to add to the timeout of a call to this server, or by default to any."""
+        is_distant = server in self.distant if server else bool(self.distant)
+        return DISTANCE_ALLOWANCE if is_distant else 0.0
 
     def first_tier(self, nodes: Collection[str]) -> list[str]:
         """Those of the `nodes` that are in service, sorted. Nodes on standby count only if there are no others."""

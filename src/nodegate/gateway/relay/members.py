@@ -11,7 +11,7 @@ import msgspec
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.memo import memoised
-from nodegate.common.model import Node, PoolView, Routing, Server
+from nodegate.common.model import Node, NodeHealth, PoolView, Routing, Server
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.facts import ReconcileFacts
@@ -19,7 +19,7 @@ from nodegate.core.planner.holdings import PoolHoldings
 from nodegate.core.planner.plan import Key
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.contract.limits import MAX_INDEXING_BLOCKS
-from nodegate.relay.members import MIN_INDEXING_BLOCKS, Members
+from nodegate.relay.members import DISTANT_ROUND_TRIP, MIN_INDEXING_BLOCKS, Members
 
 INDEXING_SECONDS = 15.0
 """How long a working node may take to index a block's logs."""
@@ -28,6 +28,7 @@ INDEXING_SECONDS = 15.0
 def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> dict[str, Members]:
     in_service = _in_service(routing.servers)
     providers = {node.pool for node in facts.index.providers if node.is_provider}
+    distant = _distant(facts.health.nodes)
     pools = {}
     for pool, nodes in facts.index.pools.items():
         backend = backend_name(pool)
@@ -46,6 +47,7 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
                 for node, own in holdings.get(pool, {}).items()
             },
             indexing_blocks=indexing_blocks(view.step) if view.step else MIN_INDEXING_BLOCKS,
+            distant=frozenset(names[node] for node in distant & names.keys()),
         )
     return pools
 
@@ -56,6 +58,11 @@ def indexing_blocks(block_time: float) -> int:
     while blocks * block_time < INDEXING_SECONDS and blocks < MAX_INDEXING_BLOCKS:
         blocks *= 2
     return blocks
+
+
+@memoised
+def _distant(health: Mapping[str, NodeHealth]) -> frozenset[str]:
+    return frozenset(node for node, each in health.items() if (each.latency or 0) >= DISTANT_ROUND_TRIP)
 
 
 @memoised

@@ -57,7 +57,8 @@ class Gateway(Protocol):
     async def call(
         self, pool: str, request: NodeRequest, node: Mapping[str, str], within: float
     ) -> Response | None:
-        """Send a request to the node that these headers choose. None if it fails, or takes over `within` seconds."""
+        """Send a request to the node that these headers choose. None if it fails, or takes over `within` seconds.
+        A distant node gets longer."""
 
     async def log_states(self, pool: str, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
         """As `LogIndex.states`. None if the relay's main process, which makes the checks, does not respond."""
