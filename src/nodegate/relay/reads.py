@@ -22,7 +22,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import encode_call, json_field
-from nodegate.relay.members import MembersFile
+from nodegate.relay.members import DISTANCE_ALLOWANCE, MembersFile
 
 T = TypeVar("T")
 
@@ -114,6 +114,11 @@ class NodeClient:
         nodes = self.rotation()
         return self.members().servers.get(nodes[node % len(nodes)], "") if nodes else ""
 
+    def is_distant(self, node: int | str) -> bool:
+        """Whether the server with this turn or name may be far away."""
+        members = self.members()
+        return bool(members.distant and members.allowance(self.server_at(node)))
+
     def _headers(self, server: str, client: str = OWN_CLIENT) -> dict[str, str]:
         headers = {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
         if server:
@@ -154,15 +159,16 @@ class NodeClient:
     async def survey(
         self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
     ) -> list[Any]:
-        """The results of one call at up to this many different `nodes`, `without` the one with that turn."""
+        """The results of one call at up to this many different `nodes`, `without` the one with that turn. Near nodes
+        come first, and distant ones get longer than `timeout`."""
         body = encode_call(method, params)
         size = max(1, len(self.rotation()))
-        if without is None:
-            numbers = range(self.best, self.best + size)[:nodes]
-        else:
-            numbers = range(without + 1, without + size)[:nodes]
+        turns = range(self.best, self.best + size) if without is None else range(without + 1, without + size)
+        numbers = sorted(turns[: max(nodes, MAX_ATTEMPTS)], key=self.is_distant)[:nodes]
         if not numbers:
             return []
+        if any(map(self.is_distant, numbers)):
+            timeout += DISTANCE_ALLOWANCE
         tasks = [asyncio.create_task(self.send(body, number)) for number in numbers]
         try:
             done, _ = await asyncio.wait(tasks, timeout=timeout)

@@ -110,7 +110,17 @@ class BlockLogs:
         """Compare a block's logs at a node with the evidence. Only a range uses the node's index; a hash may not."""
         if block.transactions == 0:
             return IndexState.EMPTY
-        has_receipts, in_receipts = await self._receipts(block, node)
+        span = {"fromBlock": hex(block.number), "toBlock": hex(block.number)}
+        fetch_span = partial(self._reads.request, "eth_getLogs", [span], node)
+        response = b""
+        if block.bloom and self._reads.is_distant(
+            node
+        ):  # both calls will be needed, so they share a round trip
+            (has_receipts, in_receipts), response = await asyncio.gather(
+                self._receipts(block, node), fetch_span()
+            )
+        else:
+            has_receipts, in_receipts = await self._receipts(block, node)
         if in_receipts == []:
             return IndexState.EMPTY
         if has_receipts and in_receipts is None:
@@ -118,8 +128,7 @@ class BlockLogs:
             return IndexState.LATE
         if not has_receipts and not block.bloom:
             return IndexState.UNKNOWN
-        span = {"fromBlock": hex(block.number), "toBlock": hex(block.number)}
-        response = await self._reads.request("eth_getLogs", [span], node)
+        response = response or await fetch_span()
         indexed = _logs_in(response)
         if await self._is_orphan(block, indexed, node):
             response = await self._reads.request("eth_getLogs", [{"blockHash": block.hash}], node)

@@ -30,6 +30,7 @@ from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.forwarding import Forwarder
 from nodegate.relay.subscriptions.log_index import LogIndex
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
+from nodegate.relay.subscriptions.prefetch import LogPrefetcher, blocks_at
 from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.subscriptions.topics import HEADS, LOGS, Topic
 from nodegate.relay.tasks import cancel_all
@@ -72,6 +73,7 @@ class Follower:
         self.reads = Sources(pool, path)
         self.logs = BlockLogs(self.reads, self.feed.lose_logs, guards.for_pool)
         self.log_index = LogIndex(self.logs, self.reads)
+        self._prefetcher = LogPrefetcher(self.logs)
         self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._forwarder = Forwarder(self.reads, self.feed)
@@ -133,6 +135,7 @@ class Follower:
     async def close(self) -> None:
         await cancel_all(self._tasks)
         await self._forwarder.close()
+        await self._prefetcher.close()
         await self.log_index.close()
         await self.reads.session.close()
 
@@ -202,6 +205,7 @@ class Follower:
     async def _offer(self, head: Block, number: int) -> bool:
         """Apply a node's head; True if new. Raises Malformed, or Unavailable if no node has its ancestors."""
         async with self._offering:
+            await self._prefetch_ancestors(head, number)
             if self.chain.is_jump(head):
                 if self._jumps < JUMP_CONFIRMATIONS or await self._is_lagging(head):
                     return False
@@ -270,6 +274,16 @@ class Follower:
                 block = await self._fetch_block(block.parent, number)
                 ancestors.append(block)
         return [each for each in ancestors if each.timestamp > timestamp]
+
+    async def _prefetch_ancestors(self, head: Block, number: int) -> None:
+        """Get the blocks between the published head and this one from a distant node, without following their hashes."""
+        top = self.chain.head
+        if top is None or not self.reads.is_distant(number) or self.chain.is_jump(head):
+            return
+        if self.chain.has_parent_of(head) or self.chain.ancestor(head.parent):
+            return
+        for block in await blocks_at(self.reads, range(top.number + 1, head.number), number):
+            self.chain.add_ancestor(block)
 
     async def _fetch_ancestor(self, block_hash: str, number: int) -> Block:
         block = await self._fetch_block(block_hash, number)
@@ -393,8 +407,10 @@ class Follower:
         for delay in LOGS_RETRY_DELAYS:
             if (False, block) in self._due or not self.feed.has_log_subscribers:
                 return []
-            with suppress(Unavailable):
-                return await self.logs.complete(block)
+            due = self._due if self.reads.is_distant(self.reads.best) else ()
+            following = (each for is_added, each in due if is_added)
+            if (logs := await self._prefetcher.complete(block, following)) is not None:
+                return logs
             await asyncio.sleep(delay)
         log.warning("pool %s: no node returns all logs of block %d", self.reads.pool, block.number)
         self.feed.lose_logs()

@@ -73,8 +73,9 @@ class LogIndex:
         # Otherwise the fastest claim would make honest nodes look slow, and get their clients.
         trusted = {lookup for server, lookup in lookups.items() if owners[server] is None}
         has_result = False
+        allowance = max(map(self._sources.members().allowance, servers), default=0)
         with suppress(TimeoutError):
-            async with asyncio.timeout(NODE_TIMEOUT) as timeout:
+            async with asyncio.timeout(NODE_TIMEOUT + allowance) as timeout:
                 while pending:
                     done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                     if not has_result and any(lookup.result().state in _USABLE for lookup in done & trusted):

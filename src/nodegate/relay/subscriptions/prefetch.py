@@ -1,0 +1,60 @@
+"""Fetches several blocks, or their logs, at once. One at a time, a follower falls behind for good if its nodes' round trip
+is longer than the block time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
+
+from nodegate.common.errors import Malformed, Unavailable
+from nodegate.relay.fan_out import fan_out
+from nodegate.relay.subscriptions.block_logs import BlockLogs
+from nodegate.relay.subscriptions.chain import Block, parse_block
+from nodegate.relay.subscriptions.evidence import Log
+from nodegate.relay.subscriptions.sources import Sources
+from nodegate.relay.tasks import cancel_all
+
+WINDOW = 6
+"""Blocks in flight. At 300 ms, that keeps up with twenty blocks a second."""
+
+
+async def blocks_at(reads: Sources, heights: Iterable[int], turn: int) -> list[Block]:
+    """The blocks that the node with this turn returns for these heights, in any order. It stops at the first failure."""
+    blocks: list[Block] = []
+
+    async def fetch(height: int) -> Block:
+        _, result = await reads.call("eth_getBlockByNumber", [hex(height), False], turn)
+        return parse_block(result)
+
+    with suppress(Malformed, Unavailable):
+        async with fan_out(fetch, heights, needed=lambda: WINDOW) as results:
+            async for _, block in results:
+                blocks.append(block)
+    return blocks
+
+
+class LogPrefetcher:
+    """Fetches a block's logs, and meanwhile those of the blocks that are due next."""
+
+    def __init__(self, logs: BlockLogs) -> None:
+        self._logs = logs
+        self._fetches: dict[Block, asyncio.Task[list[Log] | None]] = {}
+
+    async def complete(self, block: Block, following: Iterable[Block]) -> list[Log] | None:
+        """All logs of the block; None if no node has returned them."""
+        wanted = {block, *islice(following, WINDOW - 1)}
+        await cancel_all([self._fetches.pop(each) for each in self._fetches.keys() - wanted])
+        for each in sorted(wanted - self._fetches.keys(), key=lambda each: each.number):
+            self._fetches[each] = asyncio.create_task(self._fetch(each))
+        return await self._fetches.pop(block)
+
+    async def close(self) -> None:
+        await cancel_all(self._fetches.values())
+
+    async def _fetch(self, block: Block) -> list[Log] | None:
+        try:
+            return await self._logs.complete(block)
+        except Unavailable:
+            return None
