@@ -80,6 +80,14 @@ class Asked(NamedTuple):
     body: bytes | None = None
 
 
+class LogCheck(NamedTuple):
+    """What a check for this block has found at some servers, and when."""
+
+    block: str
+    at: float
+    states: dict[str, NodeIndex]
+
+
 @dataclass(slots=True)
 class HeadsRound:
     """The heights by server that the last round of calls has found. The next round holds the `lock`."""
@@ -91,11 +99,12 @@ class HeadsRound:
 
 @dataclass(slots=True)
 class Recent:
-    """What the referrals of one process share, each with its time: the probes by pool and server, and the last checks of
-    log indexes and of heads by pool."""
+    """What the referrals of one process share."""
 
     probes: OrderedDict[tuple[str, str], tuple[int | None, float]] = field(default_factory=OrderedDict)
-    log_checks: dict[str, tuple[tuple[str, ...], float, dict[str, NodeIndex]]] = field(default_factory=dict)
+    """The block that a node was last asked for, and when; by pool and server."""
+    log_checks: dict[str, dict[tuple[str, ...], LogCheck]] = field(default_factory=dict)
+    """The last check of some servers' log indexes; by pool and those servers."""
     heads: dict[str, HeadsRound] = field(default_factory=dict)
 
 
@@ -151,6 +160,11 @@ class Case:
         return Query(
             self.decision.call.method, self.rules, params, parse_heights(referral.heights), self.holdings
         )
+
+    @cached_property
+    def distant(self) -> frozenset[str]:
+        """The pool's servers that are far away."""
+        return self.gateway.members(self.referral.pool).distant
 
     def holdings_of(self, server: str) -> Holdings:
         return self.holdings.get(server, Holdings())

@@ -23,9 +23,6 @@ from nodegate.relay.routing.record import Node
 MAX_ASKS = 3
 """Nodes per look."""
 
-THIRD_PARTY_LOOKS = 5
-"""Looks for which a client waits for its own node, if that is a third party's. After these 0.4 s, a trusted node serves."""
-
 CLOSE_ROUNDS = 2
 """How often the nodes with open reads are asked. A second round is needed if the first has revealed a reorg, or has raised
 the floor so that another node is chosen."""
@@ -129,7 +126,7 @@ async def await_floor(case: Case, seconds: float = MAX_WAIT) -> Node | None:
         may_release = look >= _PATIENT_LOOKS and case.gateway.now() < short_end
         await case.pause(delay)
         is_overdue = case.gateway.now() >= short_end
-        needs_home = not is_overdue and _needs_home(case, look)
+        needs_home = not is_overdue and _needs_home(case)
         # If the floor is an orphan, only a higher head shows that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
         if look == _PATIENT_LOOKS and node is None and _may_have_left_third_party(case):
@@ -158,11 +155,9 @@ def _rotated(nodes: list[Node], turn: int) -> list[Node]:
     return nodes[start:] + nodes[:start]
 
 
-def _needs_home(case: Case, look: int) -> bool:
+def _needs_home(case: Case) -> bool:
     """Read-your-writes: other nodes may lack the client's write, so they serve only if its own does not catch up."""
-    if (home := home_of(case)) is None:
-        return False
-    return case.record.is_writing or (not home.is_trusted and look < THIRD_PARTY_LOOKS)
+    return case.record.is_writing and home_of(case) is not None
 
 
 def _may_have_left_third_party(case: Case) -> bool:
@@ -182,10 +177,22 @@ def _is_final(case: Case, node: Node, *, needs_home: bool) -> bool:
 def _servers_to_ask(case: Case, look: int, *, only_preferred: bool) -> list[str]:
     """The client's own node, or those that load balancing may choose. Others only if none has the floor."""
     home = home_of(case)
+    if home and look == 0 and _is_futile_to_ask(case, home):
+        return []
     if home and (home.has_floor or only_preferred):
         return [] if home.has_floor else [home.server]
     lacking = (node for node in _rotated(usable_nodes(case), case.turn + look) if not node.has_floor)
     return [node.server for node in lacking if node.is_preferred or not only_preferred][:MAX_ASKS]
+
+
+def _is_futile_to_ask(case: Case, home: Node) -> bool:
+    """True if another node can serve at once, while a long round trip would probably find the client's own still behind.
+
+    That one is asked again after the client's next pause, or the few trusted nodes would collect all clients."""
+    if case.record.is_writing or home.server not in case.distant:
+        return False
+    other = best_node(case)
+    return other is not None and (other.is_open or case.record.is_fresh)
 
 
 def _absent_holders(case: Case) -> list[str]:

@@ -22,7 +22,7 @@ from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sender import parse_heights
 from nodegate.relay.routing import floors
 from nodegate.relay.routing.blocks import lane_nodes
-from nodegate.relay.routing.case import MAX_WAIT, Case, Unavailable
+from nodegate.relay.routing.case import MAX_REMEMBERED, MAX_WAIT, Case, LogCheck, Unavailable
 from nodegate.relay.subscriptions.block_logs import IndexState
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
@@ -69,6 +69,19 @@ class Check(NamedTuple):
 
 
 # Before the attempt
+
+
+async def leave_to_balancing(case: Case) -> bool:
+    """True if the node that load balancing last gave the client has the logs, so that no other node need be asked.
+
+    That spares round trips in a pool with distant nodes. Should another node get the call, the executor repeats it."""
+    is_unrouted = case.ticket.startswith("any") and not case.ahead and _is_first_of_executor(case)
+    if not case.referral.logs_method or not is_unrouted or not case.distant:
+        return False
+    home = floors.home_of(case)
+    if home is None or not case.can_serve(home.server) or (last := _last_block(case)) is None:
+        return False
+    return await _has_logs(case, home.server, *last)
 
 
 async def await_logs(case: Case) -> None:
@@ -150,6 +163,11 @@ async def _stays_with_own_node(case: Case, block: str, end: str) -> bool:
     node = case.record.nodes.get(server)
     if node is None or not node.is_up or case.ahead not in {"", server}:
         return False
+    return await _has_logs(case, server, block, end)
+
+
+async def _has_logs(case: Case, server: str, block: str, end: str) -> bool:
+    """Check this server alone. A positive result is kept for the check of the response."""
     block = end if block == LATEST and _is_hash(end) else block
     states = await _check(case, block, end, [server])
     if states is None or not _indexed(case, states):
@@ -169,16 +187,23 @@ def _chosen_server(case: Case) -> str:
 
 async def _check(case: Case, block: str, end: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
     """Like `_states`, unless these nodes have just been checked."""
-    pool = case.referral.pool
-    query = (block, *servers)
-    if (last := case.recent.log_checks.get(pool)) and last[0] == query and not _has_late_nodes(case):
-        _, checked_at, states = last
-        is_recent = case.gateway.now() - checked_at < _reuse_seconds(case, block, end, states)
-        if is_recent and not (block == LATEST and await case.any_node_has(_newest(states) + 1)):
-            return states
+    checks = case.recent.log_checks.setdefault(case.referral.pool, {})
+    last = checks.get(tuple(servers))
+    if last and _is_about(last, block) and not _has_late_nodes(case):
+        is_recent = case.gateway.now() - last.at < _reuse_seconds(case, block, end, last.states)
+        if is_recent and not (block == LATEST and await case.any_node_has(_newest(last.states) + 1)):
+            return last.states
     if (fresh := await _states(case, block, servers)) is not None:
-        case.recent.log_checks[pool] = (query, case.gateway.now(), fresh)
+        if len(checks) >= MAX_REMEMBERED:
+            checks.clear()
+        checks[tuple(servers)] = LogCheck(block, case.gateway.now(), fresh)
     return fresh
+
+
+def _is_about(check: LogCheck, block: str) -> bool:
+    """True if the check was for this block, or for heads that turned out to be it."""
+    heights = {hex(index.height) for index in check.states.values()}
+    return check.block == block or (check.block == LATEST and heights == {block})
 
 
 def _reuse_seconds(case: Case, block: str, end: str, states: States) -> float:

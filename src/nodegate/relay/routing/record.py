@@ -48,6 +48,8 @@ class Record(Struct, frozen=True, kw_only=True):
     ticket: str = ""
     height: int = 0
     is_held: bool = False
+    is_fresh: bool = False
+    """The client has seen the floor within the last second."""
     is_writing: bool = False
 
 
@@ -63,7 +65,7 @@ def parse_record(text: RecordText) -> Record:
     ticket, _, lines = text.floor.partition("\n")
     summary, *node_lines = lines.splitlines() or ["0 0 0"]
     by_floor = tuple(_with_floor(nodes, line) for line in node_lines)
-    height, is_held, is_writing = map(int, summary.split(" "))
+    height, hold, is_writing = map(int, summary.split(" "))
     return Record(
         text=text,
         nodes=nodes | {node.server: node for node in by_floor},
@@ -71,7 +73,8 @@ def parse_record(text: RecordText) -> Record:
         by_block=tuple(by_block),
         ticket=ticket,
         height=height,
-        is_held=bool(is_held),
+        is_held=hold > 0,
+        is_fresh=hold > 1,
         is_writing=bool(is_writing),
     )
 

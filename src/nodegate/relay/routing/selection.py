@@ -24,7 +24,11 @@ async def select(case: Case) -> None:
     referral = case.referral
     is_repeat = bool(case.attempts) and not referral.pinned
     advised = parse_advice(referral.tried).server if is_repeat else ""
-    if not advised and not referral.pinned and await _select_by_gaps(case):
+    if (
+        not advised
+        and not referral.pinned
+        and (await _select_by_gaps(case) or await logs.leave_to_balancing(case))
+    ):
         return
     if is_repeat and not advised and not faults.allows_another(case.attempts, referral.retries):
         raise Exhausted

@@ -31,6 +31,8 @@ const eql = std.mem.eql;
 const hold_ms = 5000;
 /// The same for a block that may not exist: see `Floor.isConfirmed`. A request waits longer, so it gets no error.
 const unconfirmed_hold_ms = 1400;
+/// How long after a client has seen a block a healthy node may still lack it.
+const fresh_ms = 1000;
 /// Between two requests of a pool that have nodes asked for a floor. Others go to a node that is known to have it.
 const ask_interval_ms = 100;
 /// The longest time between two calls for a provider's head that only let its clients leave it.
@@ -841,7 +843,7 @@ const ByFloor = struct {
 
 /// Write the ticket for a request that starts now; a line `HEIGHT HELD WRITING` about the floor; and a line
 /// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node of the shortlist. With `release`, it calls
-/// `Floor.release` first. It does nothing if it needs a `query`.
+/// `Floor.release` first. It does nothing if it needs a `query`. HELD is 2 while the floor is also fresh.
 fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
@@ -859,8 +861,10 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     try lines.writeFields(out, &ticket);
     const held_ms: i64 = if (client.floor.isConfirmed(pool, now)) hold_ms else unconfirmed_hold_ms;
     const is_held = ticket.at > history.stampAt(now -| held_ms);
+    const is_fresh = ticket.at > history.stampAt(now -| fresh_ms);
+    const hold: u2 = if (is_fresh) 2 else @intFromBool(is_held);
     const is_writing = now < client.writing_until;
-    try out.print("\n{d} {d} {d}\n", .{ ticket.height, @intFromBool(is_held), @intFromBool(is_writing) });
+    try out.print("\n{d} {d} {d}\n", .{ ticket.height, hold, @intFromBool(is_writing) });
     const is_sticky = ticket.options().is_sticky;
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;
     var required: [floors.max_open_reads + 1]u64 = @splat(home_id);
