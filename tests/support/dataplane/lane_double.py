@@ -37,6 +37,7 @@ from nodegate.relay.subscriptions.log_index import NodeIndex
 HEAD = 1000
 NEVER = float("inf")
 HOLD_SECONDS = 5.0
+FRESH_SECONDS = 1.0
 MAX_REPLY_BYTES = 14_336
 
 
@@ -53,12 +54,14 @@ class SimulatedNode:
     is_balanced: bool = True
     is_preferred: bool = True
     is_least_pruned: bool = False
+    is_distant: bool = False
     is_dead: bool = False
     hangs: bool = False
     is_reachable: bool = True
     result: bytes = b'{"result":"0x1"}'
     grades: str = ""
     probes: int = 0
+    log_checks: int = 0
 
 
 @dataclass
@@ -140,7 +143,8 @@ class LaneDouble:
             )
             by_floor.append(f"{number} {' '.join(str(int(each)) for each in states)} {node.name}\n")
             by_block.append(f"{number} {node.is_preferred:d} 0 {node.name}\n")
-        summary = f"{self.floor} {self.time < HOLD_SECONDS:d} {self.is_writing:d}"
+        hold = (self.time < HOLD_SECONDS) + (self.time < FRESH_SECONDS)
+        summary = f"{self.floor} {hold} {self.is_writing:d}"
         return RecordText(
             floor=f"ticket at {self.time:g}\n{summary}\n{''.join(by_floor)}",
             by_block="".join(by_block),
@@ -192,6 +196,9 @@ class LaneDouble:
 
     async def log_states(self, _pool: str, block: str, servers: Sequence[str]) -> dict[str, NodeIndex]:
         def index_of(node: SimulatedNode) -> NodeIndex:
+            node.log_checks += 1
+            if node.is_distant and not all(self.node(name).is_distant for name in servers):
+                return NodeIndex(IndexState.SLOW)  # a straggler
             height = self.height_of(node) if block == "latest" else int(block, 16)
             if height > self.height_of(node):
                 return NodeIndex(IndexState.ABSENT)
@@ -218,7 +225,8 @@ class LaneDouble:
         return "evm"
 
     def members(self, _pool: str) -> Members:
-        return Members(holdings=self.holdings)
+        distant = frozenset(node.name for node in self.nodes if node.is_distant)
+        return Members(holdings=self.holdings, distant=distant)
 
     def doubts(self, _pool: str) -> Doubts:
         return Doubts(self.now)

@@ -20,7 +20,7 @@ from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.limits import MAX_INDEXING_BLOCKS
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sender import parse_heights
-from nodegate.relay.routing import floors
+from nodegate.relay.routing import faults, floors
 from nodegate.relay.routing.blocks import lane_nodes
 from nodegate.relay.routing.case import MAX_REMEMBERED, MAX_WAIT, Case, LogCheck, Unavailable
 from nodegate.relay.subscriptions.block_logs import IndexState
@@ -142,9 +142,22 @@ async def _route(case: Case, block: str, end: str, *, takes_any: bool) -> str | 
         if case.ahead not in usable:
             case.ahead = case.own.server if case.own and case.own.server in usable else random.choice(usable)
         return None
+    if await _goes_to_straggler(case, Check(block, end, states)):
+        return None
     if late := [index.height for index in states.values() if index.state is IndexState.LATE]:
         return hex(max(late)) if block == LATEST else block
     return block if _has_slow_node(states) and _has_late_nodes(case) else None
+
+
+async def _goes_to_straggler(case: Case, check: Check) -> bool:
+    """True if `case.ahead` is set to a node that has the floor and the logs, but whose check a nearer node has cut short."""
+    slow = (server for server, index in check.states.items() if index.state is IndexState.SLOW)
+    distant = [server for server in slow if server in case.distant]
+    servers = await floors.with_floor(case, distant) if distant else []
+    if not servers or not await _has_logs(case, servers[0], check.block, check.end):
+        return False
+    case.ahead = servers[0]
+    return True
 
 
 def _servers_to_check(case: Case, *, takes_any: bool) -> list[str]:
@@ -271,7 +284,10 @@ async def _index_at_response(case: Case, check: Check) -> NodeIndex | None:
         if index.state is IndexState.INDEXED and _has_executor(case):  # perhaps only since its response
             return None
     if index.state is IndexState.SLOW and not _has_late_nodes(case):
-        await _states(case, block, [server])  # the check may be about to find the first late node
+        # The check may be about to find the first late node. If it finds the logs instead, they may be newer than the response.
+        states = await _states(case, block, [server]) or {}
+        if _indexed(case, states) and _is_strict(case):
+            return None
     return index
 
 
@@ -326,7 +342,7 @@ async def _late_new_block(case: Case, height: int) -> Advice | None:
         return Advice()  # the relay has died, perhaps before it could find the first late node
     _, head, head_hash = states.get(server, NodeIndex(IndexState.SLOW))
     # The first late index may be complete again by now, and so stay unknown.
-    if head == height or not (_has_late_nodes(case) or _is_first_of_executor(case)):
+    if head == height or not _is_strict(case):
         return None
     if head < seen or not _is_hash(head_hash):
         return Advice()
@@ -359,6 +375,14 @@ async def _states(case: Case, block: str, servers: Sequence[str]) -> dict[str, N
 
 def _has_late_nodes(case: Case) -> bool:
     return case.record.text.has_late_nodes or case.log_check == "late"
+
+
+def _is_strict(case: Case) -> bool:
+    """True if a response that may lack logs is discarded. Before any node has been late, that must not cause an error."""
+    if _has_late_nodes(case) or _is_first_of_executor(case):
+        return True
+    # A batch's ranges cannot be made to end at a checked block, so each repeat could meet a newer one.
+    return _has_executor(case) and not case.decision.is_batch and faults.may_retry(case, RetryReason.OLDER)
 
 
 def _has_slow_node(states: States) -> bool:
