@@ -68,6 +68,9 @@ PROBE_STEP_INTERVAL = 0.03
 """Seconds between two steps of the probes for capabilities, in all pools. They are the least urgent work, and hundreds of
 new nodes would otherwise delay health checks and rounds by many seconds."""
 
+MAX_CONNECTION_AGE = 900.0
+"""Seconds. It is left to the probes to find a node that accepts no new connections."""
+
 Result = TypeVar("Result")
 
 
@@ -255,7 +258,7 @@ class ConsensusChecker:
         probes: dict[str, asyncio.Task[None]] = {}
         index_tests: dict[str, asyncio.Task[None]] = {}
         async with (
-            Exchanger(max_bytes=self._settings.probe.max_bytes) as exchanger,
+            Exchanger(max_bytes=self._settings.probe.max_bytes, max_age=MAX_CONNECTION_AGE) as exchanger,
             asyncio.TaskGroup() as group,
         ):
             while True:

@@ -1,7 +1,7 @@
 """One HTTP exchange with a node, bounded in time and bytes, whatever the other side does.
 
-No redirect is followed, no proxy taken from the environment, no cookie kept, nothing decompressed. Each
-exchange opens a new connection, because clients would also fail on a node that cannot accept any."""
+No redirect is followed, no proxy taken from the environment, no cookie kept, nothing decompressed. A request may be
+sent twice, because a kept connection can turn out to be dead."""
 
 from __future__ import annotations
 
@@ -13,13 +13,12 @@ from collections.abc import Awaitable
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from time import perf_counter
-from types import SimpleNamespace, TracebackType
+from types import TracebackType
 from typing import Any, Self, TypeVar
 
 import aiohttp
 from yarl import URL
 
-from nodegate import __version__
 from nodegate.common.addresses import host_port, with_query
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model import Answer, Failure, FailureKind, Question, Seconds
@@ -28,6 +27,7 @@ from nodegate.common.systemfile.pem import system_context
 from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.kinds.mistakes import PLAIN_HTTP_HINT
 from nodegate.nodes.probe.addresses import Addresses
+from nodegate.nodes.probe.connections import MAX_AGE, Connections, new_session
 from nodegate.nodes.probe.target import Target
 
 Result = TypeVar("Result")
@@ -64,7 +64,7 @@ class ExchangeResult:
 class _Stage:
     """Progress for the timeout message. `connected_at` uses `perf_counter`: the loop's clock may be frozen."""
 
-    timeout_message: str
+    timeout_message: str = ""
     connected_at: float | None = None
 
     def connect(self) -> None:
@@ -74,32 +74,27 @@ class _Stage:
 
 
 class Exchanger:
-    """The HTTP client for probes. An async context manager, for one event loop."""
+    """The HTTP client for probes. An async context manager, for one event loop. It keeps connections for `max_age` seconds."""
 
-    def __init__(self, *, max_bytes: int) -> None:
+    def __init__(self, *, max_bytes: int, max_age: float = MAX_AGE) -> None:
+        self._connections = Connections(max_age)
         self._max_bytes = max_bytes
         self._addresses = Addresses()
-        self._session: aiohttp.ClientSession | None = None
+        self._websockets: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
-        self._session = aiohttp.ClientSession(
-            # No limit here: the prober counts what is in flight.
-            connector=aiohttp.TCPConnector(limit=0, force_close=True, happy_eyeballs_delay=None),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            timeout=aiohttp.ClientTimeout(total=None, connect=None, sock_connect=None, sock_read=None),
-            auto_decompress=False,
-            trust_env=False,
-            headers={"User-Agent": f"nodegate/{__version__}", "Accept-Encoding": "identity"},
-            trace_configs=[_connection_trace()],
-        )
+        # No limit here: the prober counts what is in flight.
+        connector = aiohttp.TCPConnector(limit=0, force_close=True, happy_eyeballs_delay=None)
+        self._websockets = new_session(connector, [_refuse_redirects()])
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._addresses.close()
-        if self._session is not None:
-            await self._session.close()
+        if self._websockets is not None:
+            await self._websockets.close()
+        await self._connections.close()
 
     def keep(self, hosts: set[str]) -> None:
         self._addresses.keep(hosts)
@@ -145,11 +140,12 @@ class Exchanger:
     ) -> ExchangeResult:
         """As `send`, to one of the target's addresses."""
         peer = host_port(address, target.port)
-        stage = _Stage(timeout_message=f"no connection to {peer}")
+        stage = _Stage()
         try:
             outcome = await _until(deadline, self._exchange(target, address, request, stage))
         except TimeoutError:
-            outcome = _timed_out(stage.timeout_message, deadline)
+            what = f"no connection to {peer}" if stage.connected_at is None else stage.timeout_message
+            outcome = _timed_out(what, deadline)
         except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
             outcome = failure_of(error, peer)
         return ExchangeResult(outcome=outcome, address=address, connected=stage.connected_at is not None)
@@ -157,7 +153,6 @@ class Exchanger:
     async def _exchange(
         self, target: Target, address: str, request: Question, stage: _Stage
     ) -> Answer | Failure:
-        assert self._session is not None, "enter the Exchanger first"
         if request.absolute:
             path = request.path.replace(KEY, target.key)
         else:
@@ -167,15 +162,33 @@ class Exchanger:
             return await self._over_websocket(target, address, path, request)
         if request.http2:
             return await self._over_http2(target, address, path, request, stage)
-        started = perf_counter()
-        async with self._session.request(
+        endpoint = (target.scheme, address, target.port, target.host, target.tls)
+        while True:  # at most twice, because an error closes the endpoint's other connections
+            try:
+                with self._connections.use(endpoint) as connection:
+                    connection.on_ready = stage.connect
+                    return await self._over_http1(connection.session, target, address, path, request, stage)
+            except (aiohttp.ClientConnectionError, OSError):
+                if not connection.is_reused:
+                    raise
+                stage.connected_at = None
+
+    async def _over_http1(
+        self,
+        session: aiohttp.ClientSession,
+        target: Target,
+        address: str,
+        path: str,
+        request: Question,
+        stage: _Stage,
+    ) -> Answer | Failure:
+        async with session.request(
             request.method,
             _url(target.scheme, host_port(address, target.port), path),
             data=request.body or None,
             headers={**request.headers, **target.headers, "Host": target.host_header},
             allow_redirects=False,
             **_tls_arguments(target),
-            trace_request_ctx=stage,
         ) as response:
             coding = response.headers.get("Content-Encoding", "identity")
             if coding.lower() != "identity":
@@ -188,22 +201,22 @@ class Exchanger:
             body = await self._read(response, length, stage, partial=request.partial)
             if isinstance(body, Failure):
                 return body
-            begun = started if stage.connected_at is None else stage.connected_at
+            assert stage.connected_at is not None
             location = response.headers.get("Location") if response.status in REDIRECTS else None
             return Answer(
                 status=response.status,
                 body=body,
-                duration=Seconds(perf_counter() - begun),
+                duration=Seconds(perf_counter() - stage.connected_at),
                 location=location,
                 partial=len(body) > self._max_bytes,
                 content_type=response.headers.get("Content-Type", "").partition(";")[0].strip(),
             )
 
     async def _over_websocket(self, target: Target, address: str, path: str, request: Question) -> Answer:
-        assert self._session is not None
+        assert self._websockets is not None, "enter the Exchanger first"
         started = perf_counter()
         peer = host_port(address, target.port)
-        async with self._session.ws_connect(
+        async with self._websockets.ws_connect(
             _url(target.scheme, peer, path),
             headers={**target.headers, "Host": target.host_header},
             **_tls_arguments(target),
@@ -300,23 +313,13 @@ def _expire(timeout: asyncio.Timeout, at: float) -> None:
     timeout.reschedule(now + (now - at))
 
 
-def _connection_trace() -> aiohttp.TraceConfig:
+def _refuse_redirects() -> aiohttp.TraceConfig:
     async def redirected(*_: object) -> None:
         # `ws_connect` has no switch for this, and a node must not direct probes to other hosts.
         raise aiohttp.ClientConnectionError("redirects are not followed")
 
     trace = aiohttp.TraceConfig()
     trace.on_request_redirect.append(redirected)
-
-    async def connected(
-        session: aiohttp.ClientSession,
-        context: SimpleNamespace,
-        params: aiohttp.TraceConnectionCreateEndParams,
-    ) -> None:
-        if context.trace_request_ctx is not None:  # WebSockets have none
-            context.trace_request_ctx.connect()
-
-    trace.on_connection_create_end.append(connected)
     return trace
 
 

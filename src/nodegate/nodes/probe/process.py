@@ -1,6 +1,6 @@
 """The probe process: `python -m nodegate.nodes.probe.process MAX_BYTES`, with a socket to the daemon as standard input.
 
-It only sends requests and reads their responses. It keeps no state, and exits when the daemon closes the socket."""
+It only sends requests and reads their responses. It keeps only connections, and exits when the daemon closes the socket."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import sys
 from nodegate import __version__
 from nodegate.common.errors import Unavailable
 from nodegate.common.event_loop import EventLoop
+from nodegate.nodes.probe.connections import raise_file_limit
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.messages import Channel, Order, Reply
 
@@ -48,6 +49,7 @@ async def _carry_out(order: Order, exchanger: Exchanger, channel: Channel) -> No
 
 
 if __name__ == "__main__":
+    raise_file_limit()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD)
     with asyncio.Runner(loop_factory=EventLoop) as runner:

@@ -25,6 +25,7 @@ from nodegate.common.model import (
 from nodegate.common.ports import Adapter, Clock
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import PACKAGE, conventions_of
+from nodegate.nodes.probe.connections import raise_file_limit
 from nodegate.nodes.probe.delegation import DelegatingExchanger
 from nodegate.nodes.probe.exchange import Exchanger
 from nodegate.nodes.probe.once import failed_observation, probe_once
@@ -210,6 +211,7 @@ class Prober:
 
     async def run(self) -> None:
         """Probe until cancelled. May be run again afterwards; observations are kept."""
+        raise_file_limit()
         try:
             async with DelegatingExchanger(self._settings, is_wanted=self._is_large) as exchanger:
                 self._exchanger = exchanger

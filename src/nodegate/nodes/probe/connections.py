@@ -1,0 +1,209 @@
+"""The HTTP/1 connections that are kept between exchanges with nodes.
+
+A TLS handshake costs several times the bytes and round trips of a call. aiohttp's own pool limits neither the number nor
+the age of idle connections, and cannot be asked for a new one. So each connection has a session to itself."""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import resource
+import termios
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from time import perf_counter
+from typing import Any
+
+import aiohttp
+
+from nodegate import __version__
+
+MAX_AGE = 60.0
+"""Seconds until a connection is replaced, which shows whether the node accepts new ones and has a valid certificate."""
+
+IDLE_TIMEOUT = 45.0
+"""Seconds for which an unused connection is kept: longer than the pause between an idle pool's comparisons."""
+
+MAX_IDLE = 2048
+"""Bounds the memory for TLS. A larger fleet is probed so rarely that handshakes cost its nodes little."""
+
+MAX_IDLE_PER_NODE = 8
+
+FILE_SHARE = 1 / 8
+"""The part of the limit of open files that one pool's idle connections may take."""
+
+ACKNOWLEDGEMENT_DELAY = 0.25
+"""Seconds beyond a round trip within which a host acknowledges a request, however busy its node is."""
+
+
+def raise_file_limit() -> None:
+    """Raise this process's limit of open files to what full pools need, as far as it may."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = min(hard, int(MAX_IDLE / FILE_SHARE))
+    if soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def new_session(
+    connector: aiohttp.BaseConnector, traces: Sequence[aiohttp.TraceConfig] = ()
+) -> aiohttp.ClientSession:
+    """A session without cookies, proxies, decompression or timeouts."""
+    return aiohttp.ClientSession(
+        connector=connector,
+        cookie_jar=aiohttp.DummyCookieJar(),
+        timeout=aiohttp.ClientTimeout(total=None, connect=None, sock_connect=None, sock_read=None),
+        auto_decompress=False,
+        trust_env=False,
+        headers={"User-Agent": f"nodegate/{__version__}", "Accept-Encoding": "identity"},
+        trace_configs=list(traces),
+    )
+
+
+class Connection(aiohttp.TCPConnector):
+    """A connector with at most one socket, which its `session` opens on demand. `is_reused`: the socket is from an
+    earlier exchange. `on_ready` is called just before a request is sent."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            limit=0,
+            keepalive_timeout=IDLE_TIMEOUT,
+            happy_eyeballs_delay=None,
+            resolver=aiohttp.ThreadedResolver(),  # the cheapest; URLs have only addresses
+        )
+        self.session = new_session(self)
+        self.transport: asyncio.Transport | None = None
+        self.opened_at = 0.0
+        self.round_trip = 0.0  # an upper bound
+        self.is_reused = False
+        self.on_ready: Callable[[], None] = lambda: None
+
+    async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
+        started = perf_counter()
+        connected = await super().connect(*args, **kwargs)
+        if connected.transport is not self.transport:
+            self.transport = connected.transport
+            self.opened_at = perf_counter()
+            self.round_trip = self.opened_at - started
+            self.is_reused = False
+        self.on_ready()
+        return connected
+
+    @property
+    def open_transport(self) -> asyncio.Transport | None:
+        return None if self.transport is None or self.transport.is_closing() else self.transport
+
+    def abort(self) -> None:
+        if (transport := self.open_transport) is not None:
+            transport.abort()
+        self.transport = None
+
+    def abort_if_unacknowledged(self) -> None:
+        """Give up a connection that a router has forgotten. The host of a slow or hung node still acknowledges requests."""
+        if self.is_reused and (transport := self.open_transport) is not None:
+            with suppress(OSError):
+                socket = transport.get_extra_info("socket")
+                if socket is not None and any(fcntl.ioctl(socket.fileno(), termios.TIOCOUTQ, bytes(4))):
+                    self.abort()
+
+
+class _Idle(asyncio.Protocol):
+    """The protocol of an idle connection. aiohttp's would buffer whatever a node sends, and take it for the next response."""
+
+    def __init__(self, transport: asyncio.Transport, discard: Callable[[], None]) -> None:
+        self._transport = transport
+        self._http = transport.get_protocol()
+        self._discard = discard
+        transport.set_protocol(self)
+
+    def end(self) -> None:
+        self._discard = lambda: None
+        if not self._transport.is_closing():
+            self._transport.set_protocol(self._http)
+
+    def data_received(self, data: bytes) -> None:
+        self._discard()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._discard()
+        self._http.connection_lost(exc)
+
+
+class Connections:
+    """A pool of connections by endpoint, for one event loop. Its callers bound the number in use."""
+
+    def __init__(self, max_age: float) -> None:
+        self._max_age = max_age
+        self._all: list[Connection] = []
+        self._unconnected: list[Connection] = []
+        self._idle: dict[Hashable, dict[Connection, _Idle]] = {}
+        self._idle_count = 0
+
+    @contextmanager
+    def use(self, endpoint: Hashable) -> Iterator[Connection]:
+        """A connection for one exchange. An error closes the endpoint's idle ones too: they may be as dead, or hide
+        that the node accepts no new ones."""
+        connection = self._take(endpoint)
+        started = perf_counter()
+        check = None
+        if connection.is_reused:
+            delay = connection.round_trip + ACKNOWLEDGEMENT_DELAY
+            check = asyncio.get_running_loop().call_later(delay, connection.abort_if_unacknowledged)
+        try:
+            yield connection
+        except BaseException:
+            self._disconnect(connection)
+            for other in list(self._idle.get(endpoint, ())):
+                self._discard(endpoint, other)
+            raise
+        else:
+            connection.round_trip = min(connection.round_trip, perf_counter() - started)
+            self._keep(endpoint, connection)
+        finally:
+            if check is not None:
+                check.cancel()
+
+    async def close(self) -> None:
+        for connection in self._all:
+            connection.abort()  # an orderly end of TLS would wait for the node
+        await asyncio.gather(*(connection.session.close() for connection in self._all))
+
+    def _take(self, endpoint: Hashable) -> Connection:
+        if idle := self._idle.get(endpoint):
+            connection = next(reversed(idle))  # the latest, so that surplus ones expire
+            self._wake(endpoint, connection)
+            if perf_counter() - connection.opened_at > self._max_age:
+                connection.abort()
+        elif self._unconnected:
+            connection = self._unconnected.pop()
+        else:
+            connection = Connection()
+            self._all.append(connection)
+        connection.is_reused = connection.open_transport is not None
+        return connection
+
+    def _keep(self, endpoint: Hashable, connection: Connection) -> None:
+        """A full pool evicts nothing: nodes are probed in turn, so each connection would be gone before its next use."""
+        files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        is_full = self._idle_count >= min(MAX_IDLE, files * FILE_SHARE)
+        transport = connection.open_transport
+        if transport is None or is_full or len(self._idle.get(endpoint, ())) >= MAX_IDLE_PER_NODE:
+            self._disconnect(connection)
+            return
+        idle = _Idle(transport, partial(self._discard, endpoint, connection))
+        self._idle.setdefault(endpoint, {})[connection] = idle
+        self._idle_count += 1
+
+    def _wake(self, endpoint: Hashable, connection: Connection) -> None:
+        self._idle[endpoint].pop(connection).end()
+        self._idle_count -= 1
+        if not self._idle[endpoint]:
+            del self._idle[endpoint]
+
+    def _discard(self, endpoint: Hashable, connection: Connection) -> None:
+        self._wake(endpoint, connection)
+        self._disconnect(connection)
+
+    def _disconnect(self, connection: Connection) -> None:
+        connection.abort()
+        self._unconnected.append(connection)
