@@ -46,7 +46,8 @@ class Question:
 class Answer:
     """A node's HTTP response. `duration` runs from the request to the last byte. `location` is a redirect's target,
     which is never followed. `partial`: the body is truncated, as the request allowed. `headers` are set for HTTP/2
-    only, and include trailers. `peer` is the `IP:PORT` of a WebSocket. `content_type` is set for HTTP/1, without parameters."""
+    only, and include trailers. `peer` is the `IP:PORT` of a WebSocket. `content_type` is set for HTTP/1, without parameters.
+    `timed_out`: this stands in for the response to an optional request, for which the time did not suffice."""
 
     status: int
     body: bytes
@@ -56,6 +57,7 @@ class Answer:
     headers: Mapping[str, str] = field(default_factory=dict)
     peer: str = ""
     content_type: str = ""
+    timed_out: bool = False
 
 
 class FailureKind(StrEnum):
@@ -175,6 +177,9 @@ class Observation:
             return self if reading is self.outcome else replace(self, outcome=reading)
         completed = replace(
             reading,
+            features=known.features if reading.features is None else reading.features,
+            pruned=known.pruned if reading.pruned is None else reading.pruned,
+            first_object=known.first_object if reading.first_object is None else reading.first_object,
             first_block=known.first_block if reading.first_block is None else reading.first_block,
             first_receipt=known.first_receipt if reading.first_receipt is None else reading.first_receipt,
             first_indexed=known.first_indexed if reading.first_indexed is None else reading.first_indexed,

@@ -282,7 +282,8 @@ class ProbeSettings(Section):
     """Seconds between two probes of a node. If you leave it at its default, a fleet of more than 1,000 nodes is
     probed less often, at 500 probes per second in total."""
     timeout: float = Field(3.0, ge=0.05, le=300)
-    """Seconds that one probe may take, including all of its requests."""
+    """Seconds that one probe may take, including all of its requests. Handshakes that lead to a response may take as
+    long again."""
     max_bytes: int = Field(1_048_576, ge=1024)
     """Maximum size of a probe response in bytes. A typical one has about 1,000."""
     concurrency: int = Field(512, ge=1, le=10_000)

@@ -33,6 +33,9 @@ _UNKNOWN = 2**62
 _NEVER = 2**63
 """Where a node's data begins if it was not probed, and where its indexes do if it has none."""
 
+_PRESUMED = 2
+"""Where a trusted node's data is taken to begin until its probes find out: only an archive is sure to have as much."""
+
 _STATE_STARTS = {True: 0, None: _UNKNOWN, False: _NEVER}
 
 _ARCHIVE_FEATURES = frozenset({HISTORY_FEATURE, ARCHIVE_FEATURE})
@@ -143,6 +146,7 @@ def compare(
 ) -> dict[str, Holdings]:
     """Rank the nodes of one pool. `declared` are the third parties that the operator has declared to be archives."""
     head = max((each.height or 0 for node, each in readings.items() if trust.has_vote(node)), default=0)
+    readings = {node: each if node in trust.owners else _presumed(each) for node, each in readings.items()}
     indexes, blocks, objects, state = (
         _ranks(
             confirmed({node: start(each) for node, each in readings.items()}, trust, declared), trust, head
@@ -167,6 +171,12 @@ def compare(
         )
         for node, reading in readings.items()
     }
+
+
+def _presumed(reading: Reading) -> Reading:
+    if reading.history_failed and first_block(reading) == _UNKNOWN:
+        return replace(reading, first_block=_PRESUMED)
+    return reading
 
 
 def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str]) -> Mapping[str, int]:
@@ -254,7 +264,7 @@ def first_indexed(reading: Reading) -> int:
 def _first_state_entry(reading: Reading) -> int:
     """Without a test's result, only a node that has indexed the whole chain is known to have all entries."""
     if reading.has_state_index is None and first_indexed(reading) <= PRUNING_TOLERANCE_HEIGHTS:
-        return 0
+        return _PRESUMED if reading.history_failed else 0
     return _STATE_STARTS[reading.has_state_index]
 
 

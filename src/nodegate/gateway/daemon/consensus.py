@@ -420,7 +420,8 @@ class ConsensusChecker:
         target = replace(subject.target, pinned=serving_address)
         async with self._slots:
             try:
-                deadline = Deadline.within(self._settings.probe.timeout)
+                timeout = self._settings.probe.timeout
+                deadline = Deadline.within(timeout, grace=timeout)
                 result, calls = await converse(conversation(node), node, exchanger, target, deadline)
             except Unavailable:  # a local failure, which the probes log
                 return None

@@ -344,7 +344,7 @@ def describe(response: Answer, key: str | None) -> str:
     return " ".join(parts) or "null"
 
 
-def direct_sender(settings: Settings) -> Send:
+def direct_sender(settings: Settings, exchanger: Exchanger) -> Send:
     """Sends requests directly, like probes, so that they reach nodes that are out of service."""
     upstreams = upstreams_of(settings)
 
@@ -355,7 +355,6 @@ def direct_sender(settings: Settings) -> Send:
                 outcome=Failure(kind=FailureKind.MALFORMED, text=subject.fault), address=None
             )
         target = replace(subject.target, pinned=node.address or address)
-        async with Exchanger(max_bytes=settings.probe.max_bytes) as exchanger:
-            return await exchanger.send(target, request, Deadline.within(within))
+        return await exchanger.send(target, request, Deadline.within(within))
 
     return send

@@ -60,6 +60,7 @@ from nodegate.monitoring.alerting.sharing import EMPTY_RECORD, PeerAlerts, peer_
 from nodegate.monitoring.history import MAX_EVENTS, History
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.metrics import Telemetry
+from nodegate.nodes.probe.exchange import Exchanger
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.nodes.registry.keys import KeyedRegistry
 from nodegate.nodes.registry.make import make_registry
@@ -117,7 +118,8 @@ class Daemon:
         self.cache = CacheService(settings.cache, directory.path, self.policies.in_use, self.alerting.emit)
         self.context = self._make_context()
         self._validator_store = RegistrationStore(directory.path)
-        self._send = direct_sender(settings)
+        self._exchanger = Exchanger(max_bytes=settings.probe.max_bytes)
+        self._send = direct_sender(settings, self._exchanger)
         self.replay = Replay(self._validator_store, self.clock.system, self.context.snapshot, self._ask)
         self.reconciler = self._make_reconciler()
         self.publisher: Publisher | None = None
@@ -163,6 +165,7 @@ class Daemon:
             stack.push_async_callback(self._validator_store.close)
             stack.callback(self.driver.release)
             stack.callback(self.cache.close)
+            await stack.enter_async_context(self._exchanger)
             listeners = await self._open_listeners(stack)
             self.haproxy_state = await self._start()
             if self.cluster is not None:

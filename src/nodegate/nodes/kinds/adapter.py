@@ -22,6 +22,25 @@ Conversation = Generator[Questions, Answers, Result]
 NO_RESPONSE = Answer(status=0, body=b"", duration=Seconds(0.0))
 """Placeholder for a missing response."""
 
+TIMED_OUT = Answer(status=0, body=b"", duration=Seconds(0.0), timed_out=True)
+"""Placeholder for a response that did not come in time. It proves nothing about the node."""
+
+MAX_REPEATS = 5
+"""Probes that repeat a call which has timed out. After them it waits for its regular turn, because it may be expensive."""
+
+
+def noting_timeouts(conversation: Conversation[Result]) -> Conversation[tuple[Result, bool]]:
+    """The result of a conversation, and whether any of its requests has timed out."""
+    has_timed_out = False
+    try:
+        requests = next(conversation)
+        while True:
+            responses = yield requests
+            has_timed_out |= any(each.timed_out for each in responses)
+            requests = conversation.send(responses)
+    except StopIteration as stop:
+        return stop.value, has_timed_out
+
 
 @dataclass(frozen=True, slots=True)
 class ProbeResult:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from nodegate.common.model import Scalar
 from nodegate.common.model.node_errors import ACCOUNT_LIMITS, ErrorClass
 from nodegate.common.placeholders import dig
-from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, boolean, whole_number
+from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, boolean, noting_timeouts, whole_number
 from nodegate.nodes.kinds.fields import optional_quantity, parse_balance
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 from nodegate.nodes.kinds.probe_errors import classify
@@ -47,6 +47,12 @@ _FAILURES = "history_failures"
 its history has been probed."""
 
 MAX_RETRIES = 4
+
+_TIMEOUTS = "history_timeouts"
+"""Learned option: in how many probes in a row any of the calls has timed out."""
+
+MAX_TIMEOUTS = 30
+"""Probes after which such calls wait for their next turn. That is an hour away, so these outlast a congested line."""
 
 FIRST_INDEXED = "first_indexed"
 """Learned option: the oldest block in the node's indexes of transactions and logs."""
@@ -82,28 +88,43 @@ _TRANSIENT_ERRORS: Final = ACCOUNT_LIMITS | {
 
 def is_known(options: Mapping[str, Scalar]) -> bool:
     """Return True if these options, learned ones included, make history probing unnecessary."""
+    if timeouts := count(options, _TIMEOUTS):
+        return timeouts >= MAX_TIMEOUTS
     if (failures := count(options, _FAILURES)) is not None:
         return failures == 0 or failures > MAX_RETRIES
     return options.keys() >= OPTIONS.keys() - {FIRST_RECEIPT}
 
 
 def has_failed(options: Mapping[str, Scalar]) -> bool:
-    """Return True if the latest calls for where the node's blocks begin have failed."""
-    return bool(options.get(_FAILURES))
+    """Return True if the latest calls for where the node's blocks begin have failed, or any has timed out."""
+    return bool(options.get(_FAILURES) or options.get(_TIMEOUTS))
 
 
 def probe_history(
     options: Mapping[str, Scalar], height: int, *, batches: bool
 ) -> Conversation[dict[str, Scalar]]:
     """Probe a node at `height` and return the conclusive results as options. All calls are optional. With `batches`
-    they are sent as one batch, and singly only if the node refuses that."""
+    they are sent as one batch, and singly only if the node refuses that. After a timeout they are sent singly too, so that
+    one slow call cannot hide the others' results."""
+    timeouts = count(options, _TIMEOUTS) or 0
+    found, has_timed_out = yield from noting_timeouts(
+        _probe(options, height, batches=batches and not timeouts)
+    )
+    if has_timed_out or timeouts:
+        found[_TIMEOUTS] = timeouts + 1 if has_timed_out else 0
+    return found
+
+
+def _probe(options: Mapping[str, Scalar], height: int, *, batches: bool) -> Conversation[dict[str, Scalar]]:
     calls = _calls(options, height)
     if not calls:
         return {}
     replies = yield from _send(calls, batches=batches)
     if failed := _failed_starts(replies):
         replies |= yield from _send(failed, batches=False)
-    false_zeros = yield from _false_zeros(height, replies, batches=batches)
+    false_zeros, has_timed_out = yield from noting_timeouts(_false_zeros(height, replies, batches=batches))
+    if has_timed_out:  # the zeros may be true or false, so the node's state stays unknown
+        del replies[_LATEST_STATE]
     failures = int(options.get(_FAILURES, 0)) + 1 if _failed_starts(replies) else 0
     return _learned(options, height, replies, false_zeros) | {_FAILURES: failures}
 
@@ -254,7 +275,7 @@ def count(options: Mapping[str, Scalar], name: str) -> int | None:
 def _calls(options: Mapping[str, Scalar], height: int) -> tuple[Call, ...]:
     if height <= PROBE_DEPTHS[0]:
         return ()
-    if _FAILURES in options:
+    if _FAILURES in options and not options.get(_TIMEOUTS):
         return (_CAPABILITIES,) if FIRST_BLOCK in options else (_CAPABILITIES, _EARLIEST)
     calls = [_CAPABILITIES, _FINALIZED]
     if ARCHIVE not in options:

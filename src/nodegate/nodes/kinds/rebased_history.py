@@ -1,18 +1,20 @@
 """What an IOTA Rebased node has: its oldest checkpoint, object versions and index entry, and whether it is an indexer.
 
 Its JSON-RPC reports none of these, so they are found by bisection. A search continues over several probes, and its bounds are
-learned options. Nodes prune all the time, so the bounds are checked again regularly. All calls are optional."""
+learned options. Nodes prune all the time, so the bounds are checked again regularly. All calls are optional.
+A check consists of tasks. Those for which a probe has no time left are done by the next one."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from enum import StrEnum, auto
 from typing import Any, Final, NamedTuple
 
 from nodegate.common.model import HISTORY_FEATURE, INDEXES_FEATURE, Reading, Scalar
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.nodes.kinds import rebased_state_index
-from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.adapter import MAX_REPEATS, Conversation, noting_timeouts
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call
@@ -32,6 +34,8 @@ _USUAL_PROGRESS: Final = 1024
 
 _CHECKED_AT = "known_at"
 _CHECKED_HEAD = "known_head"
+_POSTPONED = "known_postponed"
+_TIMEOUTS = "known_timeouts"
 _HAS_INDEXES = "known_indexes"
 _IS_INDEXER = "known_indexer"
 _FIRST_INDEXED = "known_first_indexed"
@@ -40,6 +44,8 @@ _OBJECTS = ("known_lacking_objects", "known_present_objects")
 LEARNED: Final = (
     _CHECKED_AT,
     _CHECKED_HEAD,
+    _POSTPONED,
+    _TIMEOUTS,
     _HAS_INDEXES,
     _IS_INDEXER,
     _FIRST_INDEXED,
@@ -57,6 +63,19 @@ _LACKING: Final = frozenset({ErrorClass.NOT_FOUND, ErrorClass.PRUNED})
 Options = dict[str, Scalar]
 Test = Callable[[int], Conversation[bool | None]]
 """Whether the node has the data of a checkpoint; None if its response does not tell."""
+
+
+class _Task(StrEnum):
+    """The parts of a check, in their usual order."""
+
+    INDEXES = auto()
+    STATE_INDEX = auto()
+    CHECKPOINTS = auto()
+    OBJECTS = auto()
+    INDEXER = auto()
+
+
+_SEARCHES: Final = {_Task.CHECKPOINTS: _CHECKPOINTS, _Task.OBJECTS: _OBJECTS}
 
 
 class Bounds(NamedTuple):
@@ -85,29 +104,61 @@ def probe(
     is_due = not 0 <= time - int(found.get(_CHECKED_AT, -interval)) < interval
     if is_due:
         found[_CHECKED_AT] = time
-        # Before the searches, which may use up a distant node's timeout, and can go on in the next probe.
-        found |= yield from _indexes(history=history)
-        found |= yield from _state_index(found, time)
-    if history:
-        is_unknown = _bounds(found, _CHECKPOINTS) is None
-        if is_due or is_unknown:
-            found[_CHECKED_HEAD] = head
-        found |= yield from _search(_has_checkpoint, _CHECKPOINTS, found, head, is_due=is_due or is_unknown)
-        found |= yield from _search(_has_objects, _OBJECTS, found, head, is_due=is_due)
-    if is_due:
-        epochs = yield from ask(_EPOCHS)
-        if epochs.result is not None or epochs.error is ErrorClass.UNSUPPORTED:
-            found[_IS_INDEXER] = epochs.result is not None
+        found[_TIMEOUTS] = 0
+    tasks = [task for task in _tasks(found, is_due=is_due) if history or task not in _SEARCHES]
+    while tasks:
+        task = tasks.pop(0)
+        learned, has_timed_out = yield from noting_timeouts(
+            _perform(task, found, head, time, history=history)
+        )
+        found |= learned
+        if has_timed_out:
+            found[_TIMEOUTS] = timeouts = int(found.get(_TIMEOUTS, 0)) + 1
+            if timeouts <= MAX_REPEATS:
+                tasks.append(task)  # last, so that a call that always hangs holds up no other
+            break
+    if tasks or _POSTPONED in found:
+        found[_POSTPONED] = " ".join(tasks)
     return found
+
+
+def _tasks(known: Options, *, is_due: bool) -> list[_Task]:
+    """The tasks of this probe: the postponed ones, those of a check that `is_due`, and unfinished searches."""
+    tasks = [_Task(name) for name in str(known.get(_POSTPONED, "")).split()]
+    if is_due:
+        tasks += _Task
+    if _bounds(known, _CHECKPOINTS) is None:
+        tasks.append(_Task.CHECKPOINTS)
+    tasks += (task for task, names in _SEARCHES.items() if _is_searching(known, names))
+    return list(dict.fromkeys(tasks))
+
+
+def _perform(task: _Task, known: Options, head: int, time: int, *, history: bool) -> Conversation[Options]:
+    match task:
+        case _Task.INDEXES:
+            return (yield from _indexes(history=history))
+        case _Task.STATE_INDEX:
+            return (yield from _state_index(known, time))
+        case _Task.CHECKPOINTS:
+            found = yield from _search(_has_checkpoint, _CHECKPOINTS, known, head)
+            return found if _is_searching(known, _CHECKPOINTS) else found | {_CHECKED_HEAD: head}
+        case _Task.OBJECTS:
+            return (yield from _search(_has_objects, _OBJECTS, known, head))
+        case _Task.INDEXER:
+            epochs = yield from ask(_EPOCHS)
+            is_conclusive = epochs.result is not None or epochs.error is ErrorClass.UNSUPPORTED
+            return {_IS_INDEXER: epochs.result is not None} if is_conclusive else {}
 
 
 def with_history(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
     """The reading with what these options say. While a search goes on, the node may have more."""
     checkpoints = _bounds(known, _CHECKPOINTS)
     objects = _bounds(known, _OBJECTS)
+    has_timed_out = bool(known.get(_TIMEOUTS))
     offers = {
         HISTORY_FEATURE: None if checkpoints is None else not checkpoints.first,
-        INDEXES_FEATURE: known.get(_HAS_INDEXES),
+        # A node without indexes says so to a client, whereas another node's list might be short without notice.
+        INDEXES_FEATURE: known.get(_HAS_INDEXES, has_timed_out or None),
         INDEXER_FEATURE: known.get(_IS_INDEXER),
     }
     is_known = any(each is not None for each in offers.values())
@@ -124,7 +175,10 @@ def with_history(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
         first_object=None if objects is None else objects.first,
         first_indexed=None if first_indexed < 0 else first_indexed,
         has_state_index=None if has_state_index is None else bool(has_state_index),
-        may_have_more=any(each is not None and not each.is_exact for each in (checkpoints, objects)),
+        may_have_more=any(_is_searching(known, names) for names in _SEARCHES.values()),
+        history_failed=has_timed_out
+        and checkpoints is None
+        and _Task.CHECKPOINTS in str(known.get(_POSTPONED, "")),
     )
 
 
@@ -132,12 +186,15 @@ def _bounds(known: Mapping[str, Scalar], names: tuple[str, str]) -> Bounds | Non
     return Bounds(*(int(known[name]) for name in names)) if names[0] in known else None
 
 
-def _search(
-    has: Test, names: tuple[str, str], options: Options, head: int, *, is_due: bool
-) -> Conversation[Options]:
+def _is_searching(known: Mapping[str, Scalar], names: tuple[str, str]) -> bool:
+    bounds = _bounds(known, names)
+    return bounds is not None and not bounds.is_exact
+
+
+def _search(has: Test, names: tuple[str, str], options: Options, head: int) -> Conversation[Options]:
     """The options `names` with narrower bounds, or with the same if the node's responses are inconclusive."""
     bounds = known = _bounds(options, names)
-    if is_due and (known is None or known.is_exact) and head > 0:
+    if not _is_searching(options, names) and head > 0:
         bounds = (yield from _checked(has, known or Bounds(), head)) or known
     for _ in range(MAX_STEPS):
         if bounds is None or bounds.is_exact:

@@ -13,7 +13,7 @@ from nodegate.common.addresses import has_final_slash, host_port, url_host_port,
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Node, Ownership, Reading, Scalar
 from nodegate.common.settings.nodes import WEBSOCKET_URL, checked_websocket_url
-from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, must_be
+from nodegate.nodes.kinds.adapter import MAX_REPEATS, Conversation, OptionValidator, must_be, noting_timeouts
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, parse_single, single
 
 ENDPOINT = "websocket_endpoint"
@@ -21,6 +21,9 @@ ENDPOINT = "websocket_endpoint"
 
 _FINAL_SLASH = "websocket_final_slash"
 """Learned option: the endpoint has responded at a path with a final slash."""
+
+_TIMEOUTS = "websocket_timeouts"
+"""Learned option: in how many probes the search for the endpoint has timed out."""
 
 
 def _url_error(value: Scalar) -> str | None:
@@ -72,10 +75,19 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
         or not is_own
     ):
         return {}
-    if (yield from _endpoint(node.url, check)):
-        return {ENDPOINT: ""}
     usual = urlsplit(node.url)._replace(netloc=host_port(host, check.websocket_port)).geturl()
-    return {ENDPOINT: (yield from _endpoint(usual, check))}
+    found, has_timed_out = yield from noting_timeouts(_separate_endpoint(node.url, usual, check))
+    timeouts = int(node.options.get(_TIMEOUTS, 0))
+    if not found and has_timed_out and timeouts < MAX_REPEATS:
+        return {_TIMEOUTS: timeouts + 1}
+    return {ENDPOINT: found}
+
+
+def _separate_endpoint(own: str, usual: str, check: WebSocketCheck) -> Conversation[str]:
+    """The endpoint at the `usual` URL, unless the node's `own` one accepts WebSockets."""
+    if (yield from _endpoint(own, check)):
+        return ""
+    return (yield from _endpoint(usual, check))
 
 
 def with_endpoint(reading: Reading, known: Mapping[str, Scalar]) -> Reading:

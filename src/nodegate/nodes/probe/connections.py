@@ -1,4 +1,4 @@
-"""The HTTP/1 connections that are kept between exchanges with nodes.
+"""The connections that are kept between exchanges with nodes.
 
 A TLS handshake costs several times the bytes and round trips of a call. aiohttp's own pool limits neither the number nor
 the age of idle connections, and cannot be asked for a new one. So each connection has a session to itself."""
@@ -13,11 +13,14 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from time import perf_counter
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import aiohttp
 
 from nodegate import __version__
+
+if TYPE_CHECKING:
+    from h2.connection import H2Connection
 
 MAX_AGE = 60.0
 """Seconds until a connection is replaced, which shows whether the node accepts new ones and has a valid certificate."""
@@ -60,9 +63,17 @@ def new_session(
     )
 
 
+class Http2Client(NamedTuple):
+    """The streams and the protocol state of an HTTP/2 connection."""
+
+    reader: asyncio.StreamReader
+    writer: asyncio.StreamWriter
+    state: H2Connection
+
+
 class Connection(aiohttp.TCPConnector):
     """A connector with at most one socket, which its `session` opens on demand. `is_reused`: the socket is from an
-    earlier exchange. `on_ready` is called just before a request is sent."""
+    earlier exchange. `on_ready` is called just before a request is sent. For HTTP/2, `http2` takes the session's place."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -72,7 +83,8 @@ class Connection(aiohttp.TCPConnector):
             resolver=aiohttp.ThreadedResolver(),  # the cheapest; URLs have only addresses
         )
         self.session = new_session(self)
-        self.transport: asyncio.Transport | None = None
+        self.http2: Http2Client | None = None
+        self.transport: asyncio.WriteTransport | None = None
         self.opened_at = 0.0
         self.round_trip = 0.0  # an upper bound
         self.is_reused = False
@@ -82,21 +94,26 @@ class Connection(aiohttp.TCPConnector):
         started = perf_counter()
         connected = await super().connect(*args, **kwargs)
         if connected.transport is not self.transport:
-            self.transport = connected.transport
-            self.opened_at = perf_counter()
-            self.round_trip = self.opened_at - started
-            self.is_reused = False
+            self.adopt(connected.transport, started)
         self.on_ready()
         return connected
 
+    def adopt(self, transport: asyncio.WriteTransport | None, started: float) -> None:
+        """Take over a new socket, whose handshake has `started` at that time of `perf_counter`."""
+        self.transport = transport
+        self.opened_at = perf_counter()
+        self.round_trip = self.opened_at - started
+        self.is_reused = False
+
     @property
-    def open_transport(self) -> asyncio.Transport | None:
+    def open_transport(self) -> asyncio.WriteTransport | None:
         return None if self.transport is None or self.transport.is_closing() else self.transport
 
     def abort(self) -> None:
         if (transport := self.open_transport) is not None:
             transport.abort()
         self.transport = None
+        self.http2 = None
 
     def abort_if_unacknowledged(self) -> None:
         """Give up a connection that a router has forgotten. The host of a slow or hung node still acknowledges requests."""
@@ -110,7 +127,7 @@ class Connection(aiohttp.TCPConnector):
 class _Idle(asyncio.Protocol):
     """The protocol of an idle connection. aiohttp's would buffer whatever a node sends, and take it for the next response."""
 
-    def __init__(self, transport: asyncio.Transport, discard: Callable[[], None]) -> None:
+    def __init__(self, transport: asyncio.WriteTransport, discard: Callable[[], None]) -> None:
         self._transport = transport
         self._http = transport.get_protocol()
         self._discard = discard

@@ -27,12 +27,15 @@ from nodegate.common.systemfile.pem import system_context
 from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.kinds.mistakes import PLAIN_HTTP_HINT
 from nodegate.nodes.probe.addresses import Addresses
-from nodegate.nodes.probe.connections import MAX_AGE, Connections, new_session
+from nodegate.nodes.probe.connections import MAX_AGE, Connection, Connections, new_session
 from nodegate.nodes.probe.target import Target
 
 Result = TypeVar("Result")
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
+
+WEBSOCKET_TIME_SHARE = 0.75
+"""The part of a probe's remaining time that a WebSocket gets. It needs up to six round trips."""
 
 STALL_CHECK_INTERVAL = 0.25
 """Seconds between looks at whether the event loop was blocked during an exchange."""
@@ -40,15 +43,23 @@ STALL_CHECK_INTERVAL = 0.25
 
 @dataclass(slots=True, kw_only=True)
 class Deadline:
-    """The end of a probe: `at` in loop time, which `_Timer` may postpone, and `seconds` the whole span, for messages."""
+    """The end of a probe: `at` in loop time, which `_Timer` may postpone, and `seconds` the whole span, for messages.
+    `grace` is the time for handshakes that may still be added to it."""
 
     at: float
     seconds: float
+    grace: float = 0.0
 
     @classmethod
-    def within(cls, seconds: float) -> Deadline:
+    def within(cls, seconds: float, *, grace: float = 0.0) -> Deadline:
         """The deadline `seconds` from now, in the running loop."""
-        return cls(at=asyncio.get_running_loop().time() + seconds, seconds=seconds)
+        return cls(at=asyncio.get_running_loop().time() + seconds, seconds=seconds, grace=grace)
+
+    def excuse(self, seconds: float) -> None:
+        """Postpone the deadline by the time of a handshake, while its grace lasts."""
+        granted = min(self.grace, max(0.0, seconds))
+        self.grace -= granted
+        self.at += granted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,7 +117,7 @@ class Exchanger:
             # A filtered port must not use up the time of the probe's other requests.
             remaining = deadline.at - asyncio.get_running_loop().time()
             target = target.at(request.websocket)
-            deadline = Deadline.within(Seconds(remaining / 2))
+            deadline = Deadline.within(Seconds(remaining * WEBSOCKET_TIME_SHARE))
         result = await self._try_addresses(target, request, deadline)
         if request.websocket:
             return replace(result, address=None)
@@ -146,6 +157,8 @@ class Exchanger:
         except TimeoutError:
             what = f"no connection to {peer}" if stage.connected_at is None else stage.timeout_message
             outcome = _timed_out(what, deadline)
+        except Malformed as error:
+            outcome = Failure(kind=FailureKind.MALFORMED, text=str(error))
         except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
             outcome = failure_of(error, peer)
         return ExchangeResult(outcome=outcome, address=address, connected=stage.connected_at is not None)
@@ -160,29 +173,28 @@ class Exchanger:
         path = with_query(path, target.query)
         if request.websocket:
             return await self._over_websocket(target, address, path, request)
-        if request.http2:
-            return await self._over_http2(target, address, path, request, stage)
-        endpoint = (target.scheme, address, target.port, target.host, target.tls)
+        send = self._over_http2 if request.http2 else self._over_http1
+        endpoint = (target.scheme, address, target.port, target.host, target.tls, request.http2)
         while True:  # at most twice, because an error closes the endpoint's other connections
             try:
                 with self._connections.use(endpoint) as connection:
                     connection.on_ready = stage.connect
-                    return await self._over_http1(connection.session, target, address, path, request, stage)
-            except (aiohttp.ClientConnectionError, OSError):
+                    return await send(connection, target, address, path, request, stage)
+            except (aiohttp.ClientConnectionError, OSError, asyncio.IncompleteReadError, Malformed):
                 if not connection.is_reused:
                     raise
                 stage.connected_at = None
 
     async def _over_http1(
         self,
-        session: aiohttp.ClientSession,
+        connection: Connection,
         target: Target,
         address: str,
         path: str,
         request: Question,
         stage: _Stage,
     ) -> Answer | Failure:
-        async with session.request(
+        async with connection.session.request(
             request.method,
             _url(target.scheme, host_port(address, target.port), path),
             data=request.body or None,
@@ -228,14 +240,17 @@ class Exchanger:
         return Answer(status=200, body=body, duration=Seconds(perf_counter() - started), peer=peer)
 
     async def _over_http2(
-        self, target: Target, address: str, path: str, request: Question, stage: _Stage
+        self,
+        connection: Connection,
+        target: Target,
+        address: str,
+        path: str,
+        request: Question,
+        stage: _Stage,
     ) -> Answer | Failure:
         from nodegate.nodes.probe import http2  # few gateways need it
 
-        try:
-            response = await http2.exchange(target, address, path, request, self._max_bytes, stage.connect)
-        except Malformed as error:
-            return Failure(kind=FailureKind.MALFORMED, text=str(error))
+        response = await http2.exchange(target, address, path, request, self._max_bytes, connection)
         if len(response.body) > self._max_bytes:
             return self._too_large()
         assert stage.connected_at is not None

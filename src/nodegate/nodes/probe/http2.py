@@ -1,12 +1,12 @@
-"""One HTTP/2 request on a new connection, for nodes that support nothing else."""
+"""One HTTP/2 request, for nodes that support nothing else."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
+from time import perf_counter
 
 import h2.config
 import h2.connection
@@ -17,6 +17,7 @@ from nodegate import __version__
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Question
 from nodegate.common.systemfile.pem import client_context, system_context
+from nodegate.nodes.probe.connections import Connection, Http2Client
 from nodegate.nodes.probe.target import Target
 
 _CHUNK_BYTES = 65_536
@@ -47,16 +48,27 @@ def _tls_context(verified: ssl.SSLContext | bool, _system: ssl.SSLContext | None
     return context
 
 
-async def exchange(
-    target: Target, address: str, path: str, request: Question, max_bytes: int, connected: Callable[[], None]
-) -> Response:
-    """Send a request and read its response up to a little more than `max_bytes`. `connected` is called once the
-    connection is established. Raises OSError, IncompleteReadError, and Malformed for another protocol."""
+async def _connect(target: Target, address: str) -> Http2Client:
     tls = name = None
     if target.scheme == "https":
         tls = tls_context(target.tls)
         name = address if target.literal else target.host
     reader, writer = await asyncio.open_connection(address, target.port, ssl=tls, server_hostname=name)
+    state = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
+    state.initiate_connection()
+    return Http2Client(reader, writer, state)
+
+
+async def exchange(
+    target: Target, address: str, path: str, request: Question, max_bytes: int, connection: Connection
+) -> Response:
+    """Send a request and read its response up to a little more than `max_bytes`. Raises OSError, IncompleteReadError,
+    and Malformed for another protocol."""
+    if connection.http2 is None or not connection.is_reused:
+        started = perf_counter()
+        connection.http2 = await _connect(target, address)
+        connection.adopt(connection.http2.writer.transport, started)
+    reader, writer, client = connection.http2
     head = {
         ":method": request.method,
         ":scheme": target.scheme,
@@ -66,13 +78,12 @@ async def exchange(
         **request.headers,
     }
     try:
-        connected()
-        client = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
-        client.initiate_connection()
+        connection.on_ready()
+        stream = client.get_next_available_stream_id()
         client.send_headers(
-            1, [*head.items(), *((name.lower(), value) for name, value in target.headers.items())]
+            stream, [*head.items(), *((name.lower(), value) for name, value in target.headers.items())]
         )
-        client.send_data(1, request.body, end_stream=True)
+        client.send_data(stream, request.body, end_stream=True)
         response = Response()
         while not response.complete and len(response.body) <= max_bytes:
             writer.write(client.data_to_send())
@@ -82,11 +93,13 @@ async def exchange(
                 raise Malformed("the response is HTTP/1, not HTTP/2")
             for event in client.receive_data(data):
                 _handle_event(response, client, event)
+        if response.complete and connection.open_transport is not None:
+            writer.write(client.data_to_send())  # the node may wait for acknowledgements
+        else:
+            connection.abort()
         return response
     except h2.exceptions.ProtocolError as error:
         raise Malformed(f"the response is not HTTP/2: {error}") from error
-    finally:
-        writer.transport.abort()
 
 
 def _handle_event(response: Response, client: h2.connection.H2Connection, event: h2.events.Event) -> None:
@@ -94,7 +107,7 @@ def _handle_event(response: Response, client: h2.connection.H2Connection, event:
         response.headers |= {str(name): str(value) for name, value in event.headers or ()}
     elif isinstance(event, h2.events.DataReceived):
         response.body += event.data or b""
-        client.acknowledge_received_data(event.flow_controlled_length or 0, 1)
+        client.acknowledge_received_data(event.flow_controlled_length or 0, event.stream_id)
     elif isinstance(event, h2.events.StreamEnded):
         response.complete = True
     elif isinstance(event, h2.events.StreamReset | h2.events.ConnectionTerminated) and not response.complete:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from time import perf_counter
 from typing import cast
 
 from nodegate.common.addresses import has_final_slash, without_final_slash
@@ -27,7 +28,7 @@ from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.nodes import KEY
 from nodegate.core.planner.upstream import without_key
 from nodegate.nodes.kinds import adapter_of, conventions_of
-from nodegate.nodes.kinds.adapter import NO_RESPONSE, Conversation, Result
+from nodegate.nodes.kinds.adapter import NO_RESPONSE, TIMED_OUT, Conversation, Result
 from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.kinds.probe_errors import is_throttled
 from nodegate.nodes.probe.exchange import REDIRECTS, Deadline, Exchanger, ExchangeResult
@@ -35,6 +36,8 @@ from nodegate.nodes.probe.target import Target
 
 # Stops an adapter that keeps yielding requests from holding its probe until the timeout.
 MAX_REQUESTS = 32
+# Fewer responses may all be to slow calls, and so do not show the round trip.
+MIN_TIMED_RESPONSES = 3
 
 Learn = Callable[[Mapping[str, Scalar]], None]
 
@@ -68,19 +71,23 @@ async def probe_once(
     exchanger: Exchanger | None = None,
     target: Target | None = None,
     learn: Learn | None = None,
+    grace: float = 0.0,
 ) -> Observation:
     """Probe one node within `settings.timeout` seconds. Any node error becomes part of the observation. `learn`
     receives the options that the adapter learned for later probes. Raises Unavailable if this machine cannot probe.
+    Handshakes that lead to a response may take `grace` further seconds.
 
     A path with a final slash is tried as it was given. If the server responds there, but not as a node, the path is tried
     without the slash."""
     if exchanger is None:
         async with Exchanger(max_bytes=settings.max_bytes) as own:
-            return await probe_once(adapter, node, settings, clock, exchanger=own, target=target, learn=learn)
+            return await probe_once(
+                adapter, node, settings, clock, exchanger=own, target=target, learn=learn, grace=grace
+            )
     target = target or Target.of(node)
     if has_final_slash(node.url):  # adapters take the path for a prefix
         node = replace(node, url=without_final_slash(node.url))
-    deadline = Deadline.within(settings.timeout)
+    deadline = Deadline.within(settings.timeout, grace=grace)
     probe = partial(
         _probe_at,
         adapter=adapter,
@@ -129,6 +136,9 @@ async def _probe_at(
     calls = 0
     while failure is None and len(responses) < MAX_REQUESTS and (requests := adapter.ask(node, responses)):
         requests = requests[: MAX_REQUESTS - len(responses)]
+        if _is_too_late(responses, deadline) and all(request.optional for request in requests):
+            responses += (TIMED_OUT,) * len(requests)
+            continue
         exchanges = await _send_all(exchanger, target, requests, deadline)
         calls += sum(
             request.calls
@@ -140,7 +150,7 @@ async def _probe_at(
             if not isinstance(result.outcome, Failure):
                 responses += (_without_key(result.outcome, node),)
             elif request.optional:
-                responses += (NO_RESPONSE,)
+                responses += (_placeholder(result.outcome),)
             else:
                 failure = result.outcome
                 break
@@ -196,7 +206,7 @@ async def converse(
                 if isinstance(result.outcome, Answer):
                     responses.append(_without_key(result.outcome, node))
                 else:
-                    responses.append(NO_RESPONSE)
+                    responses.append(_placeholder(result.outcome))
             requests = conversation.send(tuple(responses))
     except StopIteration as stop:
         return stop.value, calls
@@ -208,6 +218,18 @@ def failed_observation(node: Node, clock: Clock, began: Instant, text: str) -> O
     now = clock.now()
     failure = Failure(kind=FailureKind.MALFORMED, text=text)
     return Observation(node_id=node.id, at=now, duration=Seconds(now - began), outcome=failure)
+
+
+def _is_too_late(responses: Sequence[Answer], deadline: Deadline) -> bool:
+    """Whether not even the fastest of these responses would still be in time. A request that is cut off costs its connection."""
+    durations = [each.duration for each in responses if each.status]
+    if len(durations) < MIN_TIMED_RESPONSES:
+        return False
+    return asyncio.get_running_loop().time() + min(durations) > deadline.at
+
+
+def _placeholder(failure: Failure) -> Answer:
+    return TIMED_OUT if failure.kind is FailureKind.TIMEOUT else NO_RESPONSE
 
 
 def _without_key(response: Answer, node: Node) -> Answer:
@@ -233,13 +255,20 @@ async def _send_all(
     exchanger: Exchanger, target: Target, requests: Sequence[Question], deadline: Deadline
 ) -> Sequence[ExchangeResult]:
     """The results in order: sent concurrently if all requests allow it, else sequentially up to the first failure."""
-    if len(requests) > 1 and all(request.parallel for request in requests):
-        return await asyncio.gather(*(exchanger.send(target, request, deadline) for request in requests))
+    started = perf_counter()
     done: list[ExchangeResult] = []
-    for request in requests:
-        done.append(await exchanger.send(target, request, deadline))
-        if isinstance(done[-1].outcome, Failure) and not request.optional:
-            break
+    is_parallel = len(requests) > 1 and all(request.parallel for request in requests)
+    if is_parallel:
+        done = await asyncio.gather(*(exchanger.send(target, request, deadline) for request in requests))
+    else:
+        for request in requests:
+            done.append(await exchanger.send(target, request, deadline))
+            if isinstance(done[-1].outcome, Failure) and not request.optional:
+                break
+    durations = [each.outcome.duration for each in done if isinstance(each.outcome, Answer)]
+    if len(durations) == len(done):
+        responding = max(durations) if is_parallel else sum(durations)
+        deadline.excuse(perf_counter() - started - responding)
     return done
 
 

@@ -306,6 +306,7 @@ class Prober:
                 exchanger=exchanger,
                 target=subject.target,
                 learn=lambda options: subject.learn(options, self._clock.now()),
+                grace=self._settings.timeout,
             )
         except Unavailable:
             raise
@@ -334,7 +335,13 @@ class Prober:
         node = subject.with_learned_options(self._clock.now())
         node = replace(node, options={**node.options, **conventions_of(node.kind).brief_probe})
         found = await probe_once(
-            adapter, node, self._settings, self._clock, exchanger=exchanger, target=subject.target
+            adapter,
+            node,
+            self._settings,
+            self._clock,
+            exchanger=exchanger,
+            target=subject.target,
+            grace=self._settings.timeout,
         )
         if found.reading is None:
             return found

@@ -10,6 +10,7 @@ import pytest
 
 from nodegate.common.model import Answer, Node, Question, Reading, Scalar, Seconds
 from nodegate.nodes.kinds import evm_history
+from nodegate.nodes.kinds.adapter import TIMED_OUT
 from nodegate.nodes.kinds.evm import Evm
 
 evm = Evm()
@@ -296,3 +297,12 @@ def test_a_node_that_returns_zero_for_old_state_is_no_archive_node(
 ) -> None:
     reading, _, _ = probed(with_state_since(0, {}), node)
     assert (reading.pruned, "archive" in reading.features) == (pruned, pruned == 0)
+
+
+@pytest.mark.parametrize("late", [b"eth_getBalance", b"trace_transaction", b"earliest", b"finalized"])
+def test_a_call_that_timed_out_is_repeated_in_the_next_probe(late: bytes) -> None:
+    past = with_state_since(0, {}, NOT_FOUND)
+    _, node, _ = probed(past, lambda question: TIMED_OUT if late in question.body else None)
+    reading, node, _ = probed(past, **node.options)
+    assert reading == probed(past)[0]
+    assert not probed(past, **node.options)[2]

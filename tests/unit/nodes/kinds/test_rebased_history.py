@@ -12,7 +12,11 @@ from hypothesis import strategies as st
 
 from contract.rebased_networks import RECORDINGS
 from nodegate.common.model import Answer, Instant, Node, Observation, Reading, Seconds
+from nodegate.common.model.holdings import HISTORY, nodes_that_have
 from nodegate.common.model.node_errors import ErrorClass
+from nodegate.common.model.trust import Trust
+from nodegate.core.planner.holdings import compare
+from nodegate.nodes.kinds.adapter import MAX_REPEATS, TIMED_OUT
 from nodegate.nodes.kinds.probe_errors import classify
 from nodegate.nodes.kinds.rebased import Rebased
 from nodegate.nodes.kinds.rebased_history import RECHECK_SECONDS
@@ -44,12 +48,16 @@ class Probed:
         self.calls = 0
         self.methods: list[str] = []
 
-    def probe(self) -> Reading:
+    def probe(self, in_time: int = MAX_REQUESTS, hanging: str = "") -> Reading:
+        """The time is up after `in_time` calls, or at a call of the `hanging` method."""
         adapter = Rebased()
         node = replace(self.declared, options={**self.learned, **self.declared.options})
         answers: tuple[Answer, ...] = ()
         while questions := adapter.ask(node, answers):
-            answers += tuple(self._answer(each.body) for each in questions)
+            for each in questions:
+                if json.loads(each.body)["method"] == hanging:
+                    in_time = 0
+                answers += (self._answer(each.body) if len(answers) < in_time else TIMED_OUT,)
         self.calls = len(answers)
         assert self.calls <= MAX_REQUESTS
         self.learned = adapter.learned(node, answers) or self.learned
@@ -245,3 +253,25 @@ def test_each_error_of_a_real_node_has_its_class(release: str) -> None:
             (name for name, texts in starts.items() if message.startswith(texts)), ErrorClass.CLIENT
         )
         assert classify("rebased", 200, body.encode()).error_class is expected, message
+
+
+@pytest.mark.parametrize("in_time", range(4, 10))
+def test_probes_with_time_for_few_calls_find_the_same_before_the_next_check(in_time: int) -> None:
+    distant = Probed()
+    readings = [distant.probe(in_time) for _ in range(4)]
+    assert readings[-1] == Probed().probe()
+    assert all("indexes" in each.features for each in readings)
+
+
+def test_a_call_that_always_hangs_holds_up_no_other_and_is_given_up() -> None:
+    probed = Probed()
+    readings = [probed.probe(hanging="iotax_queryTransactionBlocks") for _ in range(MAX_REPEATS + 2)]
+    assert (readings[1].first_block, readings[1].first_object) == (0, 0)
+    assert probed.calls <= 2
+
+
+def test_only_an_archives_short_result_counts_beside_a_trusted_node_whose_calls_timed_out() -> None:
+    readings = {"distant": Probed().probe(in_time=2), "pruned": Reading(first_block=FIRST_HEIGHT)}
+    assert nodes_that_have(HISTORY, compare(readings, Trust())) == {"distant"}
+    readings["archive"] = Probed().probe()
+    assert nodes_that_have(HISTORY, compare(readings, Trust())) == {"archive"}

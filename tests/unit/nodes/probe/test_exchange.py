@@ -105,17 +105,6 @@ async def test_the_requests_path_is_appended(exchanger: Exchanger, serve: Any, s
     assert server.requests[0].startswith(b"GET /base/health?a=%2F HTTP/1.1\r\n")
 
 
-async def test_every_exchange_has_its_own_connection(exchanger: Exchanger, serve: Any) -> None:
-    async def keeps_open(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(OK)
-        await reader.read()
-
-    server = await serve(keeps_open)
-    for _ in range(3):
-        await ask(exchanger, server.url)
-    assert server.connections == 3
-
-
 async def test_the_pool_s_host_header_is_sent(exchanger: Exchanger, serve: Any, sending: Any) -> None:
     server = await serve(sending(OK))
     await ask(exchanger, server.url, upstream=Upstream(host="node.example.org"))
