@@ -70,7 +70,7 @@ def _behind(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
     if quorum.criteria.max_lag is None or pool_height is None or pool_height_at is None:
         return None
     lag = pool_height - sample.height
-    if lag <= quorum.criteria.max_lag + quorum.drift(pool_height_at - sample.at):
+    if lag <= quorum.criteria.max_lag + quorum.drift(pool_height_at - sample.at + sample.age):
         return None
     severity = Status.DOWN if certain else Status.DEGRADED
     return lagging(lag, quorum.criteria, " the pool", severity)
@@ -102,7 +102,8 @@ def _disagreement(sample: Sample, quorum: Quorum) -> Finding | None:
     other = next(vote for vote in quorum.votes.values() if vote is not mine)
     if quorum.criteria.max_lag is None or mine.tip is None or other.tip is None:
         return None
-    if abs(mine.tip - other.tip) <= quorum.criteria.max_lag + quorum.drift(abs(mine.at - other.at)):
+    span = abs(mine.at - other.at) + (mine if mine.tip < other.tip else other).age
+    if abs(mine.tip - other.tip) <= quorum.criteria.max_lag + quorum.drift(span):
         return None
     text = f"at {format_number(sample.height)}, but the only other node is at {format_number(other.height)}: either may be wrong"
     return degraded("disagreement", text)

@@ -14,7 +14,8 @@ BLOCK_TIMESTAMP_TOLERANCE = Seconds(300.0)
 
 class Sample(NamedTuple):
     """A reading with a height. `tip` is the highest height that the node knows of (None if it is syncing without
-    one), `at` the probe's time, `since` when it reached `height`, and `head_time` its latest block's timestamp."""
+    one), `at` the probe's time, `since` when it reached `height`, and `head_time` its latest block's timestamp.
+    The height may have been read up to `age` seconds before `at`, because the probe had further calls."""
 
     node_id: str
     height: int
@@ -23,6 +24,7 @@ class Sample(NamedTuple):
     at: Instant
     since: Instant
     head_time: Instant | None
+    age: float = 0.0
 
 
 def sample_of(observation: Observation, old: NodeHealth | None) -> Sample | None:
@@ -36,7 +38,10 @@ def sample_of(observation: Observation, old: NodeHealth | None) -> Sample | None
     since = observation.at
     if old is not None and old.height == height and old.height_at is not None:
         since = old.height_at
-    return Sample(observation.node_id, height, tip, reading.chain, observation.at, since, reading.head_time)
+    age = 0.0 if observation.latency is None else max(0.0, observation.duration - observation.latency)
+    return Sample(
+        observation.node_id, height, tip, reading.chain, observation.at, since, reading.head_time, age
+    )
 
 
 def is_outdated(head_time: Instant | None, others: Iterable[Sample]) -> bool:

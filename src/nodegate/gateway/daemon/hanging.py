@@ -50,7 +50,9 @@ POLL_INTERVAL_PER_NODE = 0.001
 PROBE_TIMEOUT = Seconds(1.0)
 """Minimum timeout of the quick probe, in seconds."""
 LATENCY_FACTOR = 4
-"""A slow node's timeout is this multiple of its last probe latency."""
+"""A slow node's timeout is this multiple of its last probe latency: a call on a new TLS 1.2 connection takes four round trips."""
+LATENCY_MARGIN = 0.5
+"""Seconds that are added to that multiple, for jitter."""
 GRACE_PERIOD = 0.3
 """Extra seconds that the suspect gets after the witnesses have responded."""
 PROBE_COOLDOWN = 1.0
@@ -141,7 +143,9 @@ class HangingNodes:
     async def _probe(self, suspect: _Serving, witnesses: Sequence[_Serving]) -> None:
         """Probe the suspect and, on a timeout, the witnesses: the timeout counts only if one of them responds."""
         node_id = suspect.node.id
-        timeout = Seconds(max(PROBE_TIMEOUT, LATENCY_FACTOR * (suspect.health.latency or 0.0)))
+        timeout = Seconds(
+            max(PROBE_TIMEOUT, LATENCY_FACTOR * (suspect.health.latency or 0.0) + LATENCY_MARGIN)
+        )
         try:
             await self._suspect(node_id, is_silent=bool(witnesses))
             if await self.responds(suspect.node, suspect.health.address, timeout):
@@ -189,7 +193,8 @@ CONNECTIONS = 2
 
 
 class QuickProbe:
-    """`count_calls` gets the calls sent to a node, for its quota."""
+    """The probe of a suspect. It opens new connections, because a forgotten one is silent too.
+    `count_calls` gets the calls sent to a node, for its quota."""
 
     def __init__(self, settings: Settings, count_calls: Callable[[str, int], None] = lambda *_: None) -> None:
         self._count_calls = count_calls
