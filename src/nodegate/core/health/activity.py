@@ -17,17 +17,26 @@ AFTER_REQUEST = Seconds(3.0)
 AFTER_CHANGE = Seconds(30.0)
 """The same for a start, and for a node that is new or has another status."""
 
+CLIENT_TTL = Seconds(30.0)
+"""How long after its last request a node counts as having clients."""
+
 _GATEWAY = ""
 """In place of a pool: all requests, also those that reach no node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Activity:
-    """By pool: HAProxy's count of `requests`, and until when it is busy. `at` is the time of the last update."""
+    """By pool: HAProxy's count of `requests`, and until when it is busy. `at` is the time of the last update.
+    `served` has each node's count of requests, and when it last had one."""
 
     requests: Mapping[str, int] = field(default_factory=dict)
     busy_until: Mapping[str, float] = field(default_factory=dict)
+    served: Mapping[str, tuple[int, Instant]] = field(default_factory=dict)
     at: Instant = Instant(0.0)  # noqa: RUF009 -- a float
+
+    @property
+    def with_clients(self) -> frozenset[str]:
+        return frozenset(node for node, (_, at) in self.served.items() if self.at - at < CLIENT_TTL)
 
     @property
     def idle_pools(self) -> frozenset[str]:
@@ -54,7 +63,21 @@ class Activity:
         for pool, nodes in facts.index.pools.items():
             if pool in busy_until:
                 busy_until[pool] = max(busy_until[pool], _last_change(nodes, facts) + AFTER_CHANGE)
-        return Activity(requests=requests, busy_until=busy_until, at=now)
+        return Activity(requests=requests, busy_until=busy_until, served=self._served(running, now), at=now)
+
+    def _served(self, running: Running, now: Instant) -> dict[str, tuple[int, Instant]]:
+        counts = Counter[str]()
+        connected = set()  # a subscription is one long request
+        for (_, node), traffic in running.traffic.items():
+            if traffic.requests:
+                counts[node] += traffic.requests
+            if traffic.sessions:
+                connected.add(node)
+        served = {}
+        for node, count in counts.items():
+            before, at = self.served.get(node, (0, now))
+            served[node] = (count, now if count != before or node in connected else at)
+        return served
 
 
 def _last_change(nodes: Sequence[Node], facts: ReconcileFacts) -> float:

@@ -327,8 +327,7 @@ class Reconciler:
             }
         self._evaluated = facts.health
         self._recheck_failures(facts)
-        running = self.snapshot.running
-        facts = self.consensus.apply(facts, running.votes.keys() if running else ())
+        facts = self.consensus.apply(facts, self._activity.with_clients)
         facts = self.cache.with_verdicts(facts)
         facts = with_audit_doubts(facts, self.audit_doubts())
         return with_memory_rules(facts, before.nodes)

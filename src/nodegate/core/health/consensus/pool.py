@@ -182,6 +182,8 @@ class PoolState:
         suspects = {name for name, _ in pending} | {
             name for hashes in heads.values() for name in _minority(hashes)
         }
+        if is_due and self.is_settled and not suspects:
+            candidates = self.schedule.without_resting(candidates, view.trust, now)
         if not is_due or not (members := self.schedule.choose(candidates, suspects, view.trust, now)):
             return None
         probed = {each.node.id: each.height for each in members}

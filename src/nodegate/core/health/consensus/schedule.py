@@ -91,6 +91,24 @@ class Schedule:
             others = [each for each in others if each.node.id not in postponed]
         return [*first, *others[: MAX_ROUND_NODES - len(first)]]
 
+    def without_resting(
+        self, candidates: Sequence[Candidate], trust: Trust, now: Instant
+    ) -> Sequence[Candidate]:
+        """The nodes for a round without open questions. A third party without clients is compared as rarely as an idle
+        pool, because its owner pays for the traffic. Its vote is not needed while trusted nodes check each other."""
+        trusted = sum(
+            trust.is_trusted(each.node.id) and not metered_interval(each.node) for each in candidates
+        )
+        if trusted <= 1:
+            return candidates
+        return [
+            each
+            for each in candidates
+            if each.has_clients
+            or each.node.id not in trust.owners
+            or now - self.checked_at.get(each.node.id, -inf) >= IDLE_ROUND_INTERVAL
+        ]
+
     def _rounds_left(self, node: Node, now: Instant) -> float:
         """A token bucket, kept as the time at which it will be full again."""
         if (interval := metered_interval(node)) is None:

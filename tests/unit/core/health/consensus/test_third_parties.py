@@ -85,3 +85,14 @@ def test_a_header_that_matches_its_hash_beats_any_number_of_copies():
         "forged",
         "0xaa",
     ]
+
+
+@pytest.mark.parametrize(("with_clients", "seconds"), [({"n0"}, 10), (set(), 40)])
+def test_a_volunteer_is_compared_rarely_until_it_has_clients(with_clients, seconds):
+    pool = pool_of("L--")
+    pool.fault("wrong-state", "n0")
+    pool.run(12)
+    assert not pool.ever_ejected
+    pool.with_clients = with_clients
+    pool.run(seconds)
+    assert pool.ever_ejected == {"n0"}
