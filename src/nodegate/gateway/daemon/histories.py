@@ -68,6 +68,7 @@ class HistoryMemory:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._records: dict[str, _Record] = {}
+        self._awaited: set[str] = set()
         self._saved_at = -math.inf
         self.faults: tuple[str, ...] = ()
 
@@ -84,8 +85,18 @@ class HistoryMemory:
                 set_aside(self._file)
 
     def recall(self, facts: ReconcileFacts) -> Mapping[str, Reading]:
-        """The stored readings of the nodes that have not responded or served since the start, by id."""
-        return {
+        """The stored readings of the nodes that have not responded or served since the start, by id.
+
+        When a pool first goes into service, its near nodes respond before a distant archive. So its trusted nodes have
+        an unknown history until their first probes end. A node that joins later takes nothing from the pool meanwhile."""
+        for pool, nodes in facts.index.pools.items():
+            if not any((backend_name(pool), node.id) in facts.running.servers for node in nodes):
+                self._awaited.update(
+                    node.id for node in nodes if not node.is_third_party and not node.is_provider
+                )
+        if self._awaited:
+            self._awaited &= {node.id for node in facts.inventory.nodes} - facts.observations.keys()
+        return dict.fromkeys(self._awaited, Reading(history_failed=True)) | {
             node.id: Reading(**msgspec.structs.asdict(record.history))
             for node in (facts.inventory.nodes if self._records else ())
             if (record := self._records.get(node.id))

@@ -48,3 +48,12 @@ def test_an_unreadable_file_is_set_aside(tmp_path: Path, content: bytes) -> None
     file.write_bytes(content)
     assert recalled(file) is None
     assert file.with_name("histories.json.damaged-1").read_bytes() == content
+
+
+def test_only_the_first_nodes_of_a_pool_are_awaited_until_their_probes_end(tmp_path: Path) -> None:
+    memory = HistoryMemory(tmp_path / "histories.json")
+    first = [NODE, replace(NODE, id="distant")]
+    memory.recall(replace(facts_of(first, Routing(config_hash="s", servers={})), observations={}))
+    seen = Observation(node_id="a", at=Instant(0), duration=Seconds(0), outcome=Reading())
+    later = replace(facts_of([*first, replace(NODE, id="new")], UNEQUAL), observations={"a": seen})
+    assert memory.recall(later) == {"distant": Reading(history_failed=True)}
