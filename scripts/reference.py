@@ -419,6 +419,8 @@ def error_codes() -> Blocks:
             key = reasons.RULES[name].key if name in reasons.RULES else ""
             message = escaped(text) + (f" (policy key `{key}`)" if key else "")
             ban = "yes" if name in reasons.BANNABLE_RULES else ""
+            if name in reasons.MALFORMED_RULES:
+                ban = "unless mostly valid"
             rows.append((f"`{name}`", status, f"{rpc_status}, {number}", ban, message))
         yield table(("Rule", "HTTP status", "JSON-RPC status and code", "Ban", "Message"), rows)
 

@@ -16,7 +16,7 @@ from nodegate.common.model.lanes import (
     UPGRADE_LANE,
     LaneConfig,
 )
-from nodegate.core.policy.reasons import GATEWAY_RESPONSES, REFUSED_UNITS, bannable_rules
+from nodegate.core.policy.reasons import GATEWAY_RESPONSES, MALFORMED_RULES, REFUSED_UNITS, bannable_rules
 from nodegate.core.policy.values import UNLISTED, ClassLimits, Cors, Method, Policy
 from nodegate.enforcement.program import guard_entries, request_buffer_bytes
 from nodegate.haproxy.config.firewall.policies import (
@@ -50,6 +50,7 @@ def compile_policy(
         lanes=lanes(policy),
         refused_units=REFUSED_UNITS,
         suspect=bannable_rules(policy),
+        malformed=MALFORMED_RULES,
         maps=_maps(policy, name, program),
         buffer=request_buffer_bytes(policy) + BUFFER_RESERVE_BYTES,
         paths=tuple(policy.head.paths),

@@ -27,3 +27,7 @@ def is_key_client(client: str) -> bool:
 def without_address(client: str) -> str:
     """`key:NAME` for a user of that key; other ids are returned unchanged."""
     return client.partition("/")[0]
+
+
+MIN_VALID_SURPLUS = 20
+"""A client is mostly valid if it has at least this many more admitted requests than refused ones within a minute."""

@@ -165,6 +165,13 @@ BANNABLE_RULES = (
 """Refusals that count towards a ban: policy limits, and input that no client sends by mistake. A missing header, a
 closed method or an argument out of range do not count, because honest clients make such mistakes."""
 
+MALFORMED_RULES = (
+    "body-utf8", "json-syntax", "json-trailing", "json-string", "json-number", "json-shape", "path-form",
+    "content-encoding",
+)  # fmt: skip
+"""The bannable refusals that a faulty device causes too. They do not count while most of the client's requests are valid,
+because its address may be that of thousands of other devices."""
+
 
 def bannable_rules(policy: Policy) -> tuple[str, ...]:
     """The refusals that count towards a ban under this policy. Hitting the default concurrency limit does not."""

@@ -9,8 +9,8 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 
 from nodegate.common.model import Instant
-from nodegate.common.model.clients import KEY_CLIENT_PREFIX
-from nodegate.core.policy.reasons import REFUSED_UNITS, bannable_rules
+from nodegate.common.model.clients import KEY_CLIENT_PREFIX, MIN_VALID_SURPLUS
+from nodegate.core.policy.reasons import MALFORMED_RULES, REFUSED_UNITS, bannable_rules
 from nodegate.core.policy.values import Policy, Rate
 
 SHORT_WINDOW_SECONDS = 10.0
@@ -116,6 +116,7 @@ class LimitSimulator:
                 return broken
         for counter, amount, _, _ in limits:
             counter.add(at, amount)
+        self._counter(("surplus", account)).add(at, 1)
         return None
 
     def refused(self, at: Instant, client: str, key: str | None, rule: str) -> None:
@@ -125,6 +126,10 @@ class LimitSimulator:
         self._count_towards_ban(at, account, rule)
 
     def _count_towards_ban(self, at: Instant, client: str, rule: str) -> None:
+        surplus = self._counter(("surplus", client))
+        surplus.add(at, -1)
+        if rule in MALFORMED_RULES and surplus.long.total(at) >= MIN_VALID_SURPLUS:
+            return
         after = self._policy.budget.ban_after
         if not after or rule not in bannable_rules(self._policy):
             return

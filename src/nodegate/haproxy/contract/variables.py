@@ -129,6 +129,8 @@ class Var(StrEnum):
     ID = "txn.id"  # the JSON-RPC call's id as JSON, or `[` for a batch
     ERROR = "txn.error"  # the JSON-RPC error as JSON, or the gRPC message
     KEY_CLIENT_ID = "txn.key_client_id"  # the client, if it has a valid API key
+    REFUSED = "txn.refused"  # the account's refused requests in a minute, by any rule
+    EXCUSED = "txn.excused"  # this refusal does not count towards a ban
     REFUSALS = "txn.refusals"  # the client's refusals in the last minute that count towards a ban
     PENALTY = "txn.penalty"  # seconds of the ban to impose
     BANNED = "txn.banned"  # the end of an existing ban

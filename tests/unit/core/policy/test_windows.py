@@ -114,3 +114,14 @@ def test_counters_are_forgotten_before_they_fill_the_memory(monkeypatch):
     for number in range(500):
         many.check(**call(number / 100, client=f"c{number}", cost=1))
         assert len(many._counters) <= 50
+
+
+def test_malformed_requests_do_not_ban_a_mostly_valid_client_but_unknown_keys_do() -> None:
+    simulator = limits("[budget]\nban_after = 5\n")
+    now = Instant(1000)
+    for _ in range(50):
+        assert simulator.check(**call(now, "getNodeInfo")) is None
+    for rule, is_banned in (("json-syntax", False), ("key-unknown", True)):
+        for _ in range(5):
+            simulator.refused(now, "192.0.2.1", None, rule)
+        assert simulator.banned("192.0.2.1", now) == is_banned

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nodegate.common.model.clients import MIN_VALID_SURPLUS
 from nodegate.haproxy.config.firewall.api_keys import IF_POOL_KEY
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
@@ -29,6 +30,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_found,
     if_guard,
     set_var,
+    unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import Part
@@ -84,9 +86,10 @@ def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words
 
     An account's strikes are those of an address. For a key they are only statistics: it may have several accounts, and
     many clients."""
+    yield from _excuse_lines(policy)
     # Requests during a ban do not extend it.
     is_strike = if_equals(Var.RULE, *(rule for rule in policy.suspect if rule != "banned"))
-    is_strike += ("!", *IF_POOL_KEY)
+    is_strike += ("!", *IF_POOL_KEY, *unless_found(Var.EXCUSED))
     yield words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *is_strike)
     yield set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_LONG})", *is_strike)
     is_keys_strike = (*if_found(Var.KEY_CLIENT_ID), *is_strike)
@@ -95,6 +98,19 @@ def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words
     yield words("http-request", f"sc-inc-gpc(1,{TRACK_STRIKES})", "if", *is_keys_strike)
     yield set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_STRIKES})", *is_keys_strike)
     yield from _ban_lines(gateway, policy)
+
+
+def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
+    """Set `Var.EXCUSED` for a malformed request from a mostly valid account."""
+    # A ban also refuses valid requests. If those counted, one ban would lead to the next.
+    count = words("http-request", f"sc-inc-gpc(2,{TRACK_LONG})", "if", "!", *if_equals(Var.RULE, "banned"))
+    yield count
+    # A request that returns from the relay has been counted as two.
+    yield (*count, *if_found(Var.DECIDED))
+    yield set_var(Var.REFUSED, f"sc_gpc_rate(2,{TRACK_LONG})")
+    admitted = f"sc_http_req_rate({TRACK_LONG}),sub({Var.REFUSED})"
+    is_mostly_valid = cond(f"{admitted},sub({Var.REFUSED})", "ge", MIN_VALID_SURPLUS)
+    yield set_var(Var.EXCUSED, "bool(1)", *if_equals(Var.RULE, *policy.malformed), *is_mostly_valid)
 
 
 def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:

@@ -66,7 +66,7 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     # name: (key length, entries, expiry, counters)
     CONNECTIONS: (48, "200k", "10m", "conn_cur"),
     CLIENTS: (112, "200k", "10m", "conn_cur,http_req_cnt,http_req_rate(10s),gpc(1),gpc_rate(1,10s),gpt0"),
-    CLIENTS_1M: (112, "200k", "10m", "gpc(2),gpc_rate(2,1m)"),
+    CLIENTS_1M: (112, "200k", "10m", "http_req_rate(1m),gpc(3),gpc_rate(3,1m)"),
     METHODS: (
         160,
         "10k",
@@ -84,6 +84,8 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
 }
 """Always created, so that any limit can change at run time. An entry takes about 200 bytes. A ban's entry expires a fixed
 time after its creation: bans last at most 24 days, and HAProxy supports at most 596 hours.
+
+`CLIENTS_1M` counts an account's units, its strikes, and all its refusals.
 
 A ban has its end in `gpt0`. Its `gpc0` is 0 if an operator has set it, `BY_NODE` if a node has, and otherwise counts the
 automatic bans. Keys have their own table, because peers of earlier releases share `BANS` only with its key length."""

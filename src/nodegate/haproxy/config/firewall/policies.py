@@ -62,6 +62,8 @@ class EnforcedPolicy:
     lanes: Mapping[str, LaneConfig]
     refused_units: int
     suspect: tuple[str, ...]
+    malformed: tuple[str, ...]
+    """The `suspect` rules that do not count against a mostly valid client."""
     maps: Mapping[str, Mapping[str, str]]
     buffer: int
     paths: tuple[str, ...] = ()
