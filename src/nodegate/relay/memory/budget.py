@@ -16,6 +16,9 @@ second. So clients that hold much cannot starve those that need little. The last
 SPARE_SHARE, SPARE_FILL = 1 / 20, 0.25
 """The same for buffers that a request can do without, so that most memory stays free for those that it needs."""
 
+SCARCE_FILL = 0.5
+"""The fraction of the total above which memory is scarce. It is below that of every tier."""
+
 WAIT_TIMEOUT = 10.0
 """Seconds to wait for memory."""
 
@@ -45,6 +48,14 @@ class MemoryBudget:
 
     def reserve(self, client: str) -> Reservation:
         return Reservation(self, client)
+
+    def is_scarce_for(self, client: str) -> bool:
+        """Whether other requests may soon need the memory that `client` holds."""
+        waiting = [each for each in self._waiters if not each.granted.is_set()]
+        if any(each.reservation.client == client for each in waiting):
+            return True
+        wanted = self.used + sum(each.size for each in waiting)
+        return wanted > self.total * SCARCE_FILL
 
     def _allows(self, held: int, used: int) -> bool:
         """Whether one client may hold `held` bytes while all together hold `used`."""
