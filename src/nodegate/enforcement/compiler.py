@@ -142,9 +142,11 @@ def _methods_with_unlisted(policy: Policy) -> Iterator[tuple[str, Method]]:
 def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
     first = next(iter(methods.values()))
     partial = {name: method.partial for name, method in methods.items() if method.history and method.partial}
+    limits = policy.classes.get(first.class_, ClassLimits())
     return LaneConfig(
         concurrency=policy.lane_concurrency(first),
-        queue_timeout=policy.classes.get(first.class_, ClassLimits()).queue_timeout,
+        queue_timeout=limits.queue_timeout,
+        ordered=limits.ordered,
         stateless=first.class_ == "pow" or not any(method.sticky for method in methods.values()),
         once=not any(method.idempotent for method in methods.values()),
         feature=first.feature,

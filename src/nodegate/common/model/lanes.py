@@ -63,6 +63,8 @@ class LaneConfig:
     concurrency: int | None
     queue_timeout: float | None
     stateless: bool = False
+    ordered: bool = True
+    """A client's transactions wait for its node, however long the queue is."""
     once: bool = False
     feature: str | None = None
     feature_only: bool = False

@@ -532,6 +532,9 @@ class ClassLimits(Section):
     """Maximum number of concurrent requests of this class per node. If unset, the node's `maxconn` applies."""
     queue_timeout: float = Field(5.0, gt=0, le=600)
     """Seconds that further requests may wait in the queue before they are refused."""
+    ordered: bool = True
+    """A client's calls must reach one node in order, as transactions with nonces must. With `false`, a call that would join a
+    long queue [goes to a less busy trusted node](concepts/firewall.md#lanes-and-fair-queuing)."""
 
 
 class HeaderRule(Section):

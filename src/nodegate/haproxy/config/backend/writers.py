@@ -18,8 +18,22 @@ _LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
 """Those of transactions, nonces, and lookups by hash."""
 
 
+def _queue_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """The rule by which a call leaves its node's long queue, in a lane whose calls need no order (`writers.lua`)."""
+    config = gateway.guarded.lanes(pool).get(lane)
+    if config is None or config.ordered:
+        return ()
+    is_open = (*unless_found(Var.PINNED), *unless_found(Var.STEERED_TO))
+    return (words("http-request", "lua.nodegate_leave_queue", "if", *cond("queue", "gt", 0), *is_open),)
+
+
 def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """For a sticky lane, after its other `use-server` rules. A request that is spread has another key, or none."""
+    """The rules for transactions and their senders in a sticky lane. They must follow all others that choose a node."""
+    return (*_queue_lines(gateway, pool, lane), *_staying_lines(gateway, pool, lane))
+
+
+def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """The rules that keep a sender with its last node. A request that is spread has another key, or none."""
     policy = gateway.guarded.of(pool)
     if policy is None:
         return ()

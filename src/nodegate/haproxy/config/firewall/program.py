@@ -36,6 +36,7 @@ PARTS = (
     ("nodegate.haproxy.config.retries", "servers.lua"),
     ("nodegate.haproxy.config.retries", "record.lua"),
     ("nodegate.haproxy.config.retries", "preference.lua"),
+    ("nodegate.haproxy.config.backend", "writers.lua"),
     ("nodegate.haproxy.config.retries", "failover.lua"),
     ("nodegate.haproxy.config.retries", "referrals.lua"),
     ("nodegate.haproxy.config.retries", "reviews.lua"),

@@ -16,22 +16,24 @@ do
     return limit == 0 or txn.f:srv_conn(backend .. "/" .. name) + txn.f:srv_queue(backend .. "/" .. name) < limit
   end
 
-  -- The untried trusted servers that can serve the request now, apart from `except`. A client always gets the same order.
-  local function trusted_servers(txn, except)
+  -- The untried trusted servers that can serve the request, apart from `except`. A client always gets the same order.
+  function preference.trusted_servers(txn, except, accepts)
     local _, tried = attempts.of(txn)
     local backend, key = txn.f:be_name(), txn:get_var(Var.OWN_KEY)
     local seed = key and txn.c:crc32(tostring(key), 1) or math.random(1000)
     return servers.ranked(txn:get_var(Var.POOL), servers.balanced(backend), seed, function(server)
       local name = server.name
       if name == except or tried[name] or not is_trusted(txn, server.id) then return false end
-      return servers.is_up(txn.f, backend, name) and can_serve(txn, name) and has_free_slot(txn, backend, name)
+      return servers.is_up(txn.f, backend, name) and can_serve(txn, name) and (not accepts or accepts(txn, backend, name))
     end)
   end
+
+  local function free_servers(txn, except) return preference.trusted_servers(txn, except, has_free_slot) end
 
   -- Have the retry after the attempt at `current` go to another trusted node. Without one, it goes where the client's other
   -- calls do.
   function preference.steer(txn, current)
-    local server, own_key = trusted_servers(txn, current)[1], txn:get_var(Var.OWN_KEY)
+    local server, own_key = free_servers(txn, current)[1], txn:get_var(Var.OWN_KEY)
     if server then servers.steer(txn, server.id) elseif own_key then txn:set_var(Var.HASH_KEY, own_key) end
   end
 
@@ -58,7 +60,7 @@ do
 
   core.register_action("nodegate_prefer_trusted", { "http-req" }, function(txn)
     if txn:get_var(Var.HASH_KEY) then txn:set_var(Var.OWN_KEY, txn:get_var(Var.HASH_KEY)) end
-    local list, id, chosen, own = trusted_servers(txn), home_id(txn), nil, nil
+    local list, id, chosen, own = free_servers(txn), home_id(txn), nil, nil
     for _, server in ipairs(list) do
       if server.name == txn:get_var(Var.AHEAD) then chosen = server end
       if server.id == id then own = server end

@@ -1,0 +1,55 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: transactions that need no order leave a long queue. writers.py has the rule.
+--
+--   lua.nodegate_leave_queue   an action: sets txn.ahead to the least busy trusted node, if the request's own has a long queue
+
+do
+  -- Requests per slot. Behind a shorter queue, it is worth more that one node knows all of a client's transactions.
+  local LONG_QUEUE_LOAD = 1.5
+
+  local function load_of(backend, name)
+    local server = core.backends[backend].servers[name]
+    if not server or server:get_maxconn() == 0 then return 0 end
+    return (server:get_cur_sess() + server:get_pend_conn()) / server:get_maxconn()
+  end
+
+  -- The id of the server with the longest queue, if the client has enough requests in flight to fill half of it.
+  local function filled_by_client(txn, backend)
+    local longest, id = 0, nil
+    for _, server in pairs(core.backends[backend].servers) do
+      local length = server:get_pend_conn()
+      if length > longest then longest, id = length, tonumber(server:get_puid()) end
+    end
+    local earlier = (txn.f:sc1_conn_cur() or 1) - 1
+    if 2 * earlier >= longest then return id end
+  end
+
+  -- The name of the server that the request is about to go to, if that is known.
+  local function destination(txn, backend)
+    if txn:get_var(Var.AHEAD) then return txn:get_var(Var.AHEAD) end
+    local pool, key = txn:get_var(Var.POOL), txn:get_var(Var.HASH_KEY)
+    local follows_write = key and not txn:get_var(Var.BALANCED)
+    local written_to = follows_write and tonumber(guard.last_write(key .. "|" .. pool) or "")
+    -- Load balancing has not chosen yet, and the guard knows only which node has last responded to the client.
+    local id = written_to or filled_by_client(txn, backend) or guard.home_of(pool, txn:get_var(Var.DECISION))
+    local server = servers.with_id(backend, id)
+    return server and server:get_name()
+  end
+
+  core.register_action("nodegate_leave_queue", { "http-req" }, function(txn)
+    local backend = txn.f:be_name()
+    local own = destination(txn, backend)
+    local least = own and load_of(backend, own) or 0
+    if least < LONG_QUEUE_LOAD then return end
+    -- A third party could fill a queue to get other nodes' clients.
+    for _, server in ipairs(preference.trusted_servers(txn, own)) do
+      local load = load_of(backend, server.name)
+      local is_deprioritised = server.weight == 1
+      if load < least and not is_deprioritised then
+        least = load
+        txn:set_var(Var.AHEAD, server.name)
+      end
+    end
+  end)
+end
