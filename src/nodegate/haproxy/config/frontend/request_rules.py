@@ -22,6 +22,12 @@ from nodegate.haproxy.config.retries import failover
 from nodegate.haproxy.config.service_routes.rules import forwarding_lines
 from nodegate.haproxy.contract.variables import Var
 
+FIRST_BODY_BYTES = 1024
+"""The part of a body that must arrive within `gateway.client_timeout`."""
+
+BODY_TIMEOUTS = 10
+"""How many times as long the rest of HAProxy's buffer may take."""
+
 
 def request_rules(
     gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = False, forwarded: bool = False
@@ -31,7 +37,9 @@ def request_rules(
     is_routed = returned or forwarded
     settings = gateway.settings
     options = gateway.settings.gateway
-    # First, so that the request is logged whichever rule ends it.
+    # Before the arrival is noted, so that an upload does not use up its method's timeout.
+    yield from _body_lines(gateway) if _buffers_first(gateway, speaks_grpc=speaks_grpc) else ()
+    # Next, so that the request is logged whichever rule ends it.
     yield from log_format.log_lines(gateway, returned=is_routed)
     if gateway.proxied and (
         is_routed or not options.trusted_proxies
@@ -69,20 +77,32 @@ def request_rules(
     yield from destination_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
 
 
+def _buffers_first(gateway: GatewaySpec, *, speaks_grpc: bool) -> bool:
+    """Whether every request waits for its body. The guard validates only complete bodies, and the log may include them.
+
+    gRPC calls are validated by path, and a client that keeps its stream open must not wait for a refusal. So their bodies
+    are buffered only after validation, which still allows retries."""
+    if gateway.settings.gateway.log_bodies:
+        return True
+    return bool(gateway.policies) and not speaks_grpc
+
+
+def _body_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
+    """The rules that wait for the body, or until it fills the buffer. A body that drips ends at the first one, and silence
+    ends either."""
+    timeout = gateway.settings.gateway.client_timeout
+    wait = ("http-request", "wait-for-body", "time")
+    yield words(*wait, milliseconds(timeout), "at-least", FIRST_BODY_BYTES, *when)
+    yield words(*wait, milliseconds(timeout * BODY_TIMEOUTS), *when)
+
+
 def _admission_lines(
     gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool, forwarded: bool
 ) -> Iterator[Words]:
     """Wait for the body, validate the request, and apply the client's limits."""
-    options = gateway.settings.gateway
-    # gRPC calls are validated by path, and a client that keeps its stream open must not wait for a refusal. So their bodies
-    # are buffered only after validation, which still allows retries.
-    late = bool(speaks_grpc and gateway.policies and not options.log_bodies)
-    wait = words("http-request", "wait-for-body", "time", milliseconds(options.client_timeout))
+    late = bool(gateway.policies) and not _buffers_first(gateway, speaks_grpc=speaks_grpc)
     if late:
-        yield (*wait, "unless", *grpc.if_grpc_pool(gateway))
-    elif gateway.policies or options.log_bodies:
-        # The guard validates only complete bodies, and the log may include them.
-        yield words("option", "http-buffer-request")
+        yield from _body_lines(gateway, "unless", *grpc.if_grpc_pool(gateway))
     if gateway.policies:
         yield from rules.validation_lines(gateway, returned=returned)
         yield from events.handover_lines(gateway, returned=returned)
@@ -100,12 +120,12 @@ def _admission_lines(
         yield from rules.limit_lines(gateway)
         yield from credentials.trust_lines(gateway)
     if late:
-        yield (*wait, "if", *grpc.if_grpc_pool(gateway), *grpc.if_admitted())
+        yield from _body_lines(gateway, "if", *grpc.if_grpc_pool(gateway), *grpc.if_admitted())
 
 
 def _method_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Extract the method where the lane depends on it and there is no guard."""
     for pool, key in gateway.method_keys.items():
         here = if_equals(Var.POOL, pool)
-        yield words("http-request", "wait-for-body", "time", "10s", "if", *here)
+        yield from _body_lines(gateway, "if", *here)
         yield set_var(Var.METHOD, f"req.body,json_query('$.{key}')", *here)

@@ -51,9 +51,11 @@ def test_bodies_of_other_pools_are_still_buffered_before_validation() -> None:
     (clients, *_) = built("evm", "rebased-grpc").frontends
     waits = [place for place, line in enumerate(clients.lines) if "wait-for-body" in line]
     guard_line = next(place for place, line in enumerate(clients.lines) if "NODEGATE_GUARD" in " ".join(line))
-    assert waits[0] < guard_line < waits[1]
-    assert [clients.lines[place][4:11] for place in waits] == [
-        (word, "{", "var(txn.pool)", "-m", "str", "rebased-grpc", "}") for word in ("unless", "if")
+    assert waits[1] < guard_line < waits[2]
+    lines = [clients.lines[place] for place in waits]
+    assert [line[line.index("{") - 1 :][:7] for line in lines] == [
+        (word, "{", "var(txn.pool)", "-m", "str", "rebased-grpc", "}")
+        for word in ("unless", "unless", "if", "if")
     ]
 
 
