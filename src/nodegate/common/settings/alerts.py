@@ -55,6 +55,7 @@ ALERT_EVENTS = (
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
     "node-changed", "token-changed", "password-changed", "cache-purged", "silence", "registration-ban", "loss-resolved",
     "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted", "cache-mismatch",
+    "connections-refused",
     "plan-changed", "key-quota-warning", "key-quota-exhausted", "key-expiring",
     "owner-suspended", "suspension-lifted",
 )  # fmt: skip

@@ -754,8 +754,8 @@ class ClientRules(Section):
     key_required: bool = False
     """Refuse requests without an API key. A browser's `OPTIONS` request needs none."""
     max_connections: int | None = Field(None, ge=1)
-    """Maximum number of concurrent connections per address. If unset, there is no limit until half of
-    `gateway.maxconn` is in use, and then it is 300."""
+    """Maximum number of concurrent [connections](concepts/firewall.md#connections) per address. If unset, it is half of
+    `gateway.maxconn`, and 300 while the gateway is nearly full."""
     max_concurrent: int | None = Field(None, ge=1)
     """Maximum number of concurrent requests per client. If unset, it is 2,000, and exceeding that does not lead to a
     ban."""

@@ -30,6 +30,7 @@ from nodegate.gateway.audit.spool import collect_forever
 from nodegate.gateway.daemon import suspensions
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.gateway.daemon.connections import ConnectionWatch
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
 from nodegate.gateway.daemon.histories import HistoryMemory
@@ -469,6 +470,7 @@ class Daemon:
             "outliers": partial(self.outliers.run, sleep),
             "validator registrations": partial(self.replay.run, sleep),
             "history": self.watch.run,
+            "connections": ConnectionWatch(self.context, self.driver.connections).run,
             "events": partial(self.alerting.run, self.context.pace),
             "audit spool": lambda: collect_forever(self.directory.path, self.alerting, sleep),
             "alerts": self.alerting.outboxes.run,

@@ -33,6 +33,7 @@ class Var(StrEnum):
     PROTO = "txn.proto"  # the client's scheme, http or https
 
     # `firewall.counters`.
+    SESS_CROWDED = "sess.crowded"  # the connection's address was near its limit, so it is not kept alive
     SESS_CONNECTIONS = "sess.connections"  # the client's open connections
 
     # `firewall.rules`.

@@ -23,6 +23,7 @@ const decisions = @import("decision.zig");
 const log_index = @import("routing/log_index.zig");
 const sessions = @import("keys/sessions.zig");
 const shared = @import("shared.zig");
+const sockets = @import("sockets.zig");
 const tagged_blocks = @import("chain/tagged_blocks.zig");
 const tips = @import("routing/tips.zig");
 const Lua = api.Lua;
@@ -121,7 +122,7 @@ export fn luaopen_guard(lua: *Lua) c_int {
     inline for (own) |each| api.addFunction(lua, each[0], each[1]);
     const modules = .{
         api_keys,      failover, lookups,   pools, block_routing, monotonic,
-        cache_binding, shared,   log_index, tips,  tagged_blocks,
+        cache_binding, shared,   log_index, tips,  tagged_blocks, sockets,
     };
     inline for (modules) |module| {
         inline for (module.functions) |each| api.addFunction(lua, each[0], each[1]);

@@ -53,6 +53,7 @@ from nodegate.haproxy.runtime.changes import (
     format_error,
     key_of,
 )
+from nodegate.haproxy.runtime.connections import ClientConnections
 from nodegate.haproxy.runtime.exporter import Exporter
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.lifecycle import Lifecycle, read_info
@@ -99,6 +100,7 @@ class HaproxyDriver:
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
         self.streams = StreamReleaser(self._process.runtime, settings)
+        self.connections = ClientConnections(self._process.runtime, lambda: self._static.guarded)
         self.old_workers = OldWorkers(self._process.master)
         self._users = users
         self._access: tuple[StaticConfig, Access] | None = None

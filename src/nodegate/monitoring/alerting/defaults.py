@@ -65,6 +65,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="cache-mismatch", on=("cache-mismatch",), clear=Seconds(600.0)),
     Rule(name="owner-suspended", on=("owner-suspended",), severity=_CRITICAL, clear=_HOUR),
     Rule(name="connections", on=("connections",), above=0.9, hold=Seconds(10.0), severity=_CRITICAL),
+    Rule(name="connections-refused", on=("connections-refused",), clear=Seconds(600.0)),
     Rule(name="certificate", on=("certificate-days",), below=14, repeat=Seconds(86_400.0)),
     Rule(name="certificate-critical", on=("certificate-days",), below=3, repeat=Seconds(21_600.0),
          severity=_CRITICAL, mutes=("certificate",)),

@@ -50,6 +50,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "owner-suspended": Remedy("`nodegate nodes show ID` has both responses, and `nodegate nodes serve ID` lifts the suspension.", _EVENTS),
     "daemon-hung": Remedy("See the daemon's log, and whether the disk or the memory was overloaded.", _EVENTS),
     "relay-restarted": Remedy("See haproxy/subscriptions.log.1 in the state directory, and whether memory ran out.", _EVENTS),
+    "connections-refused": Remedy("If many clients share this address, raise gateway.maxconn or client.max_connections.", "nodegate clients"),
     "connections": Remedy("Check which clients hold them, or raise gateway.maxconn.", "nodegate clients"),
     "certificate-days": Remedy("Renew it (nodegate certificate get); a changed file is reloaded at once.", "nodegate status"),
     "certificate-refused": Remedy("Fix the file; the previous certificate stays in use.", _EVENTS),

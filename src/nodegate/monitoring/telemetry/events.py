@@ -169,6 +169,8 @@ class Kind(StrEnum):
     """A reload failed, and the previous configuration stays active. The event gives the reason."""
     DOMINANT_CLIENT = "dominant-client", _W
     """Nearly all requests come from one private address, which is probably [a proxy](guides/behind-a-proxy.md)."""
+    CONNECTIONS_REFUSED = "connections-refused", _W
+    """An address has reached its [connection limit](concepts/firewall.md#connections)."""
     PEER_LOST = "peer-lost", _W, "peer"
     """Another gateway of the cluster is unreachable."""
     PEER_BACK = "peer-back", _I, "peer"

@@ -1,18 +1,13 @@
-"""Stick tables for rate limits, bans and statistics, and the per-client connection limit."""
+"""Stick tables for rate limits, bans and statistics."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
 from nodegate.common.model.clients import MAX_CLIENT_ID_BYTES
-from nodegate.haproxy.config.firewall.policies import LIMITS, PROXY, UNLIMITED, policy_map
 from nodegate.haproxy.config.firewall.sharing import table_words
-from nodegate.haproxy.config.frontend.client_address import connection_rule, is_trusted_proxy
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond
-from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
-from nodegate.haproxy.contract.paths import map_reference
-from nodegate.haproxy.contract.variables import Var
+from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table
 
 COUNTERS = 8
 """Stick counters: connections, account in two windows, method, rates in two scopes, rule, ban."""
@@ -46,10 +41,14 @@ TRACK_TUNNEL = TRACK_BAN
 TRACK_STRIKES = TRACK_METHOD
 """Tracks the refusals of a client with an API key. The slot is free: a refused request does not count for its method."""
 
+TRACK_REFUSED_CONNECTION = TRACK_RULE
+"""Tracks the address of a refused connection. The slot is free: that connection has no request."""
+
 THROUGHPUT_SECONDS = 3
 """The window in which a lane's completed requests are counted."""
 
 CONNECTIONS = "st_connections"
+REFUSED_CONNECTIONS = "st_refused_connections"
 CLIENTS = "st_clients"
 CLIENTS_1M = "st_clients_1m"
 METHODS = "st_methods"
@@ -64,7 +63,8 @@ STREAMED = "st_streamed"
 
 TABLES: Mapping[str, tuple[int, str, str, str]] = {
     # name: (key length, entries, expiry, counters)
-    CONNECTIONS: (48, "200k", "10m", "conn_cur"),
+    CONNECTIONS: (48, "200k", "10s", "conn_cur"),
+    REFUSED_CONNECTIONS: (48, "1k", "1m", "conn_cnt"),
     CLIENTS: (112, "200k", "10m", "conn_cur,http_req_cnt,http_req_rate(10s),gpc(1),gpc_rate(1,10s),gpt0"),
     CLIENTS_1M: (112, "200k", "10m", "http_req_rate(1m),gpc(3),gpc_rate(3,1m)"),
     METHODS: (
@@ -92,7 +92,7 @@ automatic bans. Keys have their own table, because peers of earlier releases sha
 
 BY_NODE = 1_000_000_000
 
-PER_PROCESS_TABLES = (CONNECTIONS, FIRST, TUNNELS, STREAMED, BACKLOGS)
+PER_PROCESS_TABLES = (CONNECTIONS, REFUSED_CONNECTIONS, FIRST, TUNNELS, STREAMED, BACKLOGS)
 """Tables of one process's in-flight work, which are not handed to its successor."""
 
 RATE_LIMIT_TABLES = (CLIENTS, CLIENTS_1M, RATES)
@@ -113,38 +113,4 @@ def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
     return tuple(
         Backend(name=name, lines=(stick_table(*columns, *peer_words(name)),))
         for name, columns in TABLES.items()
-    )
-
-
-BUSY_CONNECTION_LIMIT = 300
-"""Connections per client once half of `maxconn` is in use, if no policy sets a limit."""
-
-
-def connection_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Connection limits per address, applied before the request is read. Its policy and its API key are still unknown, so the
-    highest limit of all policies applies. Without any, a client is limited only as `maxconn` fills up: its idle connections could
-    otherwise lock everyone else out."""
-    if not gateway.policies:
-        return ()
-    source = f"var({Var.SESS_CLIENT})" if gateway.has_ipv6 else "src"
-    maxconn = gateway.settings.gateway.maxconn
-    exempt = [
-        cond(f"{source},map_ip({map_reference(policy_map(name, policy.name))})", "-m", "str", value)
-        for policy in gateway.policies
-        for name, value in (("networks", "trusted"), ("proxies", PROXY))
-    ]
-    bound = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
-    if gateway.settings.gateway.trusted_proxies:
-        exempt.append(is_trusted_proxy(source))
-    rule = connection_rule(gateway.settings.gateway)
-    tracked = f"track-sc{TRACK_CONNECTIONS}"
-    return (
-        *(words(*rule, "accept", "if", *each) for each in exempt),
-        words(*rule, tracked, f"var({Var.SESS_CLIENT_NETWORK})", "table", CONNECTIONS),
-        words(*rule, f"set-var({Var.SESS_CONNECTIONS})", f"sc_conn_cur({TRACK_CONNECTIONS})"),
-        words(*rule, "reject", "if", *cond(f"{bound},sub({Var.SESS_CONNECTIONS})", "lt", 0)),
-        words(
-            *(*rule, "reject", "if", *cond(f"var({Var.SESS_CONNECTIONS})", "gt", BUSY_CONNECTION_LIMIT)),
-            *(*cond("fe_conn", "gt", maxconn // 2), *cond(bound, "ge", UNLIMITED)),
-        ),
     )

@@ -138,6 +138,11 @@ class GuardedPools:
             return False
         return lane in policy.cached or (pool in self.crowded and bool(policy.cached))
 
+    @property
+    def max_connections(self) -> int:
+        """The highest of the policies' limits on an address's connections."""
+        return max((int(policy.maps[LIMITS]["connections"]) for policy in self.used), default=UNLIMITED)
+
     def maps(self) -> dict[str, dict[str, str]]:
         if not self.used:
             return {}
@@ -147,8 +152,7 @@ class GuardedPools:
             for name, entries in policy.maps.items():
                 maps[name] = {**maps.get(name, {}), **entries}
         maps[GUARD] |= {POOL_KEY + pool: name for pool, name in self.names.items()}
-        bounds = [int(policy.maps[LIMITS]["connections"]) for policy in self.used]
-        maps[LIMITS]["connections"] = str(max(bounds))
+        maps[LIMITS]["connections"] = str(self.max_connections)
         return {name: dict(sorted(entries.items())) for name, entries in maps.items()}
 
 

@@ -30,6 +30,7 @@ PARTS = (
     ("nodegate.haproxy.guard", "keys/binding.lua"),
     ("nodegate.haproxy.guard", "cache/binding.lua"),
     ("nodegate.haproxy.config.firewall", "batch.lua"),
+    ("nodegate.haproxy.config.firewall", "connections.lua"),
     ("nodegate.haproxy.config.backend", "timeouts.lua"),
     ("nodegate.haproxy.guard", "routing/binding.lua"),
     ("nodegate.haproxy.config.retries", "attempts.lua"),

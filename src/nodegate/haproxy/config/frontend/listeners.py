@@ -10,7 +10,7 @@ from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.cluster import forwarding
-from nodegate.haproxy.config.firewall.counters import connection_lines
+from nodegate.haproxy.config.firewall.connections import closing_line, connection_lines
 from nodegate.haproxy.config.frontend import client_address, proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -25,9 +25,6 @@ from nodegate.haproxy.contract.variables import Var
 
 RESERVED_CONNECTIONS = 50
 """Connections on top of `gateway.maxconn`, so that a full gateway can still be measured."""
-
-KEEP_ALIVE_SHARE = 0.75
-"""Share of `gateway.maxconn` up to which idle client connections are kept alive."""
 
 CLEAR_HTTP2 = words("no", "option", "disable-h2-upgrade")
 """Makes a frontend accept HTTP/2 without TLS (h2c), which HAProxy detects by its preface."""
@@ -56,7 +53,7 @@ def clients(gateway: GatewaySpec) -> Frontend:
             *_request_id(options, proxy_headers.id_format(gateway)),
             *client_address.header_lines(gateway),
             _reject_when_retired(),
-            _close_when_busy(options.maxconn),
+            closing_line(gateway),
             *request_rules(gateway, speaks_grpc=bool(gateway.grpc)),
         ),
     )
@@ -66,26 +63,6 @@ def _reject_when_retired() -> Words:
     """An HTTP/2 client can ignore the GOAWAY of a reload, and would keep an old worker's policy for as long as it likes."""
     is_retired = cond(f"str({RETIRED})", "-u", RETIRED_ACL, "-m", "str", "serving")
     return words("http-request", "reject", "if", *cond("stopping"), *is_retired)
-
-
-def _close_when_busy(maxconn: int) -> Words:
-    """Disable keep-alive near `maxconn`: clients that wait to connect matter more than those that have their response."""
-    return words(
-        "http-after-response",
-        "set-header",
-        "Connection",
-        "close",
-        "if",
-        "{",
-        "fe_conn",
-        "gt",
-        int(maxconn * KEEP_ALIVE_SHARE),
-        "}",
-        "!{",
-        "status",
-        101,
-        "}",
-    )
 
 
 def calls(gateway: GatewaySpec) -> Frontend:

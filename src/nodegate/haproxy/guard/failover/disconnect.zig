@@ -1,5 +1,6 @@
 //! Ends one of HAProxy's connections to a hung node. HAProxy takes that for a failure, and retries the request.
 //! Its own `shutdown session` would disconnect the client too, from 3.0 on.
+//! It also ends clients' idle connections, for which HAProxy has no command.
 
 const std = @import("std");
 const api = @import("../lua.zig");

@@ -59,7 +59,14 @@ def test_other_gateways_hear_of_bans_and_of_limits_if_these_are_shared() -> None
     ):
         assert {name for name, heard in tables(sharing).items() if heard == "gateways"} == names
     own = {name for name, heard in tables(SHARED).items() if not heard}
-    assert own == {"st_connections", "st_first", "st_tunnels", "st_streamed", "st_backlogs"}
+    assert own == {
+        "st_connections",
+        "st_refused_connections",
+        "st_first",
+        "st_tunnels",
+        "st_streamed",
+        "st_backlogs",
+    }
 
 
 def test_requests_cost_their_account_where_they_are_answered_first() -> None:

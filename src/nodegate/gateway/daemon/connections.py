@@ -1,0 +1,56 @@
+"""The daemon's job for clients' connections: it closes idle ones near a limit, and reports refused ones."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+
+from nodegate.common.errors import NodegateError
+from nodegate.common.pace import until_tick
+from nodegate.context import GatewayContext
+from nodegate.haproxy.runtime.connections import ClientConnections
+from nodegate.monitoring.telemetry.events import Kind, event
+
+INTERVAL = 1.0
+"""Seconds between two checks."""
+
+CLOSING_INTERVAL = 0.25
+"""Seconds until the next check after one that has closed connections."""
+
+IDLE_INTERVAL = 5.0
+"""Seconds between two checks while the gateway has no requests."""
+
+MAX_REPORTED = 10
+"""Addresses that are reported at one time, so that a flood cannot displace all other events."""
+
+
+class ConnectionWatch:
+    """Checks the clients' connections regularly. An address is reported once, and again after a minute without refusals."""
+
+    def __init__(self, context: GatewayContext, connections: ClientConnections) -> None:
+        self._context = context
+        self._connections = connections
+        self._reported: set[str] = set()
+
+    async def run(self) -> None:
+        context = self._context
+        clock = asyncio.get_running_loop().time
+        checked_at = clock()
+        while True:
+            closed = 0
+            if not context.pace.is_idle or clock() - checked_at >= IDLE_INTERVAL:
+                checked_at = clock()
+                with suppress(NodegateError):  # the reconciler reports an HAProxy that does not respond
+                    self._report(await self._connections.refused())
+                    closed = await self._connections.close_idle(context.settings.gateway)
+            await asyncio.sleep(CLOSING_INTERVAL if closed else until_tick(INTERVAL))
+
+    def _report(self, refused: Mapping[str, int]) -> None:
+        self._reported &= refused.keys()
+        new = sorted(refused.keys() - self._reported, key=lambda address: -refused[address])
+        now = self._context.clock.now()
+        for address in new[: MAX_REPORTED - len(self._reported)]:
+            self._reported.add(address)
+            text = f"connections from {address} are refused, because it has too many open ({refused[address]:,} refused so far)"
+            self._context.alerting.emit(event(now, Kind.CONNECTIONS_REFUSED, f"client/{address}", text))

@@ -1,0 +1,78 @@
+"""Clients' idle HTTP/2 connections: how HAProxy lists them, and which of them are closed. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from typing import NamedTuple
+
+from nodegate.common.addresses import limit_key_of
+from nodegate.haproxy.protocol.streams import Connection
+
+SHOW_DESCRIPTORS = "show fd"
+
+MIN_SILENCE_MS = 500
+"""A client that has just had a response is the most likely to be sending another request."""
+
+_IDLE = re.compile(r" *(\d+) : .* lport=(\d+) .* \.maxid=[1-9].* \.nbst=0 .* \.dbuf=0@.*,h=\[0@")
+"""A connection that has had a stream, has none now, and has nothing in its buffers."""
+
+_SOCKET = re.compile(r"([0-9a-f]{8}|[0-9a-f]{32}) (\d+)")
+
+
+class IdleConnection(NamedTuple):
+    """A connection without a request. `peer` is the address of its client, or of a proxy."""
+
+    connection: Connection
+    peer: IPv4Address | IPv6Address
+    silent_ms: int
+
+
+def parse_descriptors(reply: str) -> list[Connection]:
+    """The clients' idle HTTP/2 connections in the reply to `SHOW_DESCRIPTORS`."""
+    matches = (_IDLE.match(line) for line in reply.splitlines() if " fe=clients mux=H2 " in line)
+    return [Connection(int(match[1]), int(match[2])) for match in matches if match]
+
+
+def show_socket(connection: Connection) -> str:
+    return f"nodegate socket {connection.descriptor}"
+
+
+def parse_socket(connection: Connection, reply: str) -> IdleConnection | None:
+    """Parse the reply to `show_socket`. None if the connection has ended."""
+    match = _SOCKET.fullmatch(reply.strip())
+    if match is None:
+        return None
+    peer = ip_address(bytes.fromhex(match[1]))
+    if isinstance(peer, IPv6Address):
+        peer = peer.ipv4_mapped or peer
+    return IdleConnection(connection, peer, int(match[2]))
+
+
+def close(idle: IdleConnection) -> str:
+    return f"nodegate close {idle.connection.descriptor} {idle.connection.local_port} {idle.silent_ms}"
+
+
+def to_close(
+    idle: Iterable[IdleConnection],
+    *,
+    excess: int,
+    excess_by_address: Mapping[str, int],
+    balancers: Sequence[str],
+) -> Iterator[IdleConnection]:
+    """The connections that make room, longest idle first. `excess` is the number that the whole gateway has too many.
+
+    The networks `balancers` use the PROXY protocol, so any of their connections may be that of a crowded address."""
+    remaining = Counter(excess_by_address)
+    unattributed = remaining.total()
+    networks = [ip_network(each, strict=False) for each in balancers]
+    for each in sorted(idle, key=lambda each: each.silent_ms, reverse=True):
+        address = limit_key_of(str(each.peer)).removesuffix("/64")
+        may_be_crowded = unattributed > 0 and any(each.peer in network for network in networks)
+        if excess > 0 or remaining[address] > 0 or may_be_crowded:
+            excess -= 1
+            unattributed -= 1
+            remaining[address] -= 1
+            yield each
