@@ -58,6 +58,8 @@ class Answer:
     peer: str = ""
     content_type: str = ""
     timed_out: bool = False
+    round_trip: Seconds | None = None
+    """The network round trip of the connection; None if it is unknown."""
 
 
 class FailureKind(StrEnum):
@@ -150,6 +152,8 @@ class Observation:
     duration: Seconds
     outcome: Reading | Failure
     latency: Seconds | None = None
+    round_trip: Seconds | None = None
+    """The network's part of `latency`; None if it is unknown."""
     address: str | None = None
     hangs: bool = False
     calls: int = 0

@@ -31,6 +31,7 @@ class _LocalProbe:
 
     ok: bool
     at: Instant
+    round_trip: Seconds | None
     skipped: int = 0
 
 
@@ -69,7 +70,7 @@ class SharedProbes:
     def record_own(self, node: Node, observation: Observation) -> None:
         """Record a local probe, and share it if this gateway owns the node."""
         ok = observation.reading is not None
-        self._own[node.id] = _LocalProbe(ok=ok, at=observation.at)
+        self._own[node.id] = _LocalProbe(ok=ok, at=observation.at, round_trip=observation.round_trip)
         if is_shareable(node) and self._owns(node):
             self.newest += 1
             self._published[node.id] = (self.newest, fingerprint(node), observation)
@@ -95,7 +96,7 @@ class SharedProbes:
                 to_probe.append(sent.node_id)
             elif observation.at > self._received.get(sent.node_id, Instant(0.0)):
                 self._received[sent.node_id] = observation.at
-                accepted.append(observation)
+                accepted.append(_at_distance(observation, own.round_trip))
         return accepted, to_probe
 
     def retain(self, node_ids: Collection[str]) -> None:
@@ -123,6 +124,14 @@ class SharedProbes:
         return ProbeReport(
             cursor=f"{self._epoch}:{self.newest}", observations=tuple(reversed(observations)), not_up=not_up
         )
+
+
+def _at_distance(observation: Observation, round_trip: Seconds | None) -> Observation:
+    """A peer's observation, with the latency that it would have at this gateway's `round_trip` to the node."""
+    if round_trip is None or observation.round_trip is None or observation.latency is None:
+        return replace(observation, round_trip=round_trip)
+    service_time = max(0.0, observation.latency - observation.round_trip)
+    return replace(observation, latency=Seconds(service_time + round_trip), round_trip=round_trip)
 
 
 def is_shareable(node: Node) -> bool:
@@ -216,6 +225,7 @@ def _observation_json(item: SharedObservation) -> dict[str, Any]:
         "age": round(-seen.at, 4),
         "duration": round(seen.duration, 6),
         "latency": seen.latency,
+        "round_trip": seen.round_trip,
         "address": seen.address,
     }
     if isinstance(seen.outcome, Failure):
@@ -230,6 +240,7 @@ def _read_observation(entry: Mapping[str, Any]) -> SharedObservation:
     else:
         outcome = _READING.validate_python(entry["reading"])
     latency = entry.get("latency")
+    round_trip = entry.get("round_trip")
     address = entry.get("address")
     age = float(entry["age"])
     if not 0 <= age < 1e9:
@@ -240,6 +251,7 @@ def _read_observation(entry: Mapping[str, Any]) -> SharedObservation:
         duration=Seconds(float(entry["duration"])),
         outcome=outcome,
         latency=None if latency is None else Seconds(float(latency)),
+        round_trip=None if round_trip is None else Seconds(float(round_trip)),
         address=None if address is None else str(address),
     )
     return SharedObservation(str(entry["print"]), observation)

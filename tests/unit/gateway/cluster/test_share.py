@@ -16,6 +16,8 @@ from nodegate.gateway.cluster.shared_probes import (
     SharedProbes,
     fingerprint,
     owner,
+    read_report,
+    report_json,
 )
 
 GATEWAYS = st.lists(st.text("abcdefgh0123", min_size=1, max_size=6), min_size=1, max_size=6, unique=True)
@@ -137,3 +139,15 @@ def test_every_skipped_node_has_a_fresh_successful_result_from_another_live_gate
         assert 100.0 - heard <= AGE
         assert owner(node, {*living, "a"}) in set(living) - {"a"}
         assert skipped < OWN_PROBE_PERIOD
+
+
+def test_a_peers_probe_gets_the_latency_of_this_gateways_distance() -> None:
+    node = Node(id=owned_by("b"), url="http://192.0.2.1:1", kind="evm")
+    here, peer = (SharedProbes(me=name, living=lambda: "ab", max_age=AGE) for name in "ab")
+    now = Instant(100.0)
+    probe = Observation(node_id=node.id, at=now, duration=Seconds(1), outcome=Reading())
+    here.record_own(node, replace(probe, at=Instant(now - 1), round_trip=Seconds(0.125)))
+    peer.record_own(node, replace(probe, latency=Seconds(0.75), round_trip=Seconds(0.5)))
+    report = read_report(report_json(peer.report("", now, None)))
+    (accepted,), _ = here.receive(report.observations, {node.id: node}, now)
+    assert (accepted.latency, accepted.round_trip) == (0.375, 0.125)
