@@ -91,7 +91,7 @@ def _server_of(node_id: str, pool: str, facts: ReconcileFacts) -> Server | None:
 
 
 def seconds_behind(health: NodeHealth, view: PoolView) -> float:
-    """Estimated seconds from the pool reaching the node's first missing block to the probe; 0 or less if it is level."""
+    """Estimated seconds from the pool reaching the node's first missing block to the probe's end; 0 or less if it is level."""
     if health.height is None or health.observed_at is None or view.height is None or view.height_at is None:
         return 0.0
     missing = view.height - health.height
@@ -105,6 +105,9 @@ def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) 
     for health in healths:
         if health.height == view.height or (behind := seconds_behind(health, view)) <= 0:
             continue
+        if (observation := facts.observations.get(health.node_id)) and observation.reading:
+            # A probe reads the height first. At a distance, its other calls take several block times.
+            behind -= observation.duration
         server = _server_of(health.node_id, view.pool, facts)
         has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
         if behind > _tolerance(view.step, has_weight=has_weight):

@@ -14,7 +14,9 @@ from nodegate.common.model import (
     Inventory,
     Node,
     NodeHealth,
+    Observation,
     PoolView,
+    Reading,
     Routing,
     Seconds,
     ServerState,
@@ -132,6 +134,20 @@ def test_on_a_fast_chain_a_node_gets_its_weight_although_it_is_never_level(serve
     assert pool.reserve == {"b"}
     pool.set_health("b", height=97)
     assert pool.weights()["b"] == 100
+
+
+@pytest.mark.parametrize("weight", [1, 100])
+@pytest.mark.parametrize("duration", [0.0, 0.9, 3.0])
+@pytest.mark.parametrize(("height", "is_late"), [(95, False), (80, True)])
+def test_lateness_does_not_depend_on_how_long_a_probe_takes(
+    server: Build, weight: int, duration: Seconds, height: int, is_late: bool
+) -> None:
+    pool = Pool(server, view=replace(VIEW, step=Seconds(0.2)))
+    probe = Observation(node_id="b", at=Instant(NOW + duration), duration=duration, outcome=Reading())
+    pool.runs("b", weight=weight)
+    pool.set_health("b", height=height, observed_at=probe.at)
+    facts = with_reserve(replace(pool.facts, observations={"b": probe}))
+    assert facts.health.nodes["b"].reserve is is_late
 
 
 def test_the_reason_stands_behind_those_that_there_are(pool: Pool) -> None:
