@@ -138,7 +138,23 @@ async def test_each_client_has_one_vote_on_its_nodes_latency() -> None:
                 await until(lambda: pool.reached[0] == 3)
                 await asyncio.sleep(0.4)  # the node's latency
             await calls
-        assert (await pool.rig.driver.running()).votes == {node.name: (1, 2)}
+        votes = (await pool.rig.driver.running()).votes[node.name]["read"]
+        assert (len(votes.delays), votes.clients) == (1, 2)
+
+
+async def test_one_long_heavy_call_is_a_vote_that_fast_reads_do_not_undo() -> None:
+    async with rpc_pool(size=1) as pool:
+        (node,) = pool.nodes
+        heavy = rpc("eth_estimateGas", {"to": ADDRESS})
+        await learn(pool, heavy, by="192.0.2.2")
+        async with stalled(node):
+            call = asyncio.create_task(pool.call(heavy))
+            await until(lambda: pool.reached[0])
+            await asyncio.sleep(3)  # the node's latency
+        await call
+        await learn(pool)
+        votes = (await pool.rig.driver.running()).votes[node.name]["heavy"]
+        assert (sum(delay > 2 for delay in votes.delays), votes.clients) == (1, 2)
 
 
 async def test_a_client_that_has_just_written_stays_when_its_node_is_deprioritised() -> None:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Mapping
 from typing import NamedTuple
 
 
 class ClientVotes(NamedTuple):
-    """Of a node's recent `clients`, how many got `slow` responses, compared with the same methods in the whole pool."""
+    """What a node's recent `clients` experience with one class of calls.
 
-    slow: int
+    `delays` has an entry for each client that gets slow responses: the seconds by which its last one exceeded that
+    method's usual time in the pool."""
+
     clients: int
+    delays: tuple[float, ...] = ()
 
-    @classmethod
-    def sum_of(cls, votes: Iterable[ClientVotes]) -> ClientVotes:
-        return cls(*map(sum, zip((0, 0), *votes, strict=True)))
+
+Votes = Mapping[str, Mapping[str, ClientVotes]]
+"""By node id and class. A class outside its usual lane counts separately, as `CLASS/LANE`: old data takes longer."""

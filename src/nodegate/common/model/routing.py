@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from nodegate.common.model.latency import ClientVotes
+from nodegate.common.model.latency import Votes
 
 
 class ServerState(StrEnum):
@@ -126,7 +126,7 @@ class ServerTraffic:
 class Running:
     """The running routing, with HAProxy's process id, uptime in seconds and per-server counters. `connections` counts
     open client connections, limited to `max_connections` (0: unknown). `alias_key` derives the aliases that clients
-    see from node ids (`nodegate.haproxy.config.backend.server_names`); None: they see the ids. `votes` are by node id.
+    see from node ids (`nodegate.haproxy.config.backend.server_names`); None: they see the ids.
     `requests` counts all that HAProxy has received from clients and from the relay."""
 
     routing: Routing
@@ -136,6 +136,6 @@ class Running:
     requests: int = 0
     connections: int = 0
     max_connections: int = 0
-    votes: Mapping[str, ClientVotes] = field(default_factory=dict)
+    votes: Votes = field(default_factory=dict)
     alias_key: str | None = field(default=None, repr=False)
     unreachable_gateways: frozenset[str] = frozenset()  # those whose checks for forwarding fail

@@ -2,19 +2,22 @@
 
 Probes show a node that is slow for everyone. Real traffic shows one that passes its cheap probes but is slow with clients'
 calls. Only pools with sticky sessions need this: least-connections balancing avoids a slow node by itself.
+
+Distance is not slowness, so each limit allows for the node's network round trip.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median_low
 
 from nodegate.common.model import Instant, Node, NodeHealth, Seconds, Server
-from nodegate.common.model.lanes import UPGRADE_LANE
-from nodegate.common.model.latency import ClientVotes
+from nodegate.common.model.lanes import UPGRADE_LANE, backend_name
+from nodegate.common.model.latency import Votes
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.reserve import takes_clients
+from nodegate.core.planner.reserve import CAUGHT_UP_DELAY, takes_clients
 
 PROBES = 3
 """Consecutive probes that must be slow, and that must be fast again."""
@@ -23,14 +26,22 @@ SLOW_FACTOR = 3.0
 SLOW_MARGIN = Seconds(0.05)
 """A probe is slow above this multiple of the pool's usual latency, plus the margin."""
 
+PROBE_ROUND_TRIPS = 2
+CALL_ROUND_TRIPS = 3
+"""The round trips that distance may add to a probe and to a client's call. A large response needs a second one, and
+the relay may ask for the node's head before it accepts a response."""
+
+HANDSHAKE_ROUND_TRIPS = 3
+"""Those of TCP and TLS. They are part of a call's time only if the node's requests are rewritten."""
+
 RECOVERED_SHARE = 0.67
-"""Hysteresis: a node has recovered below this share of that limit."""
+"""Hysteresis: a node has recovered below this share of its probes' limit."""
 
 MIN_CLIENTS = 4
 SLOW_SHARE = 0.7
 PEER_SHARE = 0.25
-"""Traffic shows a slow node if it has this many clients, at least `SLOW_SHARE` of them find it slow, and at most
-`PEER_SHARE` of its peers' clients say so of theirs."""
+"""Traffic shows a slow node if it has this many clients in one class of calls, at least `SLOW_SHARE` of them find it
+slow, and at most `PEER_SHARE` of its peers' clients in that class say so of theirs."""
 
 CONFIRM_AFTER = Seconds(3.0)
 """Seconds that a slow node, or a lack of capacity, must last before clients move."""
@@ -48,9 +59,10 @@ MAX_LOAD_TO_KEEP = 0.9
 class Slowness:
     """A node's state between reconciliations. `probes` are its last (time, latency). `reason` is empty unless it is
     deprioritised; that last changed at `changed_at` and holds for `hold` seconds. `pending_since` is when the opposite
-    began to be called for."""
+    began to be called for. `round_trip` is the last one that was measured."""
 
     probes: tuple[tuple[Instant, Seconds], ...] = ()
+    round_trip: float = 0.0
     reason: str = ""
     changed_at: Instant | None = None
     hold: Seconds = MIN_HOLD
@@ -67,7 +79,7 @@ class Slowness:
 
 
 def update_slowness(
-    before: Mapping[str, Slowness], facts: ReconcileFacts, votes: Mapping[str, ClientVotes]
+    before: Mapping[str, Slowness], facts: ReconcileFacts, votes: Votes
 ) -> dict[str, Slowness]:
     """The new states, by node id, of the serving nodes in sticky pools. Nodes are compared within their tier."""
     if not facts.affine:
@@ -76,7 +88,7 @@ def update_slowness(
     for (pool, _), nodes in facts.index.tiers.items():
         if pool in facts.affine:
             tier = {
-                health.node_id: _with_probe(before.get(health.node_id) or Slowness(), health)
+                health.node_id: _with_probe(before.get(health.node_id) or Slowness(), health, facts)
                 for health in facts.healthy(nodes)
             }
             states |= tier
@@ -102,19 +114,22 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
     )
 
 
-def _with_probe(state: Slowness, health: NodeHealth) -> Slowness:
+def _with_probe(state: Slowness, health: NodeHealth, facts: ReconcileFacts) -> Slowness:
     at = health.observed_at
     latency = health.latency
     if at is None or latency is None or (state.probes and state.probes[-1][0] == at):
         return state
-    return replace(state, probes=(*state.probes[1 - PROBES :], (at, latency)))
+    observation = facts.observations.get(health.node_id)
+    measured = observation.round_trip if observation else None
+    probes = (*state.probes[1 - PROBES :], (at, latency))
+    return replace(state, probes=probes, round_trip=measured or state.round_trip)
 
 
 def _update_tier(
     nodes: Sequence[Node],
     states: Mapping[str, Slowness],
     facts: ReconcileFacts,
-    votes: Mapping[str, ClientVotes],
+    votes: Votes,
 ) -> dict[str, Slowness]:
     """The states that change. `states` are those of the healthy ones among the tier's `nodes`."""
     best = {name: state.fastest for name, state in states.items() if state.fastest is not None}
@@ -126,11 +141,12 @@ def _update_tier(
     if trust.owners:  # one owner's many fast nodes must not make all others look slow
         voters = trust.deciding(best, float) | trust.delegates(best, float)
         usual = max(usual, median_low((voters or best).values()))
-    limit = SLOW_FACTOR * usual + SLOW_MARGIN
-    voted = votes.keys() & states.keys()
-    total = ClientVotes.sum_of(votes[name] for name in voted)
-    reasons = {name: reason for name in voted if (reason := _slow_traffic(votes[name], total))}
-    reasons |= {name: _slow_probes(latency, usual) for name, latency in best.items() if latency > limit}
+    reasons = _slow_traffic(nodes[0].pool, states, facts, votes)
+    reasons |= {
+        name: _slow_probes(latency, usual)
+        for name, latency in best.items()
+        if latency > SLOW_MARGIN and latency > _probe_limit(states[name], usual)
+    }
     names = reasons.keys() | {name for name, state in states.items() if state.reason}
     if not names:
         return _without_pending(states)
@@ -150,7 +166,7 @@ def _update_tier(
     for node in suspects:
         state = states[node.id]
         if state.reason:
-            has_recovered = max(state.latencies, default=0) < RECOVERED_SHARE * limit
+            has_recovered = max(state.latencies, default=0) < _probe_limit(state, usual, RECOVERED_SHARE)
             updated[node.id] = _keep_or_release(state, facts.now, has_recovered, load)
         elif has_room:
             is_safe = len(state.probes) > 1 and not any(_is_behind(peer, node, facts) for peer in peers)
@@ -167,17 +183,40 @@ def _without_pending(states: Mapping[str, Slowness]) -> dict[str, Slowness]:
     }
 
 
+def _probe_limit(state: Slowness, usual: float, share: float = 1.0) -> float:
+    """The latency above which a node's probe is slow. `share` scales the part that distance does not explain."""
+    at_distance = PROBE_ROUND_TRIPS * state.round_trip + share * usual
+    return max(share * SLOW_FACTOR * usual, at_distance) + share * SLOW_MARGIN
+
+
 def _slow_probes(latency: float, usual: float) -> str:
     return f"deprioritised: slow, {latency * 1000:,.0f} ms for a probe where the pool takes {usual * 1000:,.0f} ms"
 
 
-def _slow_traffic(own: ClientVotes, total: ClientVotes) -> str:
-    if own.clients < MIN_CLIENTS or own.slow < SLOW_SHARE * own.clients:
-        return ""
-    others = total.clients - own.clients
-    if not others or total.slow - own.slow > PEER_SHARE * others:
-        return ""
-    return f"deprioritised: slow for {own.slow} of its {own.clients} recent clients"
+def _slow_traffic(
+    pool: str, states: Mapping[str, Slowness], facts: ReconcileFacts, votes: Votes
+) -> dict[str, str]:
+    """The reasons, by node id, for those of a tier's nodes whose clients find a class of calls slow."""
+    all_clients: Counter[str] = Counter()
+    all_slow: Counter[str] = Counter()
+    suspects = []
+    for name in votes.keys() & states.keys():
+        server = facts.main.servers.get((backend_name(pool), name))
+        round_trips = CALL_ROUND_TRIPS + (HANDSHAKE_ROUND_TRIPS if server and server.rewritten else 0)
+        for call_class, (clients, delays) in votes[name].items():
+            slow = sum(delay > round_trips * states[name].round_trip for delay in delays)
+            all_clients[call_class] += clients
+            all_slow[call_class] += slow
+            if clients >= MIN_CLIENTS and slow >= SLOW_SHARE * clients:
+                suspects.append((name, call_class, slow, clients))
+    reasons = {}
+    for name, call_class, slow, clients in suspects:
+        others = all_clients[call_class] - clients
+        if others and all_slow[call_class] - slow <= PEER_SHARE * others:
+            reasons[name] = (
+                f"deprioritised: slow for {slow} of its {clients} recent clients ({call_class} calls)"
+            )
+    return reasons
 
 
 def _deprioritise(state: Slowness, now: Instant, reason: str, is_safe: bool) -> Slowness:
@@ -190,7 +229,7 @@ def _deprioritise(state: Slowness, now: Instant, reason: str, is_safe: bool) -> 
     hold = MIN_HOLD
     if age is not None and age <= MAX_HOLD:  # a relapse
         hold = min(MAX_HOLD, Seconds(2 * state.hold))
-    return Slowness(probes=state.probes, reason=reason, changed_at=now, hold=hold)
+    return replace(state, reason=reason, changed_at=now, hold=hold, pending_since=None)
 
 
 def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: float) -> Slowness:
@@ -211,10 +250,14 @@ def _is_metered(node: Node) -> bool:
 
 
 def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:
-    """True if a probe found `peer` without a block that `node` already had."""
+    """True if a probe found `peer` without a block that `node` already had. On a fast chain, some peer always is, so
+    an ordinary delay does not count."""
     theirs = facts.health.nodes[peer.id]
     own = facts.health.nodes[node.id]
     if theirs.height is None or own.height is None or theirs.height >= own.height:
+        return False
+    view = facts.health.pools.get(node.pool)
+    if view and view.step and (own.height - theirs.height + 1) * view.step <= CAUGHT_UP_DELAY:
         return False
     return own.height_at is None or theirs.observed_at is None or theirs.observed_at >= own.height_at
 

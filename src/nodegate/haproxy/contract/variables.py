@@ -173,6 +173,8 @@ class Var(StrEnum):
     FORMER_FLOOR = "txn.former_floor"  # its value for a discarded response, in case no retry is left
 
     # `hedging`.
+    RESPONSE_MS = "txn.response_ms"  # how long the node took, if the response is timed
+    SENT_AT = "txn.sent_at"  # when that node got the request, in ms
     HEDGE_DELAY = "txn.hedge_delay"  # ms, until the timer is set
     HEDGE_AT = "txn.hedge_at"  # when the timer expires, in ms
     OVERDUE = "txn.overdue"  # ms since then

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import re
 
-from nodegate.common.model.latency import ClientVotes
+from nodegate.common.model.latency import ClientVotes, Votes
 
 SHOW_LATENCY = "nodegate latency"
 
-_ROW = re.compile(r"^(\S+) (\d+) (\d+)$", re.MULTILINE)
+_ROW = re.compile(r"^(\S+) (\S+): (\d+)((?: \d+)*)$", re.MULTILINE)
 
 
-def parse_votes(reply: str) -> dict[str, ClientVotes]:
-    """The reply to `SHOW_LATENCY` by node id. Empty if HAProxy does not know the command: it has no guard, or an older one."""
-    return {node: ClientVotes(int(slow), int(clients)) for node, slow, clients in _ROW.findall(reply)}
+def parse_votes(reply: str) -> Votes:
+    """Parse the reply to `SHOW_LATENCY`. Empty if HAProxy has no guard, or an older one."""
+    votes: dict[str, dict[str, ClientVotes]] = {}
+    for node, call_class, clients, delays_ms in _ROW.findall(reply):
+        delays = tuple(int(each) / 1000 for each in delays_ms.split())
+        votes.setdefault(node, {})[call_class] = ClientVotes(int(clients), delays)
+    return votes

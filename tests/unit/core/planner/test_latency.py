@@ -13,16 +13,23 @@ from nodegate.common.model import (
     Inventory,
     Node,
     NodeHealth,
+    Observation,
+    PoolView,
     Provider,
+    Reading,
     Routing,
     Seconds,
     Status,
 )
-from nodegate.common.model.latency import ClientVotes
+from nodegate.common.model.latency import ClientVotes, Votes
 from nodegate.core.planner.latency import MAX_HOLD, MIN_HOLD, Slowness, update_slowness, with_slow_nodes
 from support.daemon.planning import NOW, facts_of
 
 Build = Callable[..., Any]
+
+
+def votes(slow: int, clients: int, delay: float = 0.2, of: str = "read") -> dict[str, ClientVotes]:
+    return {of: ClientVotes(clients, (delay,) * slow)}
 
 
 class Pool:
@@ -30,10 +37,12 @@ class Pool:
 
     def __init__(self, server: Build) -> None:
         self.latency = dict.fromkeys("abc", 0.005)
+        self.round_trip: dict[str, float] = {}
+        self.view = PoolView(pool="main")
         self.height = dict.fromkeys("abc", 100)
         self.sessions = dict.fromkeys("abc", 0)
         self.providers: dict[str, Provider] = {}
-        self.votes: Mapping[str, ClientVotes] = {}
+        self.votes: Votes = {}
         self.slow: dict[str, str] = {}
         self._server = server
         self._now = NOW
@@ -76,9 +85,15 @@ class Pool:
             running=Routing(config_hash="s", servers=servers),
             inventory=Inventory(nodes=nodes, index=1, read_at=now),
             affine={"main"},
-            health=FleetHealth(nodes=verdicts),
+            health=FleetHealth(nodes=verdicts, pools={"main": self.view}),
         )
-        facts = replace(facts, now=now)
+        observations = {
+            name: Observation(
+                node_id=name, at=now, duration=Seconds(0), outcome=Reading(), round_trip=Seconds(each)
+            )
+            for name, each in self.round_trip.items()
+        }
+        facts = replace(facts, now=now, observations=observations)
         self._states = update_slowness(self._states, facts, self.votes)
         healths = with_slow_nodes(facts, self._states).health.nodes
         self.slow = {name: health.reasons[-1] for name, health in healths.items() if health.reserve}
@@ -119,12 +134,12 @@ def test_a_short_pause_a_small_difference_or_a_slow_majority_demotes_no_node(poo
 def test_traffic_counts_if_most_of_several_clients_find_only_this_node_slow(
     pool: Pool, own: tuple[int, int], peers: tuple[int, int], is_slow: bool
 ) -> None:
-    pool.votes = {"a": ClientVotes(*peers), "b": ClientVotes(*peers), "c": ClientVotes(*own)}
+    pool.votes = {"a": votes(*peers), "b": votes(*peers), "c": votes(*own)}
     assert pool.run(10) == ({"c"} if is_slow else set())
 
 
 def test_a_node_that_relapses_gets_its_clients_back_ever_more_rarely(pool: Pool) -> None:
-    pool.votes = {"a": ClientVotes(0, 10), "c": ClientVotes(10, 10)}
+    pool.votes = {"a": votes(0, 10), "c": votes(10, 10)}
     states = [bool(pool.run(1)) for _ in range(3500)]
     changes = [second for second, (before, after) in enumerate(pairwise(states)) if before != after]
     holds = [end - start for start, end in zip(changes[::2], changes[1::2], strict=False)]
@@ -161,3 +176,39 @@ def test_a_slow_node_serves_at_once_when_its_peers_are_gone(pool: Pool) -> None:
     assert pool.run(10) == {"c"}
     pool.latency = {"c": 0.15}
     assert not pool.run(1)
+
+
+@pytest.mark.parametrize("round_trip", [0.02, 0.1, 0.3, 0.7])
+def test_a_distant_node_is_slow_only_by_its_service_time(pool: Pool, round_trip: float) -> None:
+    pool.round_trip["c"] = round_trip
+    pool.latency["c"] = 2 * round_trip + 0.005
+    pool.votes = {"a": votes(0, 10), "c": votes(10, 10, 2 * round_trip)}
+    assert not any(pool.run(1) for _ in range(60))
+    pool.latency["c"] += 0.1
+    assert pool.run(7) == {"c"}
+    pool.latency["c"] -= 0.1
+    assert not pool.run(MIN_HOLD)
+
+
+def test_a_slow_class_counts_beside_fast_reads_and_distant_peers(pool: Pool) -> None:
+    pool.round_trip = {"b": 0.3, "c": 0.3}
+    pool.votes = {"b": votes(5, 5, 0.3, of="heavy"), "c": votes(0, 50) | votes(5, 5, 6, of="heavy")}
+    assert pool.run(5) == {"c"}
+    assert pool.slow["c"] == "deprioritised: slow for 5 of its 5 recent clients (heavy calls)"
+
+
+def test_neither_one_clients_expensive_calls_nor_those_that_no_peer_serves_count(pool: Pool) -> None:
+    pool.votes = {
+        "a": votes(0, 10, of="heavy"),
+        "c": votes(1, 1, 6, of="heavy") | votes(9, 9, 6, of="heavy/archive"),
+    }
+    assert not pool.run(20)
+
+
+def test_on_a_fast_chain_clients_move_to_peers_with_an_ordinary_delay(pool: Pool) -> None:
+    pool.view = replace(pool.view, step=Seconds(0.2))
+    pool.latency["c"] = 0.15
+    pool.height["b"] = 90
+    assert not pool.run(20)
+    pool.height["b"] = 95
+    assert pool.run(1) == {"c"}

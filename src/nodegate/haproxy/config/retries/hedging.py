@@ -24,9 +24,6 @@ CHECK_DELAY = "2s"
 """When a waiting request is checked for the last time. A hung node is suspected within a second, or two with 1,000 nodes
 (`nodegate.gateway.daemon.hanging`), and is then listed in the map."""
 
-UNHEDGED_SAMPLING = 16
-"""In lanes without hedging one response in this many is timed. They only add evidence on nodes, so it may come slowly."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hedging:
@@ -44,7 +41,7 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     is_guarded = gateway.guarded.of(pool) is not None
     latency: tuple[Words, ...] = ()
     if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE}:
-        latency = (_record_line(gateway, lane),)
+        latency = _record_lines(gateway)
     # Closing an HTTP/2 connection would also end its other requests.
     if (
         lane != MAIN_LANE
@@ -96,23 +93,24 @@ def _if_hedged(gateway: GatewaySpec) -> Words:
     )
 
 
-def _record_line(gateway: GatewaySpec, lane: str) -> Words:
-    """Time a sample of the responses. A hedged request has already counted for its first node."""
-    sampled = if_guard("sampled") if lane == MAIN_LANE else cond(f"rand({UNHEDGED_SAMPLING})", "eq", 0)
-    record = f"{gateway.node},{_request_fields()},lua.nodegate_record_latency"
-    return words(
-        "http-response",
-        f"set-var({Var.STORED})",
-        record,
-        "if",
-        *sampled,
-        *unless_found(Var.MOVED),
+def _record_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Time a sample of the responses to clients. A hedged request has already counted for its first node.
+
+    Queues, handshakes and earlier attempts are left out, because they depend on other clients and other nodes."""
+    sampled = cond("be_name,lua.nodegate_sampled", "-m", "found")
+    is_timed = (*sampled, *if_found(Var.ARRIVAL), *unless_found(Var.MOVED))
+    sent_at = cond(f"date(0,ms),sub({Var.RESPONSE_MS}),set-var({Var.SENT_AT})", "-m", "found")
+    record = f"{gateway.node},{_request_fields(Var.SENT_AT)},lua.nodegate_record_latency"
+    return (
+        # HAProxy 2.8 has this timer only as a log variable.
+        words("http-response", f"set-var-fmt({Var.RESPONSE_MS})", "%Tr", "if", *is_timed),
+        words("http-response", f"set-var({Var.STORED})", record, "if", *if_found(Var.RESPONSE_MS), *sent_at),
     )
 
 
-def _request_fields() -> str:
+def _request_fields(start: Var = Var.ARRIVAL) -> str:
     """Converters that complete a node's id to a `Request` of `guard/latency/binding.zig`."""
-    return ",".join(f"concat(|,{name})" for name in (Var.POOL, Var.ARRIVAL, Var.DECISION))
+    return ",".join(f"concat(|,{name})" for name in (Var.POOL, start, Var.DECISION))
 
 
 def _on_response(action: str, *when: str) -> Words:

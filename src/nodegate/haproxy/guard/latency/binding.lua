@@ -35,7 +35,7 @@ core.register_fetches("nodegate_may_hedge", function(txn)
   if f:nbsrv(backend) > 1 and f:queue(backend) == 0 and f:be_conn_free(backend) >= f:be_conn(backend) then return "1" end
 end)
 
-core.register_cli({ "nodegate", "latency" }, "nodegate latency: list NODE SLOW_CLIENTS ALL_CLIENTS", function(applet)
+core.register_cli({ "nodegate", "latency" }, "nodegate latency: list NODE CLASS: CLIENTS DELAY...", function(applet)
   applet:send(guard.slow_clients())
 end)
 

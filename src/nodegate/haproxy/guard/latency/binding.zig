@@ -18,7 +18,7 @@ const Kind = @import("tracker.zig").Kind;
 const Tracker = @import("tracker.zig").Tracker;
 const Lua = api.Lua;
 
-/// At most one response in this many ms is timed, after a burst: timing all would cost each 2,000 instructions.
+/// A lane times at most one response in this many ms, after a burst: timing all would cost each 2,000 instructions.
 const sample_interval_ms = 10;
 const sample_burst_ms = 1000;
 
@@ -29,13 +29,16 @@ const timers_per_stall = 2000;
 /// A request of this age is late, so it may be given a deadline, and counts as a timeout if it gets no response.
 const late_ms = 900;
 
+const max_subject_bytes = 512;
+
 /// Guarded by the cache's lock, since hedging also depends on the cache's state.
 var tracker: Tracker = .{ .allocator = std.heap.c_allocator };
-var next_sample_at: std.atomic.Value(i64) = .init(0);
+/// Lanes share these slots by hash.
+var next_sample_at: [256]std.atomic.Value(i64) = @splat(.init(0));
 var timers_left: std.atomic.Value(i64) = .init(0);
 threadlocal var digits: [20]u8 = undefined;
 
-/// A request as the converters get it: `NODE|POOL|ARRIVAL|DECISION`, with the arrival in ms since the epoch.
+/// A request as the converters get it: `NODE|POOL|START|DECISION`, with the start in ms since the epoch.
 const Request = struct {
     node: []const u8,
     kind: Kind,
@@ -46,17 +49,33 @@ const Request = struct {
         var fields = std.mem.splitScalar(u8, input, '|');
         const node = fields.first();
         const pool = fields.next() orelse return null;
-        const arrival = std.fmt.parseInt(i64, fields.next() orelse return null, 10) catch return null;
+        const start = std.fmt.parseInt(i64, fields.next() orelse return null, 10) catch return null;
         const decision = fields.rest();
         const batch_size = decisions.numberPart(decision, .batch_size) orelse return null;
         const calls = std.math.cast(u16, batch_size) orelse return null;
         const kind: Kind = .{ .pool = pool, .method = decisions.extract(decision, .method), .calls = calls };
-        return .{ .node = node, .kind = kind, .elapsed = clock.sinceEpoch() -| arrival, .decision = decision };
+        return .{ .node = node, .kind = kind, .elapsed = clock.sinceEpoch() -| start, .decision = decision };
     }
 
     fn record(self: Request) !bool {
         const client = decisions.extract(self.decision, .client);
-        return tracker.record(self.kind, self.node, client, self.elapsed, clock.monotonic());
+        var buffer: [max_subject_bytes]u8 = undefined;
+        const subject = self.printSubject(&buffer) catch return false;
+        return tracker.record(self.kind, subject, client, self.elapsed, clock.monotonic());
+    }
+
+    /// What the client votes on: `NODE CLASS`, or `NODE CLASS/LANE` outside the lane of that class.
+    fn printSubject(self: Request, buffer: []u8) ![]const u8 {
+        const lane = decisions.extract(self.decision, .lane);
+        const class = self.className() orelse lane;
+        if (std.mem.eql(u8, class, lane)) return std.fmt.bufPrint(buffer, "{s} {s}", .{ self.node, class });
+        return std.fmt.bufPrint(buffer, "{s} {s}/{s}", .{ self.node, class, lane });
+    }
+
+    fn className(self: Request) ?[]const u8 {
+        const loaded = pools.policyOf(self.kind.pool) orelse return null;
+        const method = loaded.policy.by_name.get(self.kind.method) orelse return null;
+        return method.class;
     }
 
     /// Only its own node is sure to know a client's recent transaction.
@@ -126,12 +145,13 @@ fn locked(comptime operation: Operation) Function {
     }.call;
 }
 
-/// Whether to time this response. Threads may race, which costs a sample more.
-fn isSampled(_: []const u8) []const u8 {
+/// Whether to time a response of this backend. Threads may race, which costs a sample more.
+fn isSampled(backend: []const u8) []const u8 {
+    const slot = &next_sample_at[std.hash.Wyhash.hash(0, backend) % next_sample_at.len];
     const now = clock.monotonic();
-    const next = next_sample_at.load(.monotonic);
+    const next = slot.load(.monotonic);
     if (now < next) return "";
-    next_sample_at.store(@max(next, now - sample_burst_ms) + sample_interval_ms, .monotonic);
+    slot.store(@max(next, now - sample_burst_ms) + sample_interval_ms, .monotonic);
     return "1";
 }
 

@@ -1,4 +1,5 @@
-//! Recent response times: by method, for hedge delays, and by node, for latency-aware routing. Also the hedge budget.
+//! Recent response times: by method, for hedge delays, and by node and class, for latency-aware routing.
+//! Also the hedge budget.
 //!
 //! Times are in ms. The caller serialises access.
 
@@ -17,6 +18,8 @@ const min_stall_ms = 100;
 /// the fast nodes even when a slow one has most of the traffic.
 const slow_factor = 3;
 const slow_margin_ms = 30;
+/// A slow response counts twice if it exceeds the quartile by this much. A client may make only one such call.
+const long_delay_ms = 2000;
 /// How long a client counts for its node after a response.
 const client_ttl_ms = 30_000;
 /// Limit on each table. A full table starts again.
@@ -81,28 +84,40 @@ pub const Kind = struct {
     }
 };
 
-/// What a node's clients experience. Each has one vote, so that one client's heavy calls cannot make a node look slow.
-/// Clients share the slots by hash. A positive `balance` means that most of the last few responses were slow.
-const Votes = [64]struct { balance: i8 = 0, at: i64 = 0 };
+/// What a node's clients experience with one class of calls. Each has one vote, so that one client's expensive calls
+/// cannot make a node look slow. Clients share the slots by hash.
+const Votes = [64]struct {
+    /// Positive if most of the last few responses were slow.
+    balance: i8 = 0,
+    /// By how much the last slow one exceeded the usual time.
+    delay: u32 = 0,
+    at: i64 = 0,
+};
 const max_balance = 3;
 
 pub const Tracker = struct {
     allocator: std.mem.Allocator,
     histograms: std.AutoHashMapUnmanaged(u64, Histogram) = .empty,
-    nodes: std.StringHashMapUnmanaged(Votes) = .empty,
+    /// By subject, which is `NODE CLASS`.
+    votes: std.StringHashMapUnmanaged(Votes) = .empty,
     budgets: std.AutoHashMapUnmanaged(u64, i64) = .empty,
 
-    /// Record that `node` took `ms` for a request of `client`. Returns true if that was a stall.
-    pub fn record(self: *Tracker, kind: Kind, node: []const u8, client: []const u8, ms: i64, now: i64) !bool {
+    /// Record that `subject` took `ms` for a request of `client`. Returns true if that was a stall.
+    pub fn record(self: *Tracker, kind: Kind, subject: []const u8, client: []const u8, ms: i64, now: i64) !bool {
         if (self.histograms.count() >= max_entries) self.histograms.clearRetainingCapacity();
         const histogram = (try self.histograms.getOrPutValue(self.allocator, kind.hash(), .{})).value_ptr;
         defer histogram.add(ms);
         const usual = histogram.percentile(25) orelse return false;
-        const votes = try self.votesOf(node);
+        const votes = try self.votesOf(subject);
         const vote = &votes[std.hash.Wyhash.hash(0, client) % votes.len];
         const before = if (now - vote.at > client_ttl_ms) 0 else vote.balance;
-        const change: i8 = if (ms > slow_factor * usual + slow_margin_ms) 1 else -1;
-        vote.* = .{ .balance = std.math.clamp(before + change, -max_balance, max_balance), .at = now };
+        var change: i8 = -1;
+        if (ms > slow_factor * usual + slow_margin_ms) {
+            vote.delay = std.math.lossyCast(u32, ms - usual);
+            change = if (vote.delay >= long_delay_ms) 2 else 1;
+        }
+        vote.balance = std.math.clamp(before + change, -max_balance, max_balance);
+        vote.at = now;
         return ms >= @max(min_stall_ms, histogram.hedgeDelay().?);
     }
 
@@ -125,17 +140,18 @@ pub const Tracker = struct {
         return true;
     }
 
-    /// Write `NODE SLOW ALL` for each node with recent clients: how many of them find it slow, and how many there are.
+    /// Write `SUBJECT: CLIENTS DELAY...` for each subject with recent clients. Each who finds it slow has a delay.
     pub fn report(self: *const Tracker, out: *std.Io.Writer, now: i64) !void {
-        var each = self.nodes.iterator();
-        while (each.next()) |node| {
-            var slow: usize = 0;
-            var all: usize = 0;
-            for (node.value_ptr) |vote| if (now - vote.at <= client_ttl_ms) {
-                all += 1;
-                slow += @intFromBool(vote.balance > 1);
-            };
-            if (all > 0) try out.print("{s} {d} {d}\n", .{ node.key_ptr.*, slow, all });
+        var each = self.votes.iterator();
+        while (each.next()) |subject| {
+            var clients: usize = 0;
+            for (subject.value_ptr) |vote| clients += @intFromBool(now - vote.at <= client_ttl_ms);
+            if (clients == 0) continue;
+            try out.print("{s}: {d}", .{ subject.key_ptr.*, clients });
+            for (subject.value_ptr) |vote| {
+                if (now - vote.at <= client_ttl_ms and vote.balance > 1) try out.print(" {d}", .{vote.delay});
+            }
+            try out.writeByte('\n');
         }
     }
 
@@ -145,15 +161,15 @@ pub const Tracker = struct {
         return entry.value_ptr;
     }
 
-    fn votesOf(self: *Tracker, node: []const u8) !*Votes {
-        if (self.nodes.getPtr(node)) |votes| return votes;
-        if (self.nodes.count() >= max_entries) {
-            var names = self.nodes.keyIterator();
+    fn votesOf(self: *Tracker, subject: []const u8) !*Votes {
+        if (self.votes.getPtr(subject)) |votes| return votes;
+        if (self.votes.count() >= max_entries) {
+            var names = self.votes.keyIterator();
             while (names.next()) |name| self.allocator.free(name.*);
-            self.nodes.clearRetainingCapacity();
+            self.votes.clearRetainingCapacity();
         }
-        try self.nodes.ensureUnusedCapacity(self.allocator, 1);
-        const entry = self.nodes.getOrPutAssumeCapacity(try self.allocator.dupe(u8, node));
+        try self.votes.ensureUnusedCapacity(self.allocator, 1);
+        const entry = self.votes.getOrPutAssumeCapacity(try self.allocator.dupe(u8, subject));
         entry.value_ptr.* = @splat(.{});
         return entry.value_ptr;
     }
