@@ -51,6 +51,8 @@ class ReconcileFacts:
     main: Routing = _NO_ROUTING
     affine: Set[str] = frozenset()
     granted: ProviderState = field(default_factory=ProviderState)
+    distant: Set[str] = frozenset()
+    """The nodes that the last reconciliation has deprioritised only because their pool prefers nearer ones."""
     stored_readings: Mapping[str, Reading] = field(default_factory=dict)
     """What the nodes kept before the daemon's start, by id."""
 

@@ -105,6 +105,7 @@ class NodeHealth:
     rules: tuple[str, ...] = ()
     reserve: bool = False
     ramp: float = 1.0  # the share of its weight that it has while it returns from an ejection
+    near_factor: float = 1.0  # multiplies its weight while its pool prefers near nodes; 0 for the others
     standing: Standing = Standing.SERVES
     rests_until: Instant | None = None
     memory: tuple[tuple[float, ...], ...] = ()

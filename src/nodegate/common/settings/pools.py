@@ -86,6 +86,9 @@ class PoolSettings(Section):
     """[Sticky sessions](concepts/failover.md#sticky-sessions): keep each client on one node, so that it never
     sees the chain go backwards. If unset, they are on, except for the kind `http` and when `balance` is not
     `leastconn`."""
+    prefer_near: bool = False
+    """Send clients to the [nodes nearest to this gateway](guides/high-availability.md#prefer-near-nodes) while those
+    have capacity. Without sticky sessions, `roundrobin` then replaces `leastconn`."""
     websocket: bool = True
     """Allow WebSocket upgrades."""
     check_log_index: bool | None = None

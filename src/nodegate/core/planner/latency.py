@@ -14,10 +14,10 @@ from dataclasses import dataclass, field, replace
 from statistics import median_low
 
 from nodegate.common.model import Instant, Node, NodeHealth, Seconds, Server
-from nodegate.common.model.lanes import UPGRADE_LANE, backend_name
+from nodegate.common.model.lanes import UPGRADE_LANE
 from nodegate.common.model.latency import Votes
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.reserve import CAUGHT_UP_DELAY, takes_clients
+from nodegate.core.planner.reserve import CAUGHT_UP_DELAY, server_of, takes_clients
 
 PROBES = 3
 """Consecutive probes that must be slow, and that must be fast again."""
@@ -158,9 +158,9 @@ def _update_tier(
     ]
     if not trust.confirms([node.id for node in peers]):
         peers = []
-    load = _load(peers, facts.running.servers.values())
+    load = load_of(peers, facts.running.servers.values())
     has_room = (
-        2 * len(suspects) <= len(states) and load <= MAX_LOAD_TO_TAKE and not any(map(_is_metered, peers))
+        2 * len(suspects) <= len(states) and load <= MAX_LOAD_TO_TAKE and not any(map(is_metered, peers))
     )
     updated = _without_pending(states)
     for node in suspects:
@@ -201,7 +201,7 @@ def _slow_traffic(
     all_slow: Counter[str] = Counter()
     suspects = []
     for name in votes.keys() & states.keys():
-        server = facts.main.servers.get((backend_name(pool), name))
+        server = server_of(name, pool, facts)
         round_trips = CALL_ROUND_TRIPS + (HANDSHAKE_ROUND_TRIPS if server and server.rewritten else 0)
         for call_class, (clients, delays) in votes[name].items():
             slow = sum(delay > round_trips * states[name].round_trip for delay in delays)
@@ -244,7 +244,7 @@ def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: f
     return replace(state, pending_since=busy_since)
 
 
-def _is_metered(node: Node) -> bool:
+def is_metered(node: Node) -> bool:
     """Speed is no reason to spend more of a quota, or more money."""
     return node.paid_plan is not None and node.paid_plan.counts_calls
 
@@ -262,7 +262,7 @@ def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:
     return own.height_at is None or theirs.observed_at is None or theirs.observed_at >= own.height_at
 
 
-def _load(nodes: Iterable[Node], servers: Iterable[Server]) -> float:
+def load_of(nodes: Iterable[Node], servers: Iterable[Server]) -> float:
     """The share of their concurrency limit that these nodes use in their busiest lane; 1 without nodes."""
     names = {node.id for node in nodes}
     if not names:

@@ -27,6 +27,9 @@ from nodegate.core.planner.upstream import Hosts
 RESERVE_WEIGHT = 1
 """The weight of a deprioritised node."""
 
+MAX_WEIGHT = 256
+"""HAProxy's limit."""
+
 WEIGHT_DIVISORS = {1000: 50, 100: 10}
 """Weight divisor by pool size, for pools with affinity. HAProxy keeps 16 hash ring points per unit of weight, which
 costs 75 KB and 2 to 4 ms per node and lane; a large pool gets an even ring with fewer points."""
@@ -81,7 +84,7 @@ class _Pool:
 
 
 _routing_attributes = attrgetter(
-    "status", "failures", "standing", "address", "reserve", "ramp", "rests_until"
+    "status", "failures", "standing", "address", "reserve", "ramp", "near_factor", "rests_until"
 )
 """All that a node's server takes from its health. The rest changes with every probe."""
 
@@ -274,7 +277,8 @@ def _weight(node: Node, health: NodeHealth, pool: _Pool) -> int:
     if health.reserve:
         return RESERVE_WEIGHT
     share = pool.settings.degraded_weight if health.status is Status.DEGRADED else 1.0
-    return max(1, round(node.weight * share * health.ramp / pool.divisor))
+    weight = round(node.weight * share * health.ramp * health.near_factor / pool.divisor)
+    return min(MAX_WEIGHT, max(1, weight))
 
 
 def _retire(current: Server) -> Server | None:

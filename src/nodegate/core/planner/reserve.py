@@ -42,7 +42,7 @@ def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
         reasons = {**_late(healths, view, facts), **_failing(healths)}
         if not reasons:
             continue
-        others = (_server_of(each.node_id, pool, facts) for each in healths if each.node_id not in reasons)
+        others = (server_of(each.node_id, pool, facts) for each in healths if each.node_id not in reasons)
         if any(server and server.is_up for server in others):
             deprioritised |= {
                 health.node_id: replace(health, reserve=True, reasons=(*health.reasons, reason))
@@ -81,12 +81,18 @@ def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
 
 def takes_clients(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
     health = facts.health.nodes[node_id]
-    server = _server_of(node_id, pool, facts)
-    has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
-    return has_weight and not health.reserve and health.rests_until is None
+    return _has_weight(node_id, pool, facts) and not health.reserve and health.rests_until is None
 
 
-def _server_of(node_id: str, pool: str, facts: ReconcileFacts) -> Server | None:
+def _has_weight(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
+    """Whether a node has its weight, or gets it as soon as a nearer one is deprioritised."""
+    server = server_of(node_id, pool, facts)
+    if server is None or not server.is_up:
+        return False
+    return server.weight > RESERVE_WEIGHT or node_id in facts.distant
+
+
+def server_of(node_id: str, pool: str, facts: ReconcileFacts) -> Server | None:
     return facts.main.servers.get((backend_name(pool), node_id))
 
 
@@ -108,8 +114,7 @@ def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) 
         if (observation := facts.observations.get(health.node_id)) and observation.reading:
             # A probe reads the height first. At a distance, its other calls take several block times.
             behind -= observation.duration
-        server = _server_of(health.node_id, view.pool, facts)
-        has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
+        has_weight = _has_weight(health.node_id, view.pool, facts)
         if behind > _tolerance(view.step, has_weight=has_weight):
             late[health.node_id] = (
                 f"deprioritised: {behind:,.0f} s behind the pool, which is at {view.height:,}"

@@ -13,7 +13,7 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import Key, weight_divisor
 
 MAX_SHARE_FACTOR = 2
-"""In a lane, a node on probation may have this multiple of its share of the pool."""
+"""In a lane, a node on probation may have this multiple of its share of the pool. So may any third party for being near."""
 
 
 def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
@@ -33,7 +33,8 @@ def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
             if server and server.state is ServerState.READY and server.weight and not server.backup
         }
         # The declared weights: a node that is degraded must be able to shed its clients.
-        others: float = sum(node.weight for node in nodes if node.id in serving and trust.has_vote(node.id))
+        voters = (node for node in nodes if node.id in serving and trust.has_vote(node.id))
+        others = sum(node.weight * facts.health.nodes[node.id].near_factor for node in voters)
         if not others or share == 1:
             continue
         if pool in facts.affine:

@@ -42,6 +42,7 @@ from nodegate.core.planner.features import heights_of_pools
 from nodegate.core.planner.holdings import holdings_of_pools, readings_of_pools
 from nodegate.core.planner.lanes import main_lane
 from nodegate.core.planner.latency import Slowness, update_slowness
+from nodegate.core.planner.nearness import NearnessByTier, distant_nodes, update_nearness, with_near_nodes
 from nodegate.core.planner.node_heights import node_heights
 from nodegate.core.planner.plan import Settled
 from nodegate.core.planner.sharing import assign_route_pools
@@ -135,6 +136,7 @@ class Reconciler:
         self._config_builder = DesiredConfigBuilder(self._settings, self.driver, self.policies)
         self._crowding: dict[str, Overflow] = {}
         self._slowness: dict[str, Slowness] = {}
+        self._nearness: NearnessByTier = {}
         self._settled: Settled = {}
         self._activity = Activity()
         self.heartbeats = 0  # grows while the loop is working, also if it finds nothing to reconcile
@@ -171,6 +173,7 @@ class Reconciler:
         )
         self.consensus.inherit(previous.consensus, same)
         self._crowding = previous._crowding
+        self._nearness = previous._nearness
         self._started_at = old.started_at
         self._slowness = {name: each for name, each in previous._slowness.items() if name in same}
         self.snapshot = self._published = replace(
@@ -314,6 +317,7 @@ class Reconciler:
             ages=observation_ages(inventory, self.prober.throttled, settings),
             affine=pools_with_affinity(settings, inventory),
             chains=self.chains.recall(kinds),
+            distant=distant_nodes(self._nearness),
             may_elect=self.chains.peers() is not None,
         )
         facts = evaluate_health(facts)
@@ -358,6 +362,8 @@ class Reconciler:
         self._crowding = update_overflow(self._crowding, facts)
         self._slowness = update_slowness(self._slowness, facts, running.votes)
         facts = assign_roles(facts, self._crowding, self._slowness)
+        self._nearness = update_nearness(self._nearness, facts)
+        facts = with_near_nodes(facts, self._nearness)
         self._pace_checks(facts, running)
         shared = assign_route_pools(facts.inventory, facts.health)
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)

@@ -53,11 +53,12 @@ class GatewaySpec:
 
     def pool(self, name: str) -> PoolSettings:
         """A pool's settings. A pool that only services define defaults to round robin: their weights are shares of the
-        requests, which HAProxy's leastconn does not honour under light load."""
+        requests, which HAProxy's leastconn does not honour under light load. So does a pool that prefers near nodes."""
         pool = self.settings.pool(name)
-        if self.services is None or name not in self.services.pools or name in self.settings.pools:
-            return pool
-        return pool.model_copy(update={"balance": "roundrobin"})
+        is_of_services = self.services and name in self.services.pools and name not in self.settings.pools
+        if is_of_services or (pool.prefer_near and pool.balance == "leastconn"):
+            return pool.model_copy(update={"balance": "roundrobin"})
+        return pool
 
     @cached_property
     def grpc(self) -> tuple[str, ...]:

@@ -1,0 +1,205 @@
+"""The preference for near nodes (`prefer_near`): distant nodes are deprioritised while the near ones have capacity.
+
+The near nodes share the weight of their whole tier. The next nearest join them if they are full or unfit, or if a cap on
+their shares leaves some of that weight over.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from nodegate.common.model import Instant, Node, NodeHealth, Seconds, Status
+from nodegate.common.model.trust import Trust
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.latency import MIN_HOLD, is_metered
+from nodegate.core.planner.plan import MAX_WEIGHT, weight_divisor
+from nodegate.core.planner.reserve import server_of
+from nodegate.core.planner.spillover import Spillover, update_spillover
+from nodegate.core.planner.third_parties import MAX_SHARE_FACTOR
+
+PROBES = 15
+"""A node's distance is the lowest latency of this many probes. The kernel's round trip would end at a proxy or CDN."""
+
+NEAR_EXCESS = 0.25
+NEAR_MARGIN = Seconds(0.005)
+"""A node becomes near if its distance exceeds the nearest one's by at most this share, plus the margin. It stays near up
+to about twice as much."""
+
+MAX_TOTAL_WEIGHT = 20_000
+"""Bounds the near nodes' hash ring to that of the largest ordinary pool; see `WEIGHT_DIVISORS`."""
+
+Probes = tuple[tuple[Instant, Seconds], ...]
+"""The time and latency of a node's last probes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Nearness:
+    """A tier's state between reconciliations. The mappings are by node id."""
+
+    probes: Mapping[str, Probes] = field(default_factory=dict)
+    near: Mapping[str, float] = field(default_factory=dict)
+    """The factors of the near nodes' weights."""
+    needed: frozenset[str] = frozenset()
+    """Those of them that replace the distant nodes at any load."""
+    distant: frozenset[str] = frozenset()
+    """The nodes that are deprioritised for no other reason."""
+    unfit_at: Mapping[str, Instant] = field(default_factory=dict)
+    """When a needed node was last unfit. Its replacements stay for `MIN_HOLD`, in case it fails again."""
+    spillover: Spillover = field(default_factory=Spillover)
+
+
+NearnessByTier = Mapping[tuple[str, int], Nearness]
+
+
+def update_nearness(before: NearnessByTier, facts: ReconcileFacts) -> NearnessByTier:
+    """The new states of the pools with `prefer_near`. Must follow the other steps that deprioritise nodes."""
+    return {
+        (pool, tier): _update_tier(before.get((pool, tier), Nearness()), nodes, facts)
+        for (pool, tier), nodes in facts.index.tiers.items()
+        if facts.settings.pool(pool).prefer_near
+    }
+
+
+def distant_nodes(states: NearnessByTier) -> frozenset[str]:
+    return frozenset(name for state in states.values() for name in state.distant)
+
+
+def with_near_nodes(facts: ReconcileFacts, states: NearnessByTier) -> ReconcileFacts:
+    """Move the distant nodes' weight to the near ones."""
+    changed: dict[str, NodeHealth] = {}
+    for state in states.values():
+        if not state.distant:
+            continue
+        nearest = min(_distance(state.probes[name]) for name in state.near)
+        for name in state.probes:
+            health = replace(facts.health.nodes[name], near_factor=state.near.get(name, 0.0))
+            if name in state.distant:
+                reason = _reason(_distance(state.probes[name]), nearest)
+                health = replace(health, reserve=True, reasons=(*health.reasons, reason))
+            changed[name] = health
+    return facts.with_health(changed)
+
+
+def _reason(distance: float, nearest: float) -> str:
+    return (
+        f"deprioritised: distant, {distance * 1000:,.0f} ms where the nearest takes {nearest * 1000:,.0f} ms"
+    )
+
+
+def _update_tier(before: Nearness, tier: Sequence[Node], facts: ReconcileFacts) -> Nearness:
+    trust = facts.trust_of(tier[0].pool)
+    readers = (node for node in tier if node.weight and not node.transactions_only)
+    probes = {
+        health.node_id: latest
+        for health in facts.healthy(readers)
+        if (latest := _with_probe(before.probes.get(health.node_id, ()), health))
+    }
+    nodes = [node for node in tier if node.id in probes]
+    fit = {node.id for node in nodes if _is_fit(node, facts)}
+    unfit_at = _unfit_times(before, fit, facts)
+    distances = {name: _distance(each) for name, each in probes.items()}
+    # Hysteresis: a node that is not near yet counts as further away than it is.
+    ranks = {name: each if name in before.near else _reach(each) for name, each in distances.items()}
+
+    # Nodes on probation displace nobody.
+    voters = [node for node in nodes if trust.has_vote(node.id)]
+    candidates = [node for node in voters if node.id in fit and node.id not in unfit_at]
+    candidates.sort(key=lambda node: ranks[node.id])
+    radius = _reach(_reach(min((distances[node.id] for node in candidates), default=math.inf)))
+    within = {name for name, rank in ranks.items() if rank <= radius}
+    needed = _needed(candidates, within, voters, trust)
+    if not needed:
+        return Nearness(probes=probes, unfit_at=unfit_at)
+    spare = [node for node in candidates if node.id not in needed]
+    spillover = update_spillover(before.spillover, list(needed.values()), spare, facts)
+    near = within | needed.keys() | {node.id for node in spare[: spillover.helpers(len(needed))]}
+    available = [node for node in nodes if not facts.health.nodes[node.id].reserve]
+    return Nearness(
+        probes=probes,
+        near=_factors([node for node in available if node.id in near], voters, fit, facts),
+        needed=frozenset(needed),
+        distant=frozenset(node.id for node in available if node.id not in near),
+        unfit_at=unfit_at,
+        spillover=spillover,
+    )
+
+
+def _with_probe(probes: Probes, health: NodeHealth) -> Probes:
+    at = health.observed_at
+    if at is None or health.latency is None or (probes and probes[-1][0] == at):
+        return probes
+    return (*probes[1 - PROBES :], (at, health.latency))
+
+
+def _distance(probes: Probes) -> float:
+    return min(latency for _, latency in probes)
+
+
+def _reach(distance: float) -> float:
+    """The greatest distance that counts as about the same."""
+    return (1 + NEAR_EXCESS) * distance + NEAR_MARGIN
+
+
+def _is_fit(node: Node, facts: ReconcileFacts) -> bool:
+    """Whether the node can take other nodes' clients."""
+    health = facts.health.nodes[node.id]
+    server = server_of(node.id, node.pool, facts)
+    has_full_weight = health.status is Status.UP and health.ramp == 1 and not health.reserve
+    is_throttled = health.rests_until is not None or node.id in facts.granted.refusing
+    return has_full_weight and not is_throttled and server is not None and server.is_up
+
+
+def _unfit_times(before: Nearness, fit: set[str], facts: ReconcileFacts) -> dict[str, Instant]:
+    recent = {name: at for name, at in before.unfit_at.items() if facts.now - at < MIN_HOLD}
+    watched = (before.needed | recent.keys()) & facts.health.nodes.keys()
+    return recent | dict.fromkeys(watched - fit, facts.now)
+
+
+def _max_factor(node: Node) -> float:
+    """The multiple of its declared share that a node may get for being near."""
+    if is_metered(node):
+        return 1
+    return MAX_SHARE_FACTOR if node.is_third_party else math.inf
+
+
+def _needed(
+    candidates: Sequence[Node], within: set[str], voters: Sequence[Node], trust: Trust
+) -> dict[str, Node]:
+    """The `candidates` that serve at any load, by id; empty if not even all of them can replace the `voters`.
+
+    Those `within` the radius are joined by the next nearest, until their caps allow for the whole weight. One must be
+    trusted if any voter is, because only a trusted node takes the calls that a client's own node cannot serve."""
+    missing_weight: float = sum(node.weight for node in voters)
+    lacks_trusted = any(trust.is_trusted(node.id) for node in voters)
+    needed = {}
+    for node in candidates:
+        is_trusted = trust.is_trusted(node.id)
+        if node.id in within or missing_weight > 0 or (lacks_trusted and is_trusted):
+            needed[node.id] = node
+            missing_weight -= node.weight * _max_factor(node)
+            lacks_trusted = lacks_trusted and not is_trusted
+    return {} if missing_weight > 0 or lacks_trusted else needed
+
+
+def _factors(
+    near: Sequence[Node], voters: Sequence[Node], fit: set[str], facts: ReconcileFacts
+) -> dict[str, float]:
+    """The factors with which the `near` nodes share the weight of all `voters`, as evenly as their caps allow."""
+    pool = near[0].pool
+    trust = facts.trust_of(pool)
+    takers = [node for node in near if node.id in fit and trust.has_vote(node.id)]
+    to_share: float = sum(node.weight for node in voters)
+    declared = sum(node.weight for node in takers)
+    factor = 1.0
+    for node in sorted(takers, key=_max_factor):
+        factor = min(_max_factor(node), to_share / declared)
+        to_share -= factor * node.weight
+        declared -= node.weight
+    factors = {node.id: min(factor, _max_factor(node)) for node in near}
+    # The weights are as large as possible, because each distant node keeps a weight of 1.
+    divisor = weight_divisor(len(facts.index.pools[pool])) if pool in facts.affine else 1
+    weights = [node.weight * factors[node.id] / divisor for node in near]
+    scale = min(MAX_WEIGHT / max(weights), MAX_TOTAL_WEIGHT / sum(weights))
+    return {name: scale * each for name, each in factors.items()}

@@ -1,0 +1,88 @@
+"""Spillover: how many distant nodes help the near ones of a pool with `prefer_near` to carry its load."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+
+from nodegate.common.model import Instant, Node, Seconds, Server
+from nodegate.common.model.lanes import UPGRADE_LANE
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.latency import MAX_HOLD, MAX_LOAD_TO_KEEP, MAX_LOAD_TO_TAKE, MIN_HOLD, load_of
+
+SPILL_AFTER = Seconds(1.0)
+"""How long a lane must be full. A queue that stands much longer has its requests refused."""
+
+FULL_SHARE = 0.25
+"""A lane is full once this share of its serving nodes is. A sticky client waits for its own node while others are idle."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Spillover:
+    """A tier's spillover state. Each of the `steps` doubles the number of nodes that serve.
+
+    The last step is undone once it has been unnecessary for `hold` seconds, which last happened at `undone_at`."""
+
+    steps: int = 0
+    hold: Seconds = MIN_HOLD
+    full_since: Instant | None = None
+    calm_since: Instant | None = None
+    undone_at: Instant | None = None
+
+    def helpers(self, near: int) -> int:
+        """The number of distant nodes that serve beside this many `near` ones."""
+        return (near << self.steps) - near
+
+
+def update_spillover(
+    before: Spillover, near: Sequence[Node], distant: Sequence[Node], facts: ReconcileFacts
+) -> Spillover:
+    """The next state. The `distant` nodes help in their order."""
+    now = facts.now
+    servers = facts.running.servers.values()
+    helpers = before.helpers(len(near))
+    serving = [*near, *distant[:helpers]]
+    if _has_full_lane(serving, distant[helpers:], servers):
+        since = before.full_since or now
+        if now - since >= SPILL_AFTER:
+            return Spillover(steps=before.steps + 1, hold=_next_hold(before, now))
+        return replace(before, full_since=since, calm_since=None)
+    if before.steps:
+        undone = Spillover(steps=before.steps - 1, hold=before.hold, undone_at=now)
+        staying = [*near, *distant[: undone.helpers(len(near))]]
+        # The helpers' own load says little: a call occupies a distant node for much longer.
+        growth = sum(node.weight for node in serving) / sum(node.weight for node in staying)
+        if growth * load_of(staying, servers) <= MAX_LOAD_TO_TAKE:
+            since = before.calm_since or now
+            if now - since >= before.hold:
+                return undone
+            return replace(before, full_since=None, calm_since=since)
+    return replace(before, full_since=None, calm_since=None)
+
+
+def _next_hold(before: Spillover, now: Instant) -> Seconds:
+    if before.undone_at is None:
+        return before.hold
+    is_relapse = now - before.undone_at <= MAX_HOLD
+    return min(MAX_HOLD, Seconds(2 * before.hold)) if is_relapse else MIN_HOLD
+
+
+def _has_full_lane(serving: Sequence[Node], idle: Sequence[Node], servers: Iterable[Server]) -> bool:
+    """Whether the `serving` nodes are full in a lane in which an `idle` one could help."""
+    serving_ids = {node.id for node in serving}
+    idle_ids = {node.id for node in idle}
+    are_full: dict[str, list[bool]] = {}
+    with_idle_nodes = set()
+    for server in servers:
+        if not server.is_up:
+            continue
+        if server.name in idle_ids:
+            with_idle_nodes.add(server.backend)
+        elif server.name in serving_ids:
+            is_full = server.maxconn is not None and server.sessions > MAX_LOAD_TO_KEEP * server.maxconn
+            are_full.setdefault(server.backend, []).append(is_full)
+    return any(
+        sum(each) >= FULL_SHARE * len(each)
+        for lane, each in are_full.items()
+        if lane in with_idle_nodes and not lane.endswith(UPGRADE_LANE)
+    )
