@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import aiohttp
 
 from nodegate import __version__
+from nodegate.nodes.probe.round_trip import MeasuredResponse
 
 if TYPE_CHECKING:
     from h2.connection import H2Connection
@@ -58,6 +59,7 @@ def new_session(
         timeout=aiohttp.ClientTimeout(total=None, connect=None, sock_connect=None, sock_read=None),
         auto_decompress=False,
         trust_env=False,
+        response_class=MeasuredResponse,
         headers={"User-Agent": f"nodegate/{__version__}", "Accept-Encoding": "identity"},
         trace_configs=list(traces),
     )

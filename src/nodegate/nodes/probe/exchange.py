@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from time import perf_counter
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
 import aiohttp
 from yarl import URL
@@ -28,6 +28,7 @@ from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.kinds.mistakes import PLAIN_HTTP_HINT
 from nodegate.nodes.probe.addresses import Addresses
 from nodegate.nodes.probe.connections import MAX_AGE, Connection, Connections, new_session
+from nodegate.nodes.probe.round_trip import MeasuredResponse
 from nodegate.nodes.probe.target import Target
 
 Result = TypeVar("Result")
@@ -220,6 +221,7 @@ class Exchanger:
                 body=body,
                 duration=Seconds(perf_counter() - stage.connected_at),
                 location=location,
+                round_trip=cast(MeasuredResponse, response).round_trip,
                 partial=len(body) > self._max_bytes,
                 content_type=response.headers.get("Content-Type", "").partition(";")[0].strip(),
             )
@@ -259,6 +261,7 @@ class Exchanger:
             body=bytes(response.body),
             duration=Seconds(perf_counter() - stage.connected_at),
             headers=response.headers,
+            round_trip=response.round_trip,
         )
 
     def _too_large(self) -> Failure:

@@ -15,9 +15,10 @@ import h2.exceptions
 
 from nodegate import __version__
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Question
+from nodegate.common.model import Question, Seconds
 from nodegate.common.systemfile.pem import client_context, system_context
 from nodegate.nodes.probe.connections import Connection, Http2Client
+from nodegate.nodes.probe.round_trip import round_trip_of
 from nodegate.nodes.probe.target import Target
 
 _CHUNK_BYTES = 65_536
@@ -30,6 +31,7 @@ class Response:
     headers: dict[str, str] = field(default_factory=dict)
     body: bytearray = field(default_factory=bytearray)
     complete: bool = False
+    round_trip: Seconds | None = None
 
 
 def tls_context(verified: ssl.SSLContext | bool) -> ssl.SSLContext:
@@ -84,7 +86,7 @@ async def exchange(
             stream, [*head.items(), *((name.lower(), value) for name, value in target.headers.items())]
         )
         client.send_data(stream, request.body, end_stream=True)
-        response = Response()
+        response = Response(round_trip=round_trip_of(writer.transport))
         while not response.complete and len(response.body) <= max_bytes:
             writer.write(client.data_to_send())
             if not (data := await reader.read(_CHUNK_BYTES)):

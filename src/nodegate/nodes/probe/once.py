@@ -179,6 +179,7 @@ async def _probe_at(
         duration=Seconds(now - began),
         outcome=outcome,
         latency=responses[0].duration if responses else None,
+        round_trip=responses[0].round_trip if responses else None,
         address=address,
         calls=calls,
     )

@@ -42,7 +42,7 @@ def processes() -> list[psutil.Process]:
 async def ask(exchanger: Exchanger, url: str, within: float = TEST_TIMEOUT) -> ExchangeResult:
     result = await exchanger.send(a_target(url), Question(), Deadline.within(within))
     if isinstance(result.outcome, Answer):
-        return replace(result, outcome=replace(result.outcome, duration=Seconds(0.0)))
+        return replace(result, outcome=replace(result.outcome, duration=Seconds(0.0), round_trip=None))
     return result
 
 
