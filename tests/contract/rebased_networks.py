@@ -163,7 +163,7 @@ def simulated(release: str = DEFAULT_RELEASE) -> Network:
     past.begin()
     payments = [past.pay() for _ in range(12)]
     nodes[PRUNED].set_fault(fault("pruned", milestones=100), now)
-    nodes[RESTORED].set_fault(fault("restored", milestones=1), now)
+    nodes[RESTORED].set_fault(fault("restored-bare", milestones=1), now)
     nodes[UNINDEXED].set_fault(fault("no-indexes"), now)
     past.end(payments[-7:])  # it goes on pruning meanwhile
     return network

@@ -191,7 +191,7 @@ async def test_a_checkpoint_that_a_node_with_more_history_has_shown_counts_as_se
 async def test_a_pool_of_only_restored_nodes_reports_its_wrong_balances() -> None:
     async with still_lab() as lab:
         (node,) = await lab.start(1, "rebased")
-        await lab.fault(node.id, "restored", milestones=KEPT)
+        await lab.fault(node.id, "restored-bare", milestones=KEPT)
         async with Gateway([node]) as gateway:
             await gateway.until_fault("incomplete balances")
             async with clients_of(gateway, [node]) as (client,):
@@ -204,7 +204,7 @@ async def test_a_call_for_trusted_nodes_only_fails_if_only_a_volunteer_has_its_d
         archive, own = nodes = await lab.start(2, "rebased")
         old = pay(archive)
         extend(archive, 2 * KEPT)
-        await lab.fault(own.id, "restored", milestones=KEPT)
+        await lab.fault(own.id, "restored-bare", milestones=KEPT)
         calls = [
             *(rpc("iota_getTransactionBlock", old, options) for options in (None, CHANGES)),
             rpc("iotax_getBalance", RECIPIENT),
@@ -235,7 +235,7 @@ async def test_a_display_comes_from_the_archive_node_which_is_asked_once_about_a
 
     async with still_lab() as lab:
         archive, own = nodes = await lab.start(2, "rebased")
-        await lab.fault(own.id, "reindexed", milestones=KEPT)
+        await lab.fault(own.id, "restored", milestones=KEPT)
         for node in nodes:
             intercept(node, partial(reply, is_archive=node is archive))
         without, with_one = (rpc("iota_getObject", each, {"showDisplay": True}) for each in (plain, shown))

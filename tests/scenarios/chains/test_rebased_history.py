@@ -288,7 +288,7 @@ async def test_an_executed_transaction_is_not_reported_as_failed(form: str, fail
     assert response == ([expected] if form == "batch" else expected)
 
 
-@pytest.mark.parametrize("keeps", ["pruned", "reindexed"])
+@pytest.mark.parametrize("keeps", ["pruned", "restored"])
 async def test_wallets_recent_reads_give_the_archive_node_at_most_twice_its_share(keeps: str) -> None:
     async with still_lab() as lab:
         archive, *ordinary = nodes = await lab.start(4, "rebased")

@@ -179,7 +179,7 @@ class Pool:
         is_right = directly(self.ordinary[0], read.call) == truth
         # An incomplete index may be right about an owner, but nothing shows that.
         is_provable = read.is_provable and not (
-            READS[read.call["method"]].state_index and self.keeps == "restored"
+            READS[read.call["method"]].state_index and self.keeps == "restored-bare"
         )
         archive_serves = archive == "up" or (archive == "behind" and read.is_fixed)
         if self.feature == "quorum":
@@ -219,7 +219,7 @@ async def pool_of(lab: Lab, keeps: str, feature: str) -> Pool:
 
 
 @pytest.mark.parametrize("feature", FEATURES)
-@pytest.mark.parametrize("keeps", ["pruned", "pruned-cached", "restored", "reindexed", "no-indexes"])
+@pytest.mark.parametrize("keeps", ["pruned", "pruned-cached", "restored-bare", "restored", "no-indexes"])
 async def test_every_read_gets_the_truth_or_an_error_where_no_node_could_serve(
     keeps: str, feature: str
 ) -> None:

@@ -26,7 +26,7 @@ async def test_a_stale_node_is_ejected_and_a_restored_one_is_not_also_across_a_r
         freeze(stale.simulated, lab.now())
         pay(archive.simulated, lab.now(), Wallet(bytes(32)))
         extend(60)
-        await lab.fault(restored.id, "restored", milestones=40)
+        await lab.fault(restored.id, "restored-bare", milestones=40)
         async with Gateway(nodes) as gateway:
 
             def stored(field: str) -> list[str]:

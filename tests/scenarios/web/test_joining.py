@@ -127,7 +127,7 @@ async def test_the_owner_of_a_restored_node_learns_what_wallets_would_see(mails:
     pool = Pool(Gateway(toml='[pools.main]\nkind = "rebased"\n', start=False), mails)
     async with calm_lab() as lab:
         restored, rebuilt, unindexed = await lab.start(3, "rebased")
-        for node, fault in ((restored, "restored"), (rebuilt, "reindexed"), (unindexed, "no-indexes")):
+        for node, fault in ((restored, "restored-bare"), (rebuilt, "restored"), (unindexed, "no-indexes")):
             await lab.fault(node.id, fault)
         volunteer = Gateway([restored], start=False)
         async with running(volunteer, pool.gateway):

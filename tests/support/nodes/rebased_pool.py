@@ -136,7 +136,7 @@ async def unequal_pool(lab: Lab) -> tuple[Sequence[NodeServer], list[dict[str, A
     stake(archive)
     extend(archive)
     await lab.fault(nodes[1].id, "pruned", milestones=KEPT)
-    await lab.fault(nodes[2].id, "restored", milestones=30)
+    await lab.fault(nodes[2].id, "restored-bare", milestones=30)
     await lab.fault(nodes[3].id, "no-indexes")
     head = archive.simulated.height(lab.now())
     events = ("iotax_queryEvents", {"Sender": WALLET.address})

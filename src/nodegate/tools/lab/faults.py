@@ -50,12 +50,12 @@ class FaultName(StrEnum):
     PRUNED = "pruned", "has pruned old blocks (Bitcoin, CometBFT, HORNET, IOTA Rebased)", "milestones"
     RESTORED = (
         "restored",
-        "has no data and no index entries from before its snapshot, so balances are too low (IOTA Rebased)",
+        "has no history from before its snapshot, but has rebuilt its indexes of current state (IOTA Rebased)",
         "milestones",
     )
-    REINDEXED = (
-        "reindexed",
-        "is restored, but has rebuilt its indexes of owners, coins and dynamic fields (IOTA Rebased)",
+    RESTORED_BARE = (
+        "restored-bare",
+        "is restored without those indexes, as iota-node 1.21 is, so balances are too low (IOTA Rebased)",
         "milestones",
     )
     PRUNED_CACHED = (

@@ -72,7 +72,7 @@ class RebasedNode(ChainNode):
             lowest=lowest,
             first_object=max(first_object, self.first_state(now)),
             first_indexed=None if self.has_fault(FaultName.NO_INDEXES) else self._snapshot(),
-            first_owned=self._snapshot() if self.has_fault(FaultName.RESTORED) else 0,
+            first_owned=self._snapshot() if self.has_fault(FaultName.RESTORED_BARE) else 0,
             caches_pruned=self.has_fault(FaultName.PRUNED_CACHED),
             digest_of=lambda number: base58(bytes.fromhex(self.hash_of(number, now)[2:])),
             time_of=lambda number: self.time_of(number, now),
@@ -117,7 +117,7 @@ class RebasedNode(ChainNode):
 
     def _snapshot(self) -> int:
         """The first checkpoint after the snapshot from which the node was restored; 0 without one."""
-        age = self.fault_blocks(FaultName.RESTORED) or self.fault_blocks(FaultName.REINDEXED)
+        age = self.fault_blocks(FaultName.RESTORED_BARE) or self.fault_blocks(FaultName.RESTORED)
         return max(0, self.chain.height(self._since) - age + 1) if age else 0
 
     def _health(self, query: str, now: Instant) -> Reply:

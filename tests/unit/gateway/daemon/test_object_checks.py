@@ -218,9 +218,9 @@ async def test_no_honest_node_is_even_suspected(share: float, seed: int) -> None
     pool.distant = "F"
     pool.fault("c", "pruned", milestones=20)
     pool.fault("d", "no-indexes")
-    pool.fault("e", "restored", milestones=1)
+    pool.fault("e", "restored-bare", milestones=1)
     await pool.run(30)
-    pool.fault("G", "restored", milestones=1)
+    pool.fault("G", "restored-bare", milestones=1)
     pool.outdated["G"] = {"first_indexed": 0, "first_block": 0}
     await pool.run(120)
     assert not pool.suspected
@@ -260,8 +260,8 @@ def restored_pool(names: str) -> Pool:
     """Its last two nodes were restored from a snapshot, and only the first of them has rebuilt its owner index."""
     pool = Pool(names, share=0.1)
     pool.advance(250)
-    pool.fault(names[-2], "reindexed", milestones=60)
-    pool.fault(names[-1], "restored", milestones=60)
+    pool.fault(names[-2], "restored", milestones=60)
+    pool.fault(names[-1], "restored-bare", milestones=60)
     return pool
 
 
@@ -279,13 +279,13 @@ async def test_a_pruned_witness_shows_a_gap_even_if_it_cannot_tell_when_the_inde
 
 async def test_the_objects_of_the_genesis_prove_no_complete_index() -> None:
     pool = Pool(share=0)
-    pool.fault("c", "restored", milestones=10)
+    pool.fault("c", "restored-bare", milestones=10)
     assert await pool.tested_indexes() == {}
 
 
 async def test_a_node_does_not_pass_by_listing_as_little_as_an_equally_restored_one() -> None:
     pool = restored_pool("xy")
-    pool.fault("x", "restored", milestones=60)
+    pool.fault("x", "restored-bare", milestones=60)
     assert await pool.tested_indexes() == {}
 
 
@@ -313,8 +313,8 @@ async def test_a_result_is_rechecked_outlasts_its_witnesses_and_ends_with_the_no
     await pool.tested_indexes()
     calls = pool.calls
     assert (await pool.tested_indexes(), pool.calls) == ({"x": True, "y": False}, calls)
-    pool.fault("x", "restored", milestones=60)
-    pool.fault("y", "reindexed", milestones=60)
+    pool.fault("x", "restored-bare", milestones=60)
+    pool.fault("y", "restored", milestones=60)
     assert await pool.tested_indexes(after=MAX_DELAY) == {"x": False, "y": True}
     del pool.nodes["a"]
     assert await pool.tested_indexes(after=MAX_DELAY) == {"x": False, "y": True}

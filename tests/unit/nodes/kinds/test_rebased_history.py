@@ -108,7 +108,7 @@ def test_each_change_of_the_pruning_is_found_exactly(windows: list[int | None]) 
 
 def test_the_indexes_of_a_restored_node_begin_with_its_snapshot() -> None:
     probed = Probed()
-    probed.node.set_fault(fault("restored", milestones=50), probed.now)
+    probed.node.set_fault(fault("restored-bare", milestones=50), probed.now)
     reading = probed.settled()
     assert reading.first_indexed == reading.first_block == probed.node.lowest(probed.now)
 
@@ -127,7 +127,7 @@ def system_state(*pools: tuple[object, object], epoch: int = 9) -> dict[str, Any
 @pytest.mark.parametrize("history", [True, False])
 @pytest.mark.parametrize(
     ("name", "expected"),
-    [(None, True), ("pruned", True), ("reindexed", True), ("restored", False), ("no-indexes", False)],
+    [(None, True), ("pruned", True), ("restored", True), ("restored-bare", False), ("no-indexes", False)],
 )
 def test_the_first_probe_finds_whether_the_state_index_is_complete(
     name: str | None, expected: bool, history: bool
@@ -135,7 +135,9 @@ def test_the_first_probe_finds_whether_the_state_index_is_complete(
     assert with_fault(name, history=history).probe().has_state_index is expected
 
 
-@pytest.mark.parametrize(("name", "calls"), [("pruned", (0, 0)), ("restored", (1, 3)), ("reindexed", (1, 3))])
+@pytest.mark.parametrize(
+    ("name", "calls"), [("pruned", (0, 0)), ("restored-bare", (1, 3)), ("restored", (1, 3))]
+)
 def test_the_system_state_is_requested_at_most_once(name: str, calls: tuple[int, int]) -> None:
     probed = with_fault(name)
     for _ in range(3):
@@ -145,13 +147,13 @@ def test_the_system_state_is_requested_at_most_once(name: str, calls: tuple[int,
 
 def test_a_restore_and_a_rebuild_are_noticed() -> None:
     probed = Probed()
-    for name in ("pruned", "restored", "reindexed", "restored", "pruned"):
+    for name in ("pruned", "restored-bare", "restored", "restored-bare", "pruned"):
         probed.node.set_fault(fault(name), probed.now)
-        assert probed.settled().has_state_index is (name != "restored")
+        assert probed.settled().has_state_index is (name != "restored-bare")
 
 
 @pytest.mark.parametrize("method", [SYSTEM_STATE, FIELD])
-@pytest.mark.parametrize("name", ["restored", "reindexed"])
+@pytest.mark.parametrize("name", ["restored-bare", "restored"])
 @pytest.mark.parametrize(
     "reply",
     [
@@ -164,14 +166,14 @@ def test_a_restore_and_a_rebuild_are_noticed() -> None:
 )
 def test_a_failed_call_says_nothing_about_the_state_index(method: str, name: str, reply: Any) -> None:
     probed = with_fault(name)
-    is_complete = name == "reindexed"
+    is_complete = name == "restored"
     for replies, expected in (({method: reply}, None), ({}, is_complete), ({method: reply}, is_complete)):
         probed.replies = replies
         assert probed.settled().has_state_index is expected
 
 
 def test_the_oldest_pool_is_also_found_by_the_newer_method() -> None:
-    probed = with_fault("reindexed")
+    probed = with_fault("restored")
     probed.replies = {
         SYSTEM_STATE: {"error": {"code": -32601, "message": "Method not found"}},
         f"{SYSTEM_STATE}V2": {"result": {"V2": system_state(("7", "0x" + "0" * 64), ("0", EXCHANGE_RATES))}},
@@ -180,7 +182,7 @@ def test_the_oldest_pool_is_also_found_by_the_newer_method() -> None:
 
 
 def test_a_field_of_another_network_does_not_fail_a_node_for_ever() -> None:
-    probed = with_fault("reindexed")
+    probed = with_fault("restored")
     probed.replies[SYSTEM_STATE] = {"result": system_state(("0", "0x" + "0" * 64))}
     assert probed.settled().has_state_index is False
     probed.replies.clear()
@@ -198,7 +200,7 @@ def test_an_observation_keeps_the_last_known_state_index() -> None:
 
 def test_a_cached_transaction_without_its_checkpoint_counts_as_pruned() -> None:
     assert with_fault("pruned-cached").settled() == with_fault("pruned").settled()
-    probed = with_fault("restored")
+    probed = with_fault("restored-bare")
     probed.replies["iota_getTransactionBlock"] = {"result": {"digest": "1" * 32, "balanceChanges": []}}
     reading = probed.settled()
     assert (reading.first_indexed, reading.has_state_index) == (None, False)
