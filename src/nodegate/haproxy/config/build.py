@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.backend import error_responses, screening
-from nodegate.haproxy.config.backend.backends import milliseconds, pool_backend
+from nodegate.haproxy.config.backend.backends import pool_backend
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.cluster import forwarding, peers_port
 from nodegate.haproxy.config.firewall import program, sharing
@@ -15,7 +15,7 @@ from nodegate.haproxy.config.firewall.counters import tables
 from nodegate.haproxy.config.firewall.refusals import refusals
 from nodegate.haproxy.config.frontend import acme, health, listeners, log_format, registration
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, words
+from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, milliseconds, words
 from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
 from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, restarts, subscriptions

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 from nodegate.common.errors import Unsafe
 from nodegate.common.settings import GatewaySettings
-from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.cluster import forwarding
 from nodegate.haproxy.config.firewall.connections import closing_line, connection_lines
@@ -15,7 +14,7 @@ from nodegate.haproxy.config.frontend import client_address, proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
-from nodegate.haproxy.config.language.syntax import Frontend, Words, words
+from nodegate.haproxy.config.language.syntax import Frontend, Words, milliseconds, words
 from nodegate.haproxy.config.relay import finalized, grpc, handover
 from nodegate.haproxy.config.retries import failover, referrals
 from nodegate.haproxy.contract import compat

@@ -9,14 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend import credentials
-from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.cluster import forwarding
 from nodegate.haproxy.config.firewall import api_keys, rules
 from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
-from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.syntax import Words, milliseconds, words
 from nodegate.haproxy.config.relay import events, grpc
 from nodegate.haproxy.config.retries import failover
 from nodegate.haproxy.config.service_routes.rules import forwarding_lines
