@@ -11,7 +11,7 @@ import msgspec
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.memo import memoised
-from nodegate.common.model import Node, NodeHealth, PoolView, Routing, Server
+from nodegate.common.model import Node, PoolView, Routing, Server
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.facts import ReconcileFacts
@@ -28,7 +28,9 @@ INDEXING_SECONDS = 15.0
 def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> dict[str, Members]:
     in_service = _in_service(routing.servers)
     providers = {node.pool for node in facts.index.providers if node.is_provider}
-    distant = _distant(facts.health.nodes)
+    distant = {
+        node for node, probe in facts.observations.items() if (probe.round_trip or 0) >= DISTANT_ROUND_TRIP
+    }
     pools = {}
     for pool, nodes in facts.index.pools.items():
         backend = backend_name(pool)
@@ -58,11 +60,6 @@ def indexing_blocks(block_time: float) -> int:
     while blocks * block_time < INDEXING_SECONDS and blocks < MAX_INDEXING_BLOCKS:
         blocks *= 2
     return blocks
-
-
-@memoised
-def _distant(health: Mapping[str, NodeHealth]) -> frozenset[str]:
-    return frozenset(node for node, each in health.items() if (each.latency or 0) >= DISTANT_ROUND_TRIP)
 
 
 @memoised

@@ -32,7 +32,7 @@ class Var(StrEnum):
     REPORTED_PROTO = "txn.reported_proto"  # the scheme that one of `gateway.trusted_proxies` has reported
     PROTO = "txn.proto"  # the client's scheme, http or https
 
-    # `firewall.counters`.
+    # `firewall.connections`.
     SESS_CROWDED = "sess.crowded"  # the connection's address was near its limit, so it is not kept alive
     SESS_CONNECTIONS = "sess.connections"  # the client's open connections
 
