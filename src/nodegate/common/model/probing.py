@@ -153,7 +153,7 @@ class Observation:
     outcome: Reading | Failure
     latency: Seconds | None = None
     round_trip: Seconds | None = None
-    """The network's part of `latency`; None if it is unknown."""
+    """The network's part of `latency`, as last measured; None if it is unknown."""
     address: str | None = None
     hangs: bool = False
     calls: int = 0
@@ -173,6 +173,8 @@ class Observation:
         """This observation, with what its failed calls would otherwise erase from the `earlier` one."""
         if earlier is None or (known := earlier.last_reading) is None:
             return self
+        if self.round_trip is None and earlier.round_trip is not None:
+            return replace(self, round_trip=earlier.round_trip).after(earlier)
         if (reading := self.reading) is None:
             return replace(self, earlier_reading=known)
         if reading.has_state_index is None and known.has_state_index is not None:

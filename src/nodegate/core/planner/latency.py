@@ -55,13 +55,17 @@ MAX_LOAD_TO_KEEP = 0.9
 """The share of their concurrency limit in any lane up to which the peers take a slow node's clients, and keep them."""
 
 
+Probes = tuple[tuple[Instant, Seconds], ...]
+"""The time and latency of a node's last probes."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Slowness:
-    """A node's state between reconciliations. `probes` are its last (time, latency). `reason` is empty unless it is
+    """A node's state between reconciliations. `reason` is empty unless it is
     deprioritised; that last changed at `changed_at` and holds for `hold` seconds. `pending_since` is when the opposite
-    began to be called for. `round_trip` is the last one that was measured."""
+    began to be called for."""
 
-    probes: tuple[tuple[Instant, Seconds], ...] = ()
+    probes: Probes = ()
     round_trip: float = 0.0
     reason: str = ""
     changed_at: Instant | None = None
@@ -114,15 +118,21 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
     )
 
 
-def _with_probe(state: Slowness, health: NodeHealth, facts: ReconcileFacts) -> Slowness:
+def last_probes(probes: Probes, health: NodeHealth, count: int) -> Probes:
+    """Add the node's newest probe, and keep the last `count`. Returns `probes` itself if there is no new one."""
     at = health.observed_at
-    latency = health.latency
-    if at is None or latency is None or (state.probes and state.probes[-1][0] == at):
+    if at is None or health.latency is None or (probes and probes[-1][0] == at):
+        return probes
+    return (*probes[1 - count :], (at, health.latency))
+
+
+def _with_probe(state: Slowness, health: NodeHealth, facts: ReconcileFacts) -> Slowness:
+    probes = last_probes(state.probes, health, PROBES)
+    if probes is state.probes:
         return state
     observation = facts.observations.get(health.node_id)
     measured = observation.round_trip if observation else None
-    probes = (*state.probes[1 - PROBES :], (at, latency))
-    return replace(state, probes=probes, round_trip=measured or state.round_trip)
+    return replace(state, probes=probes, round_trip=measured or 0.0)
 
 
 def _update_tier(

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from nodegate.common.model import Instant, Node, NodeHealth, Seconds, Status
 from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.latency import MIN_HOLD, is_metered
+from nodegate.core.planner.latency import MIN_HOLD, Probes, is_metered, last_probes
 from nodegate.core.planner.plan import MAX_WEIGHT, weight_divisor
 from nodegate.core.planner.reserve import server_of
 from nodegate.core.planner.spillover import Spillover, update_spillover
@@ -29,9 +29,6 @@ to about twice as much."""
 
 MAX_TOTAL_WEIGHT = 20_000
 """Bounds the near nodes' hash ring to that of the largest ordinary pool; see `WEIGHT_DIVISORS`."""
-
-Probes = tuple[tuple[Instant, Seconds], ...]
-"""The time and latency of a node's last probes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +91,7 @@ def _update_tier(before: Nearness, tier: Sequence[Node], facts: ReconcileFacts) 
     probes = {
         health.node_id: latest
         for health in facts.healthy(readers)
-        if (latest := _with_probe(before.probes.get(health.node_id, ()), health))
+        if (latest := last_probes(before.probes.get(health.node_id, ()), health, PROBES))
     }
     nodes = [node for node in tier if node.id in probes]
     fit = {node.id for node in nodes if _is_fit(node, facts)}
@@ -124,13 +121,6 @@ def _update_tier(before: Nearness, tier: Sequence[Node], facts: ReconcileFacts) 
         unfit_at=unfit_at,
         spillover=spillover,
     )
-
-
-def _with_probe(probes: Probes, health: NodeHealth) -> Probes:
-    at = health.observed_at
-    if at is None or health.latency is None or (probes and probes[-1][0] == at):
-        return probes
-    return (*probes[1 - PROBES :], (at, health.latency))
 
 
 def _distance(probes: Probes) -> float:

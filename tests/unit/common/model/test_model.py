@@ -90,3 +90,12 @@ def test_a_plan_adds_before_it_deletes_and_reloads_before_all_else() -> None:
 )
 def test_probes_take_a_small_part_of_the_smallest_quota(grants: dict[str, Any], seconds: float) -> None:
     assert probe_interval(Provider(**grants), Seconds(2.0)) == pytest.approx(seconds, rel=0.01)
+
+
+def test_a_failed_probe_keeps_the_nodes_last_round_trip() -> None:
+    measured = model.Observation(
+        node_id="n", at=Instant(0), duration=Seconds(1), outcome=model.Reading(), round_trip=Seconds(0.3)
+    )
+    failure = model.Failure(kind=model.FailureKind.TIMEOUT, text="no response")
+    failed = dataclasses.replace(measured, outcome=failure, round_trip=None)
+    assert failed.after(failed.after(measured)).round_trip == 0.3
