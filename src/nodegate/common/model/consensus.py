@@ -124,6 +124,8 @@ class BlockReport:
     safe: BlockRef | None = None
     finalized: BlockRef | None = None
     samples: Mapping[int, BlockSample] = field(default_factory=dict)
+    is_conclusive: bool = False
+    """The blocks are final, and each was read by its height. So a different hash needs no second look."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -300,7 +300,8 @@ class ConsensusChecker:
         spot = None
         responses = dict[str, dict[Check, Evidence]]()
         object_results: list[votes.Result] = []
-        has_spot_checks = self._settings.pool(planned.view.pool).checks == "all"
+        checks_all = self._settings.pool(planned.view.pool).checks == "all"
+        has_spot_checks = checks_all and not pool.state.ejects_by_blocks(planned, reports)
         if has_spot_checks and pool.nodes[0].kind == object_checks.KIND:
             responding = tuple(each for each in planned.members if each.node.id in reports)
             pool.sampling, object_results = await object_checks.check_state(

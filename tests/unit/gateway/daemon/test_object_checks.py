@@ -339,3 +339,16 @@ async def test_malformed_results_are_no_evidence(methods: tuple[str, ...], junk:
         distort(pool.nodes[name], methods, result=lambda _: junk)
     assert not await pool.run(7)
     assert (await pool.tested_indexes()).items() <= {("x", True), ("y", False)}
+
+
+async def test_another_checkpoint_ejects_its_node_in_one_round_without_the_checks_of_state() -> None:
+    pool = Pool()
+    pool.fault("c", "fork")
+    members = pool.candidates()
+    view = PoolView(pool="main", step=Seconds(STEP), trust=pool.trust)
+    planned = pool.state.next_round(members, view, unit="checkpoint", finality_depth=0, now=pool.now)
+    reports = await pool.ask(members, lambda _, node: iota.checkpoints(node, planned.heights))
+    assert pool.state.ejects_by_blocks(planned, reports)
+    state = pool.state.after(planned, [each.node for each in members], reports, None, {})
+    assert state.disputes.ejected == {"c"}
+    assert not state.ejects_by_blocks(planned, reports), "it must not keep the others' state unchecked"

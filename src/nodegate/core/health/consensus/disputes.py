@@ -79,6 +79,8 @@ class Progress:
     block_time: Seconds | None = None
     trust: Trust = field(default_factory=Trust)
     advanced_at: float = inf
+    is_conclusive: bool = False
+    """As in `BlockReport`."""
 
     def grace(self, node_id: str, dispute: Dispute) -> float:
         """Seconds after which the dispute has lasted too long to be harmless."""
@@ -98,6 +100,8 @@ class Progress:
         may_have_stalled = own > head and self.advanced_at < dispute.since + RECHECK_DELAY
         if may_have_stalled and not self.trust.is_trusted(node_id) and not self._is_finalized(dispute.height):
             return inf  # the few trusted nodes may be stuck on an orphan
+        if dispute.mismatch.decided and self.is_conclusive:
+            return 0.0
         grace = self._depth_grace(dispute.height, head)
         # A lagging node learns of a reorg after the majority, and a leading one before it. A tie may last until a
         # lagging node has the block.

@@ -50,6 +50,9 @@ from nodegate.core.health.consensus.schedule import (
 MAX_DISPUTED_HEIGHTS = 3
 """Heights that a round queries again because nodes differed there."""
 
+DISTANT_ROUND = Seconds(2.0)
+"""Seconds that a round takes at 300 ms. None starts so shortly before an ejection is due, which would have to wait for it."""
+
 MAX_SPOT_INTERVAL = Seconds(12.0)
 """Slow chains get one spot check per block, but at least one in this many seconds."""
 
@@ -175,7 +178,8 @@ class PoolState:
             # Rechecks keep their distance, since a round without a tie-breaker decides nothing. Only an ejection is urgent.
             deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
             is_urgent = any(self.round_at < deadline <= now for deadline in deadlines)
-            is_due = is_urgent or now - self.round_at >= RECHECK_DELAY
+            is_imminent = any(now < deadline <= now + DISTANT_ROUND for deadline in deadlines)
+            is_due = is_urgent or (now - self.round_at >= RECHECK_DELAY and not is_imminent)
         else:
             interval = IDLE_ROUND_INTERVAL if is_idle else ROUND_INTERVAL
             is_due = not conflicts <= self.conflicts or now - self.round_at >= interval
@@ -234,6 +238,13 @@ class PoolState:
         return votes.Electorate(
             [each.node.id for each in planned.members], self.disputes.ejected, planned.view.trust
         )
+
+    def ejects_by_blocks(self, planned: Round, reports: Mapping[str, BlockReport]) -> bool:
+        """Whether the block `reports` alone eject a node. The round then ends without its other checks, to save their time."""
+        blocks = {block for report in reports.values() for block in report.hashes.items()}
+        if len(blocks) == len(dict(blocks)):  # all nodes agree
+            return False
+        return bool(self.after(planned, (), reports, None, {}).disputes.ejected - self.disputes.ejected)
 
     def spot_check(
         self, planned: Round, reports: Mapping[str, BlockReport]
@@ -312,6 +323,7 @@ class PoolState:
             block_time=planned.view.step,
             trust=trust,
             advanced_at=planned.view.height_at or inf,
+            is_conclusive=all(report.is_conclusive for report in reports.values()),
         )
         state = replace(
             self,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.errors import Malformed
@@ -29,12 +30,16 @@ def final_blocks(found: Iterable[tuple[Any, Any]]) -> BlockReport:
     return BlockReport(hashes=hashes, safe=latest, finalized=latest)
 
 
+def _checkpoints_report(found: Iterable[tuple[Any, Any]]) -> BlockReport:
+    return replace(final_blocks(found), is_conclusive=True)
+
+
 def checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     del node
     calls = [Call(method="iota_getCheckpoint", params=(str(height),)) for height in heights]
     responses = yield tuple(map(single, calls))
     results = (reply.result for reply in map(parse_single, calls, responses))
-    return final_blocks((dig(each, "sequenceNumber"), dig(each, "digest")) for each in results)
+    return _checkpoints_report((dig(each, "sequenceNumber"), dig(each, "digest")) for each in results)
 
 
 def graphql_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
@@ -42,7 +47,7 @@ def graphql_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[Bloc
     fields = " ".join(f"c{each}:checkpoint(id:{{sequenceNumber:{each}}}){{digest}}" for each in heights)
     (response,) = yield (Question(headers=HEADERS, body=json.dumps({"query": f"{{{fields}}}"}).encode()),)
     document = document_of(response)
-    return final_blocks((height, dig(document, "data", f"c{height}", "digest")) for height in heights)
+    return _checkpoints_report((height, dig(document, "data", f"c{height}", "digest")) for height in heights)
 
 
 def grpc_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
@@ -54,7 +59,7 @@ def grpc_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockRe
         Question(path=_GET_CHECKPOINT, headers=_GRPC_HEADERS, body=body, http2=True, parallel=True)
         for body in bodies
     )
-    return final_blocks(zip(heights, map(_grpc_digest, responses), strict=True))
+    return _checkpoints_report(zip(heights, map(_grpc_digest, responses), strict=True))
 
 
 def _grpc_digest(response: Answer) -> str | None:
