@@ -104,6 +104,21 @@ async def test_not_found_is_retried_on_the_node_that_is_ahead_and_blames_nobody(
             assert await pool.counts() == {f"ok {call['method']}": 1}, call
 
 
+async def test_without_the_relay_not_found_is_retried_on_the_node_that_is_ahead_or_refused() -> None:
+    async with rpc_pool(size=5) as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD, HEAD + 1, HEAD)
+        clients = [await client_of(pool, 0, encoded(rpc("net_peerCount"))) for _ in range(6)]
+        await pool.rig.stop_relay()
+        pool.reset(NULL, NULL, NULL, FOUND, NULL)
+        for number, client in enumerate(clients[1:], 1):
+            assert (await pool.call(receipt(number), by=client))["result"] == {"status": "0x1"}
+
+        pool.nodes[0].gate.clear()
+        asyncio.get_running_loop().call_later(3, pool.nodes[0].gate.set)  # HAProxy can retry for two seconds
+        response = await pool.call(receipt(9), by=clients[0])
+        assert "try again soon" in response["error"]["message"]
+
+
 async def test_polling_for_a_pending_transaction_costs_one_more_call_per_block_that_a_node_is_ahead() -> None:
     async with rpc_pool() as pool:
         for heights, expected in (

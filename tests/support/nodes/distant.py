@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import gettempdir
+from urllib.parse import urlsplit
 
 from nodegate.tools.lab.connection import Connection
 from nodegate.tools.lab.server import NodeServer
@@ -36,7 +37,8 @@ class DistantNode:
     def table(self) -> str:
         """Its part of nodegate.toml."""
         lines = ["[[nodes]]", f'id = "{self.id}"', f'kind = "{self.server.kind}"']
-        lines += [f'url = "https://{self.address}"', "tls_verify = false"]
+        credentials, at, _ = urlsplit(self.server.url).netloc.rpartition("@")
+        lines += [f'url = "https://{credentials}{at}{self.address}"', "tls_verify = false"]
         if not self.is_own:
             lines.append(f'labels = {{ volunteer = "{self.id}", probation = "passed" }}')
         return "\n".join([*lines, ""])

@@ -96,6 +96,9 @@ RESENT = "x-nodegate-resent"
 ONCE = "x-nodegate-once"
 """From the relay: its own call must not be retried, because it has to know whether a node has got it."""
 
+URGENT = "x-nodegate-urgent"
+"""From the relay: its own call goes to the front of any queue, because admitted requests or streams wait for it."""
+
 BALANCED = "x-nodegate-balanced"
 """From the relay: its own call goes where load balancing sends `CLIENT`, even if that has just written to another node."""
 

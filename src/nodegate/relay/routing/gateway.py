@@ -12,7 +12,7 @@ from nodegate.common.model.call_stats import CallOutcome
 from nodegate.common.model.node_errors import Classification
 from nodegate.haproxy.contract.attempts import Advice, parse_responder
 from nodegate.haproxy.contract.decision import BatchCall
-from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, LOG_INDEX, PICK, POOL, SERVER
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, LOG_INDEX, PICK, POOL, SERVER, URGENT
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
@@ -59,7 +59,14 @@ class HaproxyGateway:
     async def call(
         self, pool: str, request: NodeRequest, node: Mapping[str, str], within: float
     ) -> Response | None:
-        fields = {"host": "reads", POOL: pool, CLIENT: "127.0.0.1", **dict(request.headers), **node}
+        fields = {
+            "host": "reads",
+            POOL: pool,
+            CLIENT: "127.0.0.1",
+            URGENT: "1",
+            **dict(request.headers),
+            **node,
+        }
         method = "POST" if request.body else "GET"
         try:
             async with asyncio.timeout(within + self.members(pool).allowance(node.get(SERVER, ""))):

@@ -43,6 +43,7 @@ from nodegate.haproxy.contract.headers import (
     SERVER,
     SUBSCRIPTION_LIMIT,
     TRUSTED_ONLY,
+    URGENT,
     WORKER,
 )
 from nodegate.haproxy.contract.variables import Var
@@ -118,6 +119,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
     pool = f"pool_%[var({Var.POOL})]"
     client = f"req.hdr({CLIENT})"
     upgrade = cond("req.hdr(upgrade)", "-m", "found")
+    is_urgent = cond(f"req.hdr({URGENT})", "-m", "found")
     crowded = ("!", *if_equals(Var.POOL, *sorted(gateway.guarded.crowded))) if gateway.guarded.crowded else ()
     yield Frontend(
         name=FRONTEND,
@@ -148,6 +150,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.BALANCED, f"req.hdr({BALANCED})"),
             set_var(Var.TRUST, f"req.hdr({TRUSTED_ONLY})"),
+            words("http-request", "set-priority-class", "int(-1)", "if", *is_urgent),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
             words("http-after-response", "set-header", NODE, f"%[{gateway.node}]"),
             words("http-after-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]"),

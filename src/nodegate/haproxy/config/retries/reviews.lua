@@ -135,8 +135,20 @@ do
     return { action = "repeat", refusal = NO_HISTORY }
   end
 
+  -- The first untried trusted server of those that may have what a lookup has not found.
+  local function alternative_for(txn, referral)
+    local _, tried = attempts.of(txn)
+    local balanced = servers.balanced(txn.f:be_name())
+    for id in string.gmatch(referral.alternatives or "", "%d+") do
+      for _, server in ipairs(balanced) do
+        local is_new = server.id == tonumber(id) and server.name ~= referral.server and not tried[server.name]
+        if is_new and is_trusted(txn, server.id) and can_serve(txn, server.name) then return server end
+      end
+    end
+  end
+
   -- A plain retry can replace most responses. Without one, those that may be wrong are refused.
-  local function review_without_relay(txn, referral)
+  local function review_without_relay(txn, lane, referral)
     local cause = referral.cause
     if cause == "history" and referral.pool then return history_without_relay(txn, referral) end
     if cause == "older" then
@@ -147,7 +159,9 @@ do
     -- The next node may be pruned, or lack the client's pending transactions.
     local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) and not reads_pending(txn)
     local is_worth_retry = is_older_worth_retry or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
-    local server = referral.can_retry and is_worth_retry and failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault))
+    local untried = is_miss and alternative_for(txn, referral)
+    if not untried and is_worth_retry then untried = failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault)) end
+    local server = referral.can_retry and untried
     local own = not server and referral.can_retry and (cause == "fault" or is_miss) and preference.passed_over(txn)
     server = server or own
     if server then
@@ -155,7 +169,10 @@ do
       instruction.ahead = own and own.name
       return instruction
     end
-    if cause ~= "older" and cause ~= "range" and not (cause == "lookup" and referral.lacks_old_item) then return { action = "proceed" } end
+    -- After a slow response, HAProxy no longer has the request for the retry that is due.
+    local is_unconfirmed_miss = is_miss and untried and #attempts.of(txn) < lane.retries
+    local may_be_wrong = cause == "older" or cause == "range" or is_unconfirmed_miss or (cause == "lookup" and referral.lacks_old_item)
+    if not may_be_wrong then return { action = "proceed" } end
     return { action = "repeat", refusal = referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE }
   end
 
@@ -169,6 +186,13 @@ do
     local has_request = is_inspecting and referral.is_repeatable and not txn:get_var(Var.UNBUFFERED)
     referral.can_retry = has_request and #attempts.of(txn) < lane.retries
     referral.is_hurried = is_inspecting and lane.hurried
+  end
+
+  -- The node is done with a complete response, and the relay's own calls may need its slot.
+  local function refer_response(txn, lane, referral)
+    local f = txn.f
+    if has_whole_body(txn) then guard.release_slot(txn[0], f:be_name(), f:srv_name(), f:queue(f:be_name()) > 0) end
+    return referrals.refer(txn, lane, referral)
   end
 
   local function retry(txn, instruction)
@@ -196,7 +220,7 @@ do
       referral.is_rechecked = is_rechecked
       describe_response(txn, lane, referral, is_inspecting)
       txn:set_var(Var.IN_DOUBT, REFERRED)
-      local instruction = referrals.refer(txn, lane, referral) or review_without_relay(txn, referral)
+      local instruction = refer_response(txn, lane, referral) or review_without_relay(txn, lane, referral)
       local action = instruction.action
       instruction.server = referral.server
       instruction.is_fault = referral.fault ~= nil
@@ -328,7 +352,7 @@ do
     local class = guard.error_class(pool, f:status(), f:res_body() or "")
     if class == "maybe-known" then
       local referral = { cause = "transaction", server = f:srv_name(), transaction_lookup = guard.transaction_lookup(pool, decision) }
-      if (referrals.refer(txn, referrals.lane_of(...), referral) or {}).action == "confirm" then class = "known" end
+      if (refer_response(txn, referrals.lane_of(...), referral) or {}).action == "confirm" then class = "known" end
     end
     if class ~= "known" then return end
     local result = string.gsub(guard.transaction_result(pool, decision) or '"{hash}"', "{hash}", hash)

@@ -16,6 +16,7 @@ const haproxy = @import("../haproxy.zig");
 const json = @import("../validation/json.zig");
 const lookups = @import("lookups.zig");
 const pools = @import("../pools.zig");
+const slots = @import("slots.zig");
 const transactions = @import("transactions.zig");
 const Document = @import("../cache/keys.zig").Document;
 const Lua = api.Lua;
@@ -437,4 +438,4 @@ pub const functions = .{
     .{ "has_result", luaHasResult },
     .{ "count", luaCount },
     .{ "take_counts", luaTakeCounts },
-} ++ transactions.functions ++ disconnect.functions;
+} ++ transactions.functions ++ disconnect.functions ++ slots.functions;

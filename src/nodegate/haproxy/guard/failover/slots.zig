@@ -1,0 +1,43 @@
+//! Frees a request's slot at its node while the relay reviews the complete response.
+//!
+//! HAProxy counts a request against its server's `maxconn` until the response is forwarded. A review makes calls of its
+//! own, which need slots too. So a lane full of reviews would wait for itself.
+
+const api = @import("../lua.zig");
+
+const Stream = opaque {};
+const Proxy = opaque {};
+const Server = opaque {};
+const Name = [*:0]const u8;
+
+/// The start of HAProxy's `struct hlua_txn`.
+const Transaction = extern struct { stream: *Stream, backend: *Proxy };
+
+/// HAProxy's `PR_CAP_BE`.
+const backend_capability = 2;
+
+const toTransaction = api.symbol(*const fn (*api.Lua, c_int) callconv(.c) ?*const Transaction, "lua_touserdata");
+const findProxy = api.symbol(*const fn (Name, c_int, c_int) callconv(.c) ?*Proxy, "proxy_find_by_name");
+const findServer = api.symbol(*const fn (*Proxy, Name) callconv(.c) ?*Server, "server_find_by_name");
+const changeServer = api.symbol(*const fn (*Stream, ?*Server) callconv(.c) void, "sess_change_server");
+const dequeue = api.symbol(*const fn (*Server) callconv(.c) void, "process_srv_queue");
+
+/// Lua strings end in NUL.
+fn nameAt(lua: *api.Lua, index: c_int) Name {
+    return @ptrCast(api.toString(lua, index).ptr);
+}
+
+/// release_slot(TXN_USERDATA, BACKEND, SERVER, HAS_QUEUE): does nothing if HAProxy's internals are not as expected.
+fn luaReleaseSlot(lua: *api.Lua) callconv(.c) c_int {
+    inline for (.{ toTransaction, findProxy, findServer, changeServer, dequeue }) |function| {
+        if (function == null) return 0;
+    }
+    const transaction = toTransaction.?(lua, 1) orelse return 0;
+    if (findProxy.?(nameAt(lua, 2), backend_capability, 0) != transaction.backend) return 0;
+    const server = findServer.?(transaction.backend, nameAt(lua, 3)) orelse return 0;
+    changeServer.?(transaction.stream, null);
+    if (api.toBoolean(lua, 4)) dequeue.?(server);
+    return 0;
+}
+
+pub const functions = .{.{ "release_slot", luaReleaseSlot }};
