@@ -55,6 +55,7 @@ class SimulatedNode:
     is_preferred: bool = True
     is_least_pruned: bool = False
     is_distant: bool = False
+    has_log_evidence: bool = True
     is_dead: bool = False
     hangs: bool = False
     is_reachable: bool = True
@@ -203,7 +204,7 @@ class LaneDouble:
             if height > self.height_of(node):
                 return NodeIndex(IndexState.ABSENT)
             state = IndexState.INDEXED if self.time >= node.indexes_at else IndexState.LATE
-            return NodeIndex(state, height, hex(height))
+            return NodeIndex(state if node.has_log_evidence else IndexState.UNKNOWN, height, hex(height))
 
         return {name: index_of(self.node(name)) for name in servers}
 

@@ -195,10 +195,15 @@ def _is_futile_to_ask(case: Case, home: Node) -> bool:
     return other is not None and (other.is_open or case.record.is_fresh)
 
 
+def _holders(case: Case) -> list[Node]:
+    """The nodes that have the floor, and are not known to be dead."""
+    return [node for node in case.record.by_floor if node.has_floor and node.is_reachable]
+
+
 def _absent_holders(case: Case) -> list[str]:
     """The few nodes that alone have the floor, but are down in the lane. The guard insists on their block until it learns
     that they are dead, which a probe shows."""
-    holders = [node for node in case.record.by_floor if node.has_floor and node.is_reachable]
+    holders = _holders(case)
     return [node.server for node in holders if not node.is_up] if len(holders) <= MAX_ASKS else []
 
 
@@ -223,8 +228,7 @@ async def _best_after_closing(case: Case) -> Node | None:
 
 async def _best_after_release(case: Case) -> Node | None:
     # The floor belongs to all of the client's calls. A node that only lacks this call's index still has it for the others.
-    holders = (node for node in case.record.by_floor if node.has_floor and node.is_reachable and node.is_up)
-    if any(node.is_trusted and case.lacks_state(node.server) for node in holders):
+    if any(node.is_up and node.is_trusted and case.lacks_state(node.server) for node in _holders(case)):
         return None
     for _ in range(RELEASE_STEPS):
         if case.record.is_held:

@@ -183,10 +183,16 @@ async def _has_logs(case: Case, server: str, block: str, end: str) -> bool:
     """Check this server alone. A positive result is kept for the check of the response."""
     block = end if block == LATEST and _is_hash(end) else block
     states = await _check(case, block, end, [server])
-    if states is None or not _indexed(case, states):
+    if states is None or not (_indexed(case, states) or _is_uncheckable(case, server, states)):
         return False
     _keep(case, Check(block, end, states))
     return True
+
+
+def _is_uncheckable(case: Case, server: str, states: States) -> bool:
+    """True if the block has no evidence of its logs, and nothing suggests that another node would be safer."""
+    has_no_evidence = all(index.state is IndexState.UNKNOWN for index in states.values())
+    return has_no_evidence and case.has_block(server) and not _has_late_nodes(case)
 
 
 def _chosen_server(case: Case) -> str:

@@ -43,6 +43,16 @@ async def test_the_clients_of_two_volunteers_each_need_one_check_of_a_blocks_log
     assert [(node.probes, node.log_checks) for node in nodes] == [(0, 1), (0, 1)]
 
 
+async def test_a_block_without_evidence_of_its_logs_is_checked_only_once() -> None:
+    lane = community(NEVER, required=HEAD)
+    for node in lane.nodes:
+        node.has_log_evidence = False
+    checked = await lane.refer(Cause.UNDECIDED, **LOGS)
+    instruction = await lane.refer(Cause.RANGE, server="volunteer", indexed=checked.indexed, **LOGS)
+    assert instruction.action is Action.PROCEED
+    assert [(node.probes, node.log_checks) for node in lane.nodes] == [(0, 1), (0, 0)]
+
+
 async def test_logs_are_read_again_if_load_balancing_has_moved_the_client() -> None:
     lane = community(NEVER, required=HEAD)
     checked = await lane.refer(Cause.UNDECIDED, **LOGS)
