@@ -35,10 +35,13 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
     distant: frozenset[str] = frozenset()
     """HAProxy's names of the distant nodes."""
 
-    def allowance(self, server: str = "") -> float:
-        """The seconds to add to the timeout of a call to this server, or by default to any."""
-        is_distant = server in self.distant if server else bool(self.distant)
-        return DISTANCE_ALLOWANCE if is_distant else 0.0
+    def is_distant(self, server: str) -> bool:
+        """Whether this server may be far away. "" stands for the one that HAProxy will choose."""
+        return server in self.distant if server else bool(self.distant)
+
+    def allowance(self, *servers: str) -> float:
+        """The seconds to add to the timeout of calls to these servers."""
+        return DISTANCE_ALLOWANCE if any(map(self.is_distant, servers)) else 0.0
 
     def first_tier(self, nodes: Collection[str]) -> list[str]:
         """Those of the `nodes` that are in service, sorted. Nodes on standby count only if there are no others."""

@@ -17,12 +17,12 @@ import aiohttp
 
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.attempts import parse_responder
-from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, ONCE, POOL, SERVER
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, ONCE, POOL, SERVER, URGENT
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import encode_call, json_field
-from nodegate.relay.members import DISTANCE_ALLOWANCE, MembersFile
+from nodegate.relay.members import MembersFile
 
 T = TypeVar("T")
 
@@ -87,9 +87,9 @@ async def _require_server(response: aiohttp.ClientResponse) -> None:
 
 
 class NodeClient:
-    """Calls the nodes of `pool` through HAProxy's UNIX socket at `path`."""
+    """Calls the nodes of `pool` through HAProxy's UNIX socket at `path`. For `is_urgent`, see `URGENT`."""
 
-    def __init__(self, pool: str, path: Path) -> None:
+    def __init__(self, pool: str, path: Path, *, is_urgent: bool = False) -> None:
         self.pool = pool
         self.node = ""  # id of the node that responded last
         self.members = partial(MembersFile(Paths(directory=path.parent).members).of, pool)
@@ -97,6 +97,7 @@ class NodeClient:
         self._sources: dict[str, str] = {}  # servers by block hash, oldest first
         self.session = aiohttp.ClientSession(
             connector=aiohttp.UnixConnector(str(path)),
+            headers={URGENT: "1"} if is_urgent else None,
             timeout=aiohttp.ClientTimeout(total=5),
             cookie_jar=aiohttp.DummyCookieJar(),  # a cookie could pin all calls to one node
             raise_for_status=_require_server,
@@ -117,7 +118,7 @@ class NodeClient:
     def is_distant(self, node: int | str) -> bool:
         """Whether the server with this turn or name may be far away."""
         members = self.members()
-        return bool(members.distant and members.allowance(self.server_at(node)))
+        return bool(members.distant) and members.is_distant(self.server_at(node))
 
     def _headers(self, server: str, client: str = OWN_CLIENT) -> dict[str, str]:
         headers = {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
@@ -167,8 +168,7 @@ class NodeClient:
         numbers = sorted(turns[: max(nodes, MAX_ATTEMPTS)], key=self.is_distant)[:nodes]
         if not numbers:
             return []
-        if any(map(self.is_distant, numbers)):
-            timeout += DISTANCE_ALLOWANCE
+        timeout += self.members().allowance(*map(self.server_at, numbers))
         tasks = [asyncio.create_task(self.send(body, number)) for number in numbers]
         try:
             done, _ = await asyncio.wait(tasks, timeout=timeout)

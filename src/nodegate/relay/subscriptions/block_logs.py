@@ -113,9 +113,8 @@ class BlockLogs:
         span = {"fromBlock": hex(block.number), "toBlock": hex(block.number)}
         fetch_span = partial(self._reads.request, "eth_getLogs", [span], node)
         response = b""
-        if block.bloom and self._reads.is_distant(
-            node
-        ):  # both calls will be needed, so they share a round trip
+        if (block.bloom or self._has_receipts) and self._reads.is_distant(node):
+            # Both calls will be needed, so they share a round trip.
             (has_receipts, in_receipts), response = await asyncio.gather(
                 self._receipts(block, node), fetch_span()
             )

@@ -70,10 +70,10 @@ class Follower:
     def __init__(self, pool: str, path: Path, budget: MemoryBudget, guards: Guards) -> None:
         self.feed = Feed()
         self.chain = Chain()
-        self.reads = Sources(pool, path)
+        self.reads = Sources(pool, path, is_urgent=True)
         self.logs = BlockLogs(self.reads, self.feed.lose_logs, guards.for_pool)
         self.log_index = LogIndex(self.logs, self.reads)
-        self._prefetcher = LogPrefetcher(self.logs)
+        self._prefetcher = LogPrefetcher(self.logs, budget.reserve(f"prefetch {pool}"))
         self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._forwarder = Forwarder(self.reads, self.feed)
@@ -135,7 +135,7 @@ class Follower:
     async def close(self) -> None:
         await cancel_all(self._tasks)
         await self._forwarder.close()
-        await self._prefetcher.close()
+        await self._prefetcher.clear()
         await self.log_index.close()
         await self.reads.session.close()
 
@@ -361,6 +361,7 @@ class Follower:
                         self._positions[LOGS] = block.hash
                     elif self._positions.get(LOGS) == block.hash:
                         self._positions[LOGS] = block.parent
+            await self._prefetcher.clear()
 
     async def _added_logs(self, block: Block) -> list[dict[str, Any]] | None:
         """None if a reorg removes the block before any node returns its logs."""

@@ -73,7 +73,7 @@ class LogIndex:
         # Otherwise the fastest claim would make honest nodes look slow, and get their clients.
         trusted = {lookup for server, lookup in lookups.items() if owners[server] is None}
         has_result = False
-        allowance = max(map(self._sources.members().allowance, servers), default=0)
+        allowance = self._sources.members().allowance(*servers)
         with suppress(TimeoutError):
             async with asyncio.timeout(NODE_TIMEOUT + allowance) as timeout:
                 while pending:

@@ -6,10 +6,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import islice
+from itertools import islice, takewhile
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.fan_out import fan_out
+from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.subscriptions.block_logs import BlockLogs
 from nodegate.relay.subscriptions.chain import Block, parse_block
 from nodegate.relay.subscriptions.evidence import Log
@@ -18,6 +19,9 @@ from nodegate.relay.tasks import cancel_all
 
 WINDOW = 6
 """Blocks in flight. At 300 ms, that keeps up with twenty blocks a second."""
+
+BYTES_PER_TRANSACTION = 8 * 1024
+"""An estimate of the memory for a transaction's receipt and logs."""
 
 
 async def blocks_at(reads: Sources, heights: Iterable[int], turn: int) -> list[Block]:
@@ -36,22 +40,30 @@ async def blocks_at(reads: Sources, heights: Iterable[int], turn: int) -> list[B
 
 
 class LogPrefetcher:
-    """Fetches a block's logs, and meanwhile those of the blocks that are due next."""
+    """Fetches a block's logs, and meanwhile those of the blocks that are due next, while memory is spare."""
 
-    def __init__(self, logs: BlockLogs) -> None:
+    def __init__(self, logs: BlockLogs, reservation: Reservation) -> None:
+        self._reservation = reservation
         self._logs = logs
         self._fetches: dict[Block, asyncio.Task[list[Log] | None]] = {}
 
     async def complete(self, block: Block, following: Iterable[Block]) -> list[Log] | None:
         """All logs of the block; None if no node has returned them."""
-        wanted = {block, *islice(following, WINDOW - 1)}
+        self._reservation.release()
+        wanted = {block, *takewhile(self._try_reserve, islice(following, WINDOW - 1))}
         await cancel_all([self._fetches.pop(each) for each in self._fetches.keys() - wanted])
         for each in sorted(wanted - self._fetches.keys(), key=lambda each: each.number):
             self._fetches[each] = asyncio.create_task(self._fetch(each))
         return await self._fetches.pop(block)
 
-    async def close(self) -> None:
+    async def clear(self) -> None:
+        """Drop the logs that were fetched in advance."""
         await cancel_all(self._fetches.values())
+        self._fetches.clear()
+        self._reservation.release()
+
+    def _try_reserve(self, block: Block) -> bool:
+        return self._reservation.try_spare(BYTES_PER_TRANSACTION * (block.transactions or 1))
 
     async def _fetch(self, block: Block) -> list[Log] | None:
         try:

@@ -164,7 +164,7 @@ class Sources(NodeClient):
         sizes = [0]
         unparsed: dict[str, bytes] = {}
         clock = asyncio.get_running_loop().time
-        deadline = clock() + timeout + max(map(self.members().allowance, servers.values()), default=0)
+        deadline = clock() + timeout + self.members().allowance(*servers.values())
         try:
             while tasks and (left := deadline - clock()) > 0:
                 done, tasks = await asyncio.wait(tasks, timeout=left, return_when=asyncio.FIRST_COMPLETED)
