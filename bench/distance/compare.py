@@ -9,7 +9,9 @@ import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from random import Random
+from typing import Any
 
 import aiohttp
 
@@ -22,12 +24,14 @@ from bench.proxies import PLAIN, Proxy
 from bench.rig import Daemon
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.tools.lab.server import NodeServer
 
 use_tests()
 
 from support import running  # noqa: E402
 from support.links import Internet, internet, missing  # noqa: E402
 from support.nodes.distant import DistantNode, distant  # noqa: E402
+from support.nodes.rebased_pool import directly, intercept, rpc  # noqa: E402
 
 NODES = {
     "own-1": (20, 100),
@@ -91,11 +95,23 @@ async def _start_nodes(stack: AsyncExitStack, net: Internet, kind: str) -> Seque
     for name, (rtt_ms, late_ms) in NODES.items():
         server = await lab.add(kind, name=name)
         server.simulated.delay = late_ms / 1000
+        if kind == "evm":
+            intercept(server, partial(_block_receipts, server))
         node = await stack.enter_async_context(distant(net, server, rtt=rtt_ms / 1000, loss=LOSS))
         if not node.is_own:
             await lab.fault(name, "pruned", milestones=KEPT_BLOCKS)
         nodes.append(node)
     return nodes
+
+
+def _block_receipts(node: NodeServer, call: Any) -> dict[str, Any] | None:
+    """The response to eth_getBlockReceipts. The lab's nodes lack it, which would spare the gateway its check of their logs."""
+    if isinstance(call, list) or call["method"] != "eth_getBlockReceipts":
+        return None
+    block = directly(node, rpc("eth_getBlockByHash", *call["params"], False))["result"]
+    hashes = block["transactions"] if block else ()
+    receipts = [directly(node, rpc("eth_getTransactionReceipt", each))["result"] for each in hashes]
+    return {"jsonrpc": "2.0", "id": call["id"], "result": receipts if block else None}
 
 
 async def _keep_visiting(kind: str, url: str, number: int, calls: list[Call]) -> None:

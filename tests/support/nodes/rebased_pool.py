@@ -83,6 +83,8 @@ def intercept(node: NodeServer, reply: Callable[[Any], Any]) -> None:
     dispatch = node.simulated.dispatch
 
     def changed(request: Request, now: Instant) -> Any:
+        if not request.body:  # such as a WebSocket's handshake
+            return dispatch(request, now)
         call = json.loads(request.body)
         document = reply(call)
         return dispatch(request, now) if document is None else (call["method"], Reply(document=document))
