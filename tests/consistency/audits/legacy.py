@@ -59,6 +59,8 @@ class AuditedHornet(_Legacy, HornetWorkload):
 
 
 class AuditedIri(_Legacy, IriWorkload):
+    honest_software = ("whole",)  # the lab cannot prune an IRI node
+
     def forge(self, call: Any, result: Any) -> Any:
         return result | {
             "trytes": [FORGED_TRYTES + each[len(FORGED_TRYTES) :] for each in result.get("trytes", ())]
