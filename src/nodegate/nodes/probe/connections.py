@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import aiohttp
 
 from nodegate import __version__
-from nodegate.nodes.probe.round_trip import MeasuredResponse
+from nodegate.nodes.probe.round_trip import MeasuredResponse, round_trip_of
 
 if TYPE_CHECKING:
     from h2.connection import H2Connection
 
 MAX_AGE = 60.0
-"""Seconds until a connection is replaced, which shows whether the node accepts new ones and has a valid certificate."""
+"""Seconds until one of a node's connections is replaced, which shows whether it accepts new ones and has a valid certificate."""
 
 IDLE_TIMEOUT = 45.0
 """Seconds for which an unused connection is kept: longer than the pause between an idle pool's comparisons."""
@@ -52,7 +52,7 @@ def raise_file_limit() -> None:
 def new_session(
     connector: aiohttp.BaseConnector, traces: Sequence[aiohttp.TraceConfig] = ()
 ) -> aiohttp.ClientSession:
-    """A session without cookies, proxies, decompression or timeouts."""
+    """A session without cookies, proxies or timeouts. It leaves decompression to its caller, who can bound the size."""
     return aiohttp.ClientSession(
         connector=connector,
         cookie_jar=aiohttp.DummyCookieJar(),
@@ -60,7 +60,7 @@ def new_session(
         auto_decompress=False,
         trust_env=False,
         response_class=MeasuredResponse,
-        headers={"User-Agent": f"nodegate/{__version__}", "Accept-Encoding": "identity"},
+        headers={"User-Agent": f"nodegate/{__version__}", "Accept-Encoding": "gzip"},
         trace_configs=list(traces),
     )
 
@@ -87,24 +87,21 @@ class Connection(aiohttp.TCPConnector):
         self.session = new_session(self)
         self.http2: Http2Client | None = None
         self.transport: asyncio.WriteTransport | None = None
-        self.opened_at = 0.0
-        self.round_trip = 0.0  # an upper bound
+        self.renewed_at = 0.0  # when it was opened, or another one to its endpoint was replaced
         self.is_reused = False
         self.on_ready: Callable[[], None] = lambda: None
 
     async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
-        started = perf_counter()
         connected = await super().connect(*args, **kwargs)
         if connected.transport is not self.transport:
-            self.adopt(connected.transport, started)
+            self.adopt(connected.transport)
         self.on_ready()
         return connected
 
-    def adopt(self, transport: asyncio.WriteTransport | None, started: float) -> None:
-        """Take over a new socket, whose handshake has `started` at that time of `perf_counter`."""
+    def adopt(self, transport: asyncio.WriteTransport | None) -> None:
+        """Take over a new socket."""
         self.transport = transport
-        self.opened_at = perf_counter()
-        self.round_trip = self.opened_at - started
+        self.renewed_at = perf_counter()
         self.is_reused = False
 
     @property
@@ -133,9 +130,11 @@ class _Idle(asyncio.Protocol):
         self._transport = transport
         self._http = transport.get_protocol()
         self._discard = discard
+        self._expiry = asyncio.get_running_loop().call_later(IDLE_TIMEOUT, discard)
         transport.set_protocol(self)
 
     def end(self) -> None:
+        self._expiry.cancel()
         self._discard = lambda: None
         if not self._transport.is_closing():
             self._transport.set_protocol(self._http)
@@ -163,10 +162,9 @@ class Connections:
         """A connection for one exchange. An error closes the endpoint's idle ones too: they may be as dead, or hide
         that the node accepts no new ones."""
         connection = self._take(endpoint)
-        started = perf_counter()
         check = None
-        if connection.is_reused:
-            delay = connection.round_trip + ACKNOWLEDGEMENT_DELAY
+        if connection.is_reused and (round_trip := round_trip_of(connection.transport)) is not None:
+            delay = round_trip + ACKNOWLEDGEMENT_DELAY
             check = asyncio.get_running_loop().call_later(delay, connection.abort_if_unacknowledged)
         try:
             yield connection
@@ -176,7 +174,6 @@ class Connections:
                 self._discard(endpoint, other)
             raise
         else:
-            connection.round_trip = min(connection.round_trip, perf_counter() - started)
             self._keep(endpoint, connection)
         finally:
             if check is not None:
@@ -191,8 +188,11 @@ class Connections:
         if idle := self._idle.get(endpoint):
             connection = next(reversed(idle))  # the latest, so that surplus ones expire
             self._wake(endpoint, connection)
-            if perf_counter() - connection.opened_at > self._max_age:
+            now = perf_counter()
+            if now - connection.renewed_at > self._max_age:
                 connection.abort()
+                for other in idle:
+                    other.renewed_at = now
         elif self._unconnected:
             connection = self._unconnected.pop()
         else:

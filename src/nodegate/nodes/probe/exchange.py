@@ -1,7 +1,7 @@
 """One HTTP exchange with a node, bounded in time and bytes, whatever the other side does.
 
-No redirect is followed, no proxy taken from the environment, no cookie kept, nothing decompressed. A request may be
-sent twice, because a kept connection can turn out to be dead."""
+No redirect is followed, no proxy taken from the environment, no cookie kept. A request may be sent twice,
+because a kept connection can turn out to be dead."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import asyncio
 import errno
 import os
 import ssl
+import zlib
 from collections.abc import Awaitable
 from dataclasses import dataclass, replace
 from functools import lru_cache
@@ -34,6 +35,8 @@ from nodegate.nodes.probe.target import Target
 Result = TypeVar("Result")
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
+
+_GZIP_WINDOW_BITS = 16 + zlib.MAX_WBITS
 
 WEBSOCKET_TIME_SHARE = 0.75
 """The part of a probe's remaining time that a WebSocket gets. It needs up to six round trips."""
@@ -179,6 +182,8 @@ class Exchanger:
         while True:  # at most twice, because an error closes the endpoint's other connections
             try:
                 with self._connections.use(endpoint) as connection:
+                    if not connection.is_reused:
+                        await asyncio.sleep(0)  # an aborted socket keeps its file until the next iteration
                     connection.on_ready = stage.connect
                     return await send(connection, target, address, path, request, stage)
             except (aiohttp.ClientConnectionError, OSError, asyncio.IncompleteReadError, Malformed):
@@ -203,8 +208,8 @@ class Exchanger:
             allow_redirects=False,
             **_tls_arguments(target),
         ) as response:
-            coding = response.headers.get("Content-Encoding", "identity")
-            if coding.lower() != "identity":
+            coding = response.headers.get("Content-Encoding", "identity").lower()
+            if coding not in {"identity", "gzip"}:
                 return Failure(
                     kind=FailureKind.MALFORMED,
                     text=f"the response is compressed ({quote(coding, 20)}) although that was not requested",
@@ -214,6 +219,10 @@ class Exchanger:
             body = await self._read(response, length, stage, partial=request.partial)
             if isinstance(body, Failure):
                 return body
+            if coding == "gzip" and body:
+                body = _decompress(body, self._max_bytes)
+                if len(body) > self._max_bytes and not request.partial:
+                    return self._too_large()
             assert stage.connected_at is not None
             location = response.headers.get("Location") if response.status in REDIRECTS else None
             return Answer(
@@ -284,6 +293,18 @@ class Exchanger:
         if partial:
             return bytes(body)
         return self._too_large()
+
+
+def _decompress(body: bytes, max_bytes: int) -> bytes:
+    """Decode gzip, up to one byte more than `max_bytes`. Raises Malformed."""
+    decoder = zlib.decompressobj(wbits=_GZIP_WINDOW_BITS)
+    try:
+        decoded = decoder.decompress(body, max_bytes + 1)
+    except zlib.error as error:
+        raise Malformed("the response is not valid gzip") from error
+    if len(decoded) <= max_bytes and (not decoder.eof or decoder.unused_data):
+        raise Malformed("the response is not one complete gzip stream")
+    return decoded
 
 
 async def _until(deadline: Deadline, work: Awaitable[Result]) -> Result:

@@ -6,7 +6,6 @@ import asyncio
 import ssl
 from dataclasses import dataclass, field
 from functools import lru_cache
-from time import perf_counter
 
 import h2.config
 import h2.connection
@@ -67,9 +66,8 @@ async def exchange(
     """Send a request and read its response up to a little more than `max_bytes`. Raises OSError, IncompleteReadError,
     and Malformed for another protocol."""
     if connection.http2 is None or not connection.is_reused:
-        started = perf_counter()
         connection.http2 = await _connect(target, address)
-        connection.adopt(connection.http2.writer.transport, started)
+        connection.adopt(connection.http2.writer.transport)
     reader, writer, client = connection.http2
     head = {
         ":method": request.method,

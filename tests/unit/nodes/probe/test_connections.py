@@ -8,10 +8,12 @@ from contextlib import suppress
 import pytest
 
 from nodegate.common.model import Answer, Failure, Node, Question
+from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.probe import connections
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import Target
-from support import TEST_TIMEOUT
+from support import TEST_TIMEOUT, until
+from support.nodes.rebased_pool import still_lab
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"
 
@@ -42,6 +44,26 @@ async def test_a_connection_is_used_until_it_is_closed_or_old(
         for _ in range(6):
             assert (await ask(exchanger, server)).body == b"hi"
     assert server.connections == opened
+
+
+async def test_only_one_of_a_nodes_connections_is_renewed(serve, monkeypatch) -> None:
+    server = await serve(responding(9))
+    async with Exchanger(max_bytes=100, max_age=60) as exchanger:
+        for now, opened in ((0, 3), (61, 4), (120, 4), (122, 5)):
+            monkeypatch.setattr(connections, "perf_counter", lambda now=now: now)
+            await asyncio.gather(*(ask(exchanger, server) for _ in range(3)))
+            assert server.connections == opened
+
+
+@pytest.mark.parametrize("kind", ["rebased", "rebased-grpc"])
+async def test_an_unused_connection_is_closed(monkeypatch, kind: str) -> None:
+    monkeypatch.setattr(connections, "IDLE_TIMEOUT", 0.01)
+    async with still_lab() as lab, Exchanger(max_bytes=2**20) as exchanger:
+        (server,) = await lab.start(1, kind)
+        node = Node(id="n", url=server.url, kind=kind)
+        (request,) = adapter_of(kind).ask(node, ())
+        await exchanger.send(Target.of(node), request, Deadline.within(TEST_TIMEOUT))
+        await until(lambda: server.accepted and not server.open)
 
 
 async def test_an_unverified_connection_is_not_used_for_a_node_that_must_be_verified(

@@ -94,7 +94,7 @@ async def test_the_request_is_sent_and_its_response_returned(
     assert lines[0] == "post /api http/1.1"
     assert f"host: 127.0.0.1:{server.port}" in lines
     assert "content-type: application/json" in lines
-    assert "accept-encoding: identity" in lines
+    assert "accept-encoding: gzip" in lines
     assert body == QUESTION.body
 
 
@@ -256,15 +256,43 @@ async def test_head_announces_a_body_that_does_not_come(
     assert isinstance(exchanged.outcome, Answer)
 
 
-async def test_a_compressed_response_is_refused_and_not_decompressed(
-    exchanger: Exchanger, serve: Any, sending: Any
+def encoded(body: bytes, coding: bytes = b"gzip") -> bytes:
+    return b"HTTP/1.1 200 OK\r\nContent-Encoding: %b\r\nContent-Length: %d\r\n\r\n%b" % (
+        coding,
+        len(body),
+        body,
+    )
+
+
+@pytest.mark.parametrize("size", [2, 10_000, 10_001, 5_000_000])
+async def test_gzip_is_decoded_only_up_to_the_limit(serve: Any, sending: Any, size: int) -> None:
+    server = await serve(sending(encoded(gzip.compress(b"0" * size))))
+    async with Exchanger(max_bytes=10_000) as exchanger:
+        result = await exchanger.send(
+            a_target(server.url), Question(partial=True), Deadline.within(TEST_TIMEOUT)
+        )
+        assert result.outcome.body == b"0" * min(size, 10_001)
+        assert result.outcome.partial == (size > 10_000)
+        if size > 10_000:
+            assert (await failure(exchanger, server.url)).kind is FailureKind.TOO_LARGE
+
+
+@pytest.mark.parametrize(
+    ("response", "text"),
+    [
+        (encoded(b"hi", b"br"), 'compressed ("br")'),
+        (encoded(b"hi"), "not valid gzip"),
+        (encoded(gzip.compress(b"hi", mtime=0)[:-1]), "not one complete"),
+        (encoded(gzip.compress(b"hi", mtime=0) * 2), "not one complete"),
+    ],
+)
+async def test_other_compression_is_refused(
+    exchanger: Exchanger, serve: Any, sending: Any, response: bytes, text: str
 ) -> None:
-    bomb = gzip.compress(b"0" * 5_000_000)
-    head = f"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: {len(bomb)}\r\n\r\n"
-    server = await serve(sending(head.encode(), bomb))
+    server = await serve(sending(response))
     found = await failure(exchanger, server.url)
     assert found.kind is FailureKind.MALFORMED
-    assert 'compressed ("gzip")' in found.text
+    assert text in found.text
 
 
 @pytest.mark.parametrize(
