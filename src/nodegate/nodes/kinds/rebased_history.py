@@ -32,6 +32,9 @@ MAX_STEPS: Final = 5
 _USUAL_PROGRESS: Final = 1024
 """Checkpoints that a node prunes between two checks, at most."""
 
+_WINDOW_TOLERANCE: Final = 4
+"""Checkpoints by which a node that keeps a fixed number of them may differ from that number."""
+
 _CHECKED_AT = "known_at"
 _CHECKED_HEAD = "known_head"
 _POSTPONED = "known_postponed"
@@ -94,6 +97,9 @@ class Bounds(NamedTuple):
     def is_exact(self) -> bool:
         return self.present - self.lacking <= 1
 
+    def narrowed(self, checkpoint: int, *, is_present: bool) -> Bounds:
+        return self._replace(present=checkpoint) if is_present else self._replace(lacking=checkpoint)
+
 
 def probe(
     known: Mapping[str, Scalar], head: int, time: int, *, interval: int, history: bool
@@ -106,10 +112,11 @@ def probe(
         found[_CHECKED_AT] = time
         found[_TIMEOUTS] = 0
     tasks = [task for task in _tasks(found, is_due=is_due) if history or task not in _SEARCHES]
+    growth = head - int(found.get(_CHECKED_HEAD, head))
     while tasks:
         task = tasks.pop(0)
         learned, has_timed_out = yield from noting_timeouts(
-            _perform(task, found, head, time, history=history)
+            _perform(task, found, head, time, growth=growth, history=history)
         )
         found |= learned
         if has_timed_out:
@@ -133,17 +140,19 @@ def _tasks(known: Options, *, is_due: bool) -> list[_Task]:
     return list(dict.fromkeys(tasks))
 
 
-def _perform(task: _Task, known: Options, head: int, time: int, *, history: bool) -> Conversation[Options]:
+def _perform(
+    task: _Task, known: Options, head: int, time: int, *, growth: int, history: bool
+) -> Conversation[Options]:
     match task:
         case _Task.INDEXES:
             return (yield from _indexes(history=history))
         case _Task.STATE_INDEX:
             return (yield from _state_index(known, time))
         case _Task.CHECKPOINTS:
-            found = yield from _search(_has_checkpoint, _CHECKPOINTS, known, head)
+            found = yield from _search(_has_checkpoint, _CHECKPOINTS, known, head, growth)
             return found if _is_searching(known, _CHECKPOINTS) else found | {_CHECKED_HEAD: head}
         case _Task.OBJECTS:
-            return (yield from _search(_has_objects, _OBJECTS, known, head))
+            return (yield from _search(_has_objects, _OBJECTS, known, head, growth))
         case _Task.INDEXER:
             epochs = yield from ask(_EPOCHS)
             is_conclusive = epochs.result is not None or epochs.error is ErrorClass.UNSUPPORTED
@@ -191,34 +200,49 @@ def _is_searching(known: Mapping[str, Scalar], names: tuple[str, str]) -> bool:
     return bounds is not None and not bounds.is_exact
 
 
-def _search(has: Test, names: tuple[str, str], options: Options, head: int) -> Conversation[Options]:
+def _search(
+    has: Test, names: tuple[str, str], options: Options, head: int, growth: int
+) -> Conversation[Options]:
     """The options `names` with narrower bounds, or with the same if the node's responses are inconclusive."""
     bounds = known = _bounds(options, names)
     if not _is_searching(options, names) and head > 0:
-        bounds = (yield from _checked(has, known or Bounds(), head)) or known
+        bounds = (yield from _checked(has, known or Bounds(), head, growth)) or known
     for _ in range(MAX_STEPS):
         if bounds is None or bounds.is_exact:
             break
         middle = (bounds.lacking + bounds.present) // 2
         if (is_present := (yield from has(middle))) is None:
             break
-        bounds = bounds._replace(present=middle) if is_present else bounds._replace(lacking=middle)
+        bounds = bounds.narrowed(middle, is_present=is_present)
     return dict(zip(names, bounds, strict=True)) if bounds else {}
 
 
-def _checked(has: Test, bounds: Bounds, head: int) -> Conversation[Bounds | None]:
+def _checked(has: Test, bounds: Bounds, head: int, growth: int) -> Conversation[Bounds | None]:
     """Bounds that hold now: the node may have pruned more, or have been given more history."""
     present = min(bounds.present, head)
     if (is_present := (yield from has(present))) is None:
         return None
     if not is_present:
-        # Most nodes have pruned only a little since, so that is tried first.
-        nearby = present + _USUAL_PROGRESS
-        is_near = bounds.lacking and nearby < head and (yield from has(nearby))
-        return Bounds(present, nearby if is_near else max(head, present + 1))
+        wide = Bounds(present, max(head, present + 1))
+        if not bounds.lacking:
+            return wide
+        return (yield from _after_pruning(has, wide, growth))
     if bounds.lacking and (yield from has(present - 1)):
         return Bounds() if (yield from has(1)) else Bounds(1, present - 1)
     return Bounds(present - 1, present)
+
+
+def _after_pruning(has: Test, bounds: Bounds, growth: int) -> Conversation[Bounds]:
+    """Narrower bounds, from at most two guesses: the node has pruned as much as the chain's `growth` since the last
+    check, or else only a little."""
+    expected = bounds.lacking + growth
+    guesses = (expected + _WINDOW_TOLERANCE, expected - _WINDOW_TOLERANCE, bounds.lacking + _USUAL_PROGRESS)
+    for _ in range(2):
+        guess = next((each for each in guesses if bounds.lacking < each < bounds.present), None)
+        if guess is None or (is_present := (yield from has(guess))) is None:
+            break
+        bounds = bounds.narrowed(guess, is_present=is_present)
+    return bounds
 
 
 def _has_checkpoint(number: int) -> Conversation[bool | None]:

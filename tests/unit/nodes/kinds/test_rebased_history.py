@@ -106,6 +106,17 @@ def test_each_change_of_the_pruning_is_found_exactly(windows: list[int | None]) 
             assert reading.first_indexed == 0
 
 
+def test_a_node_that_prunes_as_the_chain_grows_is_followed_within_one_probe() -> None:
+    probed = Probed()
+    probed.node.set_fault(fault("pruned", milestones=3000), probed.now)
+    probed.settled()
+    for _ in range(150):
+        probed.node.ledger.extend(probed.now)
+    probed.methods.clear()
+    assert probed.settled().first_block == probed.node.lowest(probed.now)
+    assert len(probed.methods) == probed.calls <= 23
+
+
 def test_the_indexes_of_a_restored_node_begin_with_its_snapshot() -> None:
     probed = Probed()
     probed.node.set_fault(fault("restored-bare", milestones=50), probed.now)

@@ -43,14 +43,17 @@ def report(reading: Reading, wanted: StateSample) -> Conversation[StateReport]:
         return StateReport(objects=objects_of(items(objects)))
     get_coins = call("iotax_getCoins", coin.owner, None, None, reads.MAX_PAGE)
     before, owned = yield from results(get_coins, reads.owned_objects(coin.owner))
-    (balance,) = yield from results(call("iotax_getBalance", coin.owner))
-    after, objects = yield from results(get_coins, get_objects)
+    balance, objects = yield from results(call("iotax_getBalance", coin.owner), get_objects)
     found = StateReport(
         objects=objects_of(items(objects)),
         coins=listing_of(before),
         owned=listing_of(owned),
-        balance=optional_quantity(dig(balance, "totalBalance")) if before == after else None,
+        balance=optional_quantity(dig(balance, "totalBalance")),
     )
+    if _contradicts_coins(found):
+        (after,) = yield from results(get_coins)
+        if after != before:  # a transaction between the reads explains it
+            found = replace(found, balance=None)
     if all(each is None or each.has(coin) for each in (found.coins, found.owned)):
         return found
     # The node may have been restored since the probes last looked where its indexes begin.
@@ -58,3 +61,9 @@ def report(reading: Reading, wanted: StateSample) -> Conversation[StateReport]:
         return found
     (age,) = yield from reads.ages(first)
     return replace(found, indexed_by=(reading.first_block or None) if age.is_gone else age.checkpoint)
+
+
+def _contradicts_coins(found: StateReport) -> bool:
+    if found.balance is None or found.coins is None or not found.coins.is_complete:
+        return False
+    return found.balance != sum(each.amount or 0 for each in found.coins.objects.values())
