@@ -114,8 +114,11 @@ class Pool:
         )
         if planned is None:
             return
+        is_sampled = self.state.is_spot_check_due(planned)
         reports = {
-            each.node.id: self.ask(each.node, evm.blocks(each.node, planned.heights))
+            each.node.id: self.ask(
+                each.node, evm.blocks(each.node, planned.heights, with_transactions=is_sampled)
+            )
             for each in planned.members
         }
         spot, members = self.state.spot_check(planned, reports) or (None, [])

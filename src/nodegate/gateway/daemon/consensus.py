@@ -293,16 +293,19 @@ class ConsensusChecker:
         )
 
     async def _run_round(self, pool: _Pool, planned: Round, exchanger: Exchanger) -> None:
+        has_spot_checks = self._settings.pool(planned.view.pool).checks == "all"
+        is_sampled = has_spot_checks and pool.state.is_spot_check_due(planned)
         found = await self._ask_all(
-            exchanger, planned.members, lambda each, node: _read_blocks(node, planned.heights)
+            exchanger,
+            planned.members,
+            lambda each, node: _read_blocks(node, planned.heights, is_sampled=is_sampled),
         )
         reports = {name: report for name, report in found.items() if report.hashes}
         spot = None
         responses = dict[str, dict[Check, Evidence]]()
         object_results: list[votes.Result] = []
-        checks_all = self._settings.pool(planned.view.pool).checks == "all"
-        has_spot_checks = checks_all and not pool.state.ejects_by_blocks(planned, reports)
-        if has_spot_checks and pool.nodes[0].kind == object_checks.KIND:
+        checks_data = is_sampled and not pool.state.ejects_by_blocks(planned, reports)
+        if checks_data and pool.nodes[0].kind == object_checks.KIND:
             responding = tuple(each for each in planned.members if each.node.id in reports)
             pool.sampling, object_results = await object_checks.check_state(
                 partial(self._ask_all, exchanger),
@@ -311,7 +314,7 @@ class ConsensusChecker:
                 pool.state.disputes,
                 pool.max_lag,
             )
-        elif has_spot_checks and (due := pool.state.spot_check(planned, reports)):
+        elif checks_data and (due := pool.state.spot_check(planned, reports)):
             spot, members = due
             responses = await self._ask_all(
                 exchanger, members, lambda each, node: evm.data(node, each.reading, due[0])
@@ -494,7 +497,9 @@ def _pools_of_kinds(nodes: Sequence[Node], kinds: Collection[str]) -> Mapping[st
     return by_pool(node for node in nodes if node.kind in kinds)
 
 
-def _read_blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
+def _read_blocks(node: Node, heights: Sequence[int], *, is_sampled: bool) -> Conversation[BlockReport]:
+    if node.kind == "evm":
+        return (yield from evm.blocks(node, heights, with_transactions=is_sampled))
     report: object = yield from cast(BlockReader, adapter_of(node.kind)).blocks(node, heights)
     if not isinstance(report, BlockReport) or not all(
         type(height) is int and isinstance(each, str) for height, each in report.hashes.items()

@@ -32,6 +32,7 @@ from nodegate.nodes.kinds.adapter import (
     is_on,
 )
 from nodegate.nodes.kinds.checks import evm as checks
+from nodegate.nodes.kinds.evm_headers import HAS_HEADERS, block_call, header_call, probe_headers
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_hash, optional_quantity, parse, quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 
@@ -41,7 +42,8 @@ _VERSION = re.compile(r"v?(\d+\.\d.*)")
 # can still be parsed from a truncated response.
 _CHAIN_ID = Call(method="eth_chainId")
 _PEERS = Call(method="net_peerCount")
-_BLOCK = Call(method="eth_getBlockByNumber", params=("latest", False))
+_BLOCK = block_call("latest")
+_TRANSACTION_COUNT = Call(method="eth_getBlockTransactionCountByNumber", params=("latest",))
 _CALLS = (
     _CHAIN_ID,
     Call(method="eth_syncing"),
@@ -50,6 +52,7 @@ _CALLS = (
     _PEERS,
     _BLOCK,
 )
+_NO_REPLIES = {call.method: Reply(method=call.method, error="no response") for call in _CALLS}
 _HASH_FIELDS = ("hash", "parentHash")
 _REQUIRED_METHODS = frozenset({_CHAIN_ID.method, _BLOCK.method})
 _CACHED_METHODS = (_CHAIN_ID.method, "web3_clientVersion", _PEERS.method)
@@ -118,23 +121,7 @@ class Evm(KindAdapter):
             return ProbeResult((yield from _probe_transaction_endpoint()))
         options = node.options
         metered = node.paid_plan is not None
-        learned = dict[str, Scalar]()
-        if metered and CACHED_RESULTS in options:
-            (response,) = yield (single(_BLOCK),)
-            cached = json.loads(str(options[CACHED_RESULTS]))
-            batched = False
-            replies = {
-                each.method: Reply(method=each.method, result=cached.get(each.method)) for each in _CALLS
-            }
-            replies[_BLOCK.method] = parse_single(_BLOCK, response)
-        else:
-            replies, batched = yield from _send_calls(node)
-            if _supports_batches(node) and not batched:
-                learned["batch"] = False
-            if metered:
-                learned[CACHED_RESULTS] = json.dumps(
-                    {method: replies[method].result for method in _CACHED_METHODS}
-                )
+        replies, batched, learned = yield from _regular_calls(node)
         chain = quantity(replies[_CHAIN_ID.method].value(), _CHAIN_ID.method)
         block = replies[_BLOCK.method].value()
         if not isinstance(block, dict):
@@ -153,6 +140,8 @@ class Evm(KindAdapter):
             # Providers may not allow a batch larger than the regular probe's.
             learned |= yield from evm_history.probe_history(options, height, batches=batched and not metered)
         learned |= yield from websocket.probe_websocket(node, _websocket_check(chain))
+        if batched and _BRIEF not in options:  # a brief probe learns nothing
+            learned |= yield from probe_headers(node, block)
         history = {**learned, **options}
         reading = Reading(
             height=height,
@@ -190,11 +179,46 @@ def _probe_transaction_endpoint() -> Conversation[Reading]:
     return Reading(chain=str(quantity(reply.value(), _CHAIN_ID.method)), transactions_only=True)
 
 
+def _regular_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool, dict[str, Scalar]]]:
+    """The replies by method, whether they came in one batch, and the learned options."""
+    metered = node.paid_plan is not None
+    learned = dict[str, Scalar]()
+    if metered and CACHED_RESULTS in node.options:
+        (response,) = yield (single(_BLOCK),)
+        cached = json.loads(str(node.options[CACHED_RESULTS]))
+        replies = {each.method: Reply(method=each.method, result=cached.get(each.method)) for each in _CALLS}
+        replies[_BLOCK.method] = parse_single(_BLOCK, response)
+        return replies, False, learned
+    if node.options.get(HAS_HEADERS):
+        if replies := (yield from _send_with_header(node)):
+            return replies, True, learned
+        learned[HAS_HEADERS] = False
+    replies, batched = yield from _send_calls(node)
+    if _supports_batches(node) and not batched:
+        learned["batch"] = False
+    if metered:
+        learned[CACHED_RESULTS] = json.dumps({method: replies[method].result for method in _CACHED_METHODS})
+    return replies, batched, learned
+
+
+def _send_with_header(node: Node) -> Conversation[dict[str, Reply]]:
+    """The replies by method, with the header in the block's place; empty if a required result is missing. The count
+    of transactions shows that the node has the block's body too."""
+    header = header_call(node, "latest")
+    calls = (*(call for call in _calls(node) if call is not _BLOCK), _TRANSACTION_COUNT, header)
+    (response,) = yield (batch(calls),)
+    replies = {reply.method: reply for reply in parse_batch(calls, response) or ()}
+    required = (_CHAIN_ID, _TRANSACTION_COUNT, header)
+    if not replies or any(replies[call.method].result is None for call in required):
+        return {}
+    return _NO_REPLIES | replies | {_BLOCK.method: replies[header.method]}
+
+
 def _send_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool]]:
     """The replies by method, and whether they came in one batch. If the batch fails or the option `batch` is off, send
     single calls: one to see whether the node responds at all, then the others."""
     calls = _calls(node)
-    replies = {call.method: Reply(method=call.method, error="no response") for call in _CALLS}
+    replies = dict(_NO_REPLIES)
     if _supports_batches(node):
         (response,) = yield (batch(calls),)
         # However a node refuses a batch, entirely or in part, a required result is then missing.

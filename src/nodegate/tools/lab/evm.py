@@ -96,8 +96,7 @@ class EvmNode(ChainNode):
 
     def header_and_logs(self, height: int, now: Instant) -> tuple[dict[str, Any], list[dict[str, Any]]]:
         block = _block(self, height, now)
-        header = {name: value for name, value in block.items() if name not in _BODY_FIELDS}
-        return header, logs_of(height, block["hash"])
+        return _header_of(block), logs_of(height, block["hash"])
 
     def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Upgraded]:
         if self.habit.path and request.target != self.habit.path:
@@ -175,6 +174,20 @@ def _block_by_number(node: EvmNode, params: list[Any], now: Instant) -> Result:
     if not params or not isinstance(params[0], str):
         raise rpc_rejection(-32602, "missing value for required argument 0")
     return _block(node, _height_of(node, params[0], now), now, full=params[1:2] == [True])
+
+
+def _header_of(block: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in block.items() if name not in _BODY_FIELDS}
+
+
+def _header_by_number(node: EvmNode, params: list[Any], now: Instant) -> Result:
+    block = _block_by_number(node, params, now)
+    return None if block is None else _header_of(block)
+
+
+def _transaction_count(node: EvmNode, params: list[Any], now: Instant) -> Result:
+    block = _block_by_number(node, params, now)
+    return None if block is None else hex(len(block["transactions"]))
 
 
 def _height_of(node: EvmNode, tag: str, now: Instant) -> int:
@@ -343,6 +356,8 @@ METHODS: Final[Mapping[str, Callable[[EvmNode, list[Any], Instant], Result]]] = 
     "eth_getBalance": _with_state(1, lambda node: "0x1" if node.has_fault(FaultName.WRONG_STATE) else "0x0"),
     "eth_getBlockByHash": _block_by_hash,
     "eth_getBlockByNumber": _block_by_number,
+    "eth_getBlockTransactionCountByNumber": _transaction_count,
+    "eth_getHeaderByNumber": _header_by_number,
     "eth_getLogs": _logs,
     "eth_getTransactionCount": lambda node, params, now: hex(node.sent if "pending" in params else 0),
     "eth_getTransactionReceipt": _receipt,

@@ -246,13 +246,16 @@ class PoolState:
             return False
         return bool(self.after(planned, (), reports, None, {}).disputes.ejected - self.disputes.ejected)
 
+    def is_spot_check_due(self, planned: Round) -> bool:
+        interval = min(planned.view.step or 0.0, MAX_SPOT_INTERVAL)
+        return self._rechecks_data or planned.at - self.spot_at >= interval
+
     def spot_check(
         self, planned: Round, reports: Mapping[str, BlockReport]
     ) -> tuple[SpotCheck, list[Candidate]] | None:
         """The spot check that follows a round's block `reports`, and the nodes that have its blocks; None if none is
         due."""
-        interval = min(planned.view.step or 0.0, MAX_SPOT_INTERVAL)
-        if not self._rechecks_data and planned.at - self.spot_at < interval:
+        if not self.is_spot_check_due(planned):
             return None
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
         canonical = samples.canonical_samples(reports, agreed, planned.low, planned.view.trust)

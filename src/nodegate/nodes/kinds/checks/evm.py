@@ -27,6 +27,7 @@ from nodegate.common.model.blooms import bloom_of, entries_of, lacks_logs, parse
 from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.differences import Differences, differences_of
+from nodegate.nodes.kinds.evm_headers import block_call, header_call
 from nodegate.nodes.kinds.evm_proofs import header_matches
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity, parse_balance
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
@@ -35,10 +36,13 @@ _ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{40}")
 _ZERO_ADDRESS: Final = "0x" + "0" * 40
 
 
-def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
-    """Request the blocks at `heights`, and the tagged ones."""
-    names = (*map(hex, heights), "latest", "safe", "finalized")
-    replies = yield from send(node, [_block_call(name) for name in names])
+def blocks(
+    node: Node, heights: Sequence[int], *, with_transactions: bool = True
+) -> Conversation[BlockReport]:
+    """Request the blocks at `heights`, and the tagged ones. Only a spot check needs them `with_transactions`."""
+    calls = [block_call(name) if with_transactions else header_call(node, name) for name in map(hex, heights)]
+    calls += (header_call(node, tag) for tag in ("latest", "safe", "finalized"))
+    replies = yield from send(node, calls)
     *numbered, latest, safe, finalized = (sample_of(reply.result) for reply in replies)
     samples = {
         height: replace(each, is_proven=header_matches(reply.result))
@@ -55,10 +59,6 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
         safe=safe.block if safe else None,
         finalized=finalized.block if finalized else None,
     )
-
-
-def _block_call(name: str) -> Call:
-    return Call(method="eth_getBlockByNumber", params=(name, False))
 
 
 def _block_in(reply: Reply) -> BlockRef | None:
@@ -103,7 +103,7 @@ def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Che
             found[check] = replace(found[check], indexed=indexed[check].items)
     if spot.is_recheck:
         # A recheck can eject the node, and the calls name only heights. After a reorg, they were about other blocks.
-        (reply,) = yield from send(node, [_block_call(hex(spot.newest.height))])
+        (reply,) = yield from send(node, [header_call(node, hex(spot.newest.height))])
         if _block_in(reply) != spot.newest:
             return {}
     return found
@@ -116,7 +116,7 @@ def balance_call(account: str, block: str) -> Call:
 def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
     """The balance at the block and at the head, and then the head."""
     at_block = balance_call(sample.account, hex(sample.block.height))
-    head = _block_call("latest")  # with its hash, since nodes can have different heads of one height
+    head = header_call(node, "latest")  # with its hash, since nodes can have different heads of one height
     calls = (at_block, balance_call(sample.account, "latest"), head)
     if all(is_offered(node, call) for call in calls):
         return calls
@@ -132,7 +132,7 @@ def _balances(
         return _state(head, *replies)
     if not (calls := _state_calls(node, sample)):
         return None
-    before, *others = yield from send(node, [_block_call("latest"), *calls])
+    before, *others = yield from send(node, [header_call(node, "latest"), *calls])
     return _state(_block_in(before), *others)
 
 

@@ -9,6 +9,7 @@ from nodegate.common.model.blooms import parse_entry
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.checks.evm import balance_call, is_offered, sample_of, send
+from nodegate.nodes.kinds.evm_headers import block_call, header_call
 from nodegate.nodes.kinds.evm_history import is_conclusive
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity, parse_balance
 from nodegate.nodes.kinds.jsonrpc import Call, Reply
@@ -17,7 +18,7 @@ from nodegate.nodes.kinds.jsonrpc import Call, Reply
 def balances(node: Node, *, account: str | None, recent: int) -> Conversation[Balances | None]:
     """Read the balance of `account`, or of the latest block's fee recipient. None after a temporary failure."""
     if account is None:
-        (block,) = yield from _send(node, _block_call("latest"))
+        (block,) = yield from _send(node, header_call(node, "latest"))
         if (sample := sample_of(block.result)) is None:
             return None
         account = sample.account
@@ -36,16 +37,18 @@ def logs(
 ) -> Conversation[LogWitness | LogAbsence]:
     """Look for logs in a block that is known to have some, or in and just after the block at a height. With
     `trust_blooms`, a block with transactions and a bloom other than zero is taken to have logs."""
-    witness = address = None
+    witness = None
     if isinstance(target, LogWitness):
         witness = target
         height = target.block.height
-        address = target.address
+        (reply,) = yield from _send(node, _logs_call(height, height, target.address))
     else:
         height = target
-    block, reply = yield from _send(node, _block_call(hex(height)), _logs_call(height, height, address))
+        block, reply = yield from _send(node, block_call(hex(height)), _logs_call(height, height, None))
     if (found := _witness(reply.result, height)) is not None:
         return found
+    if witness is not None:  # its logs are nearly always there, and the block is much larger
+        (block,) = yield from _send(node, block_call(hex(height)))
     if not is_conclusive(block) or not is_conclusive(reply):
         return LogAbsence.FAILED
     sample = sample_of(block.result)
@@ -65,10 +68,6 @@ def logs(
     window = _logs_call(height, min(head, height + LOG_WINDOW_BLOCKS - 1), None)
     (reply,) = yield from _send(node, window)
     return _witness(reply.result, height) or LogAbsence.UNPROVEN
-
-
-def _block_call(name: str) -> Call:
-    return Call(method="eth_getBlockByNumber", params=(name, False))
 
 
 def _logs_call(first: int, last: int, address: str | None) -> Call:

@@ -1,0 +1,53 @@
+"""Reads a volunteer's headers in place of its blocks, which are ten times as large on Ethereum.
+
+`eth_getHeaderByNumber` is not part of the standard, so it is used only after it has agreed with the node's blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from nodegate.common.model import Node, Scalar
+from nodegate.nodes.kinds.adapter import Conversation, is_on
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.jsonrpc import Call, batch, parse_batch
+
+HAS_HEADERS: Final = "known_headers"
+"""Learned option; never part of a node's record."""
+
+MIN_TRANSACTIONS: Final = 16
+"""A block with fewer is hardly larger than its header."""
+
+_USED_FIELDS: Final = ("number", "hash", "parentHash", "timestamp", "miner", "logsBloom")
+
+
+def block_call(name: str) -> Call:
+    return Call(method="eth_getBlockByNumber", params=(name, False))
+
+
+def header_call(node: Node, name: str) -> Call:
+    """The cheapest call whose result has the fields of a header."""
+    return _header_call(name) if is_on(node, HAS_HEADERS, default=False) else block_call(name)
+
+
+def probe_headers(node: Node, latest: Mapping[str, Any]) -> Conversation[dict[str, Scalar]]:
+    """Learn whether a node that takes batches has headers, if its `latest` block shows that they would save traffic."""
+    transactions = latest.get("transactions")
+    is_large = isinstance(transactions, list) and len(transactions) >= MIN_TRANSACTIONS
+    if not is_large or HAS_HEADERS in node.options or not node.is_third_party or node.paid_plan is not None:
+        return {}
+    calls = (_header_call(latest["number"]), _header_call("finalized"), block_call("finalized"))
+    (response,) = yield (replace(batch(calls), optional=True),)
+    if (replies := parse_batch(calls, response)) is None:
+        return {HAS_HEADERS: False}
+    header, final_header, final_block = (_used_fields(each.result) for each in replies)
+    return {HAS_HEADERS: header == _used_fields(latest) and final_header == final_block}
+
+
+def _header_call(name: str) -> Call:
+    return Call(method="eth_getHeaderByNumber", params=(name,))
+
+
+def _used_fields(block: Any) -> list[Any]:
+    return [dig(block, name) for name in _USED_FIELDS]
