@@ -80,6 +80,10 @@ async def test_blocks_form_a_chain_and_an_unknown_hash_is_not_an_error(url: str)
     commit = await result(url, "commit", height=str(height))
     assert commit["signed_header"]["commit"]["block_id"]["hash"] == block["block_id"]["hash"]
     assert commit["canonical"] is True
+    (meta,) = (await result(url, "blockchain", minHeight=str(height), maxHeight=str(height)))["block_metas"]
+    assert meta["block_id"]["hash"] == block["block_id"]["hash"]
+    unlimited = await result(url, "blockchain", minHeight="0", maxHeight="0")
+    assert int(unlimited["block_metas"][0]["header"]["height"]) > height
     assert (await result(url, "block_by_hash", hash=b64encode(UNKNOWN_HASH).decode()))["block"] is None
     assert await result(url, "header_by_hash", hash=UNKNOWN_HASH.hex()) == {"header": None}
 

@@ -27,6 +27,7 @@ class Question:
     `http2`: use HTTP/2 with prior knowledge. `optional`: a failure does not count against the node, and yields a
     response with status 0 and no body. `calls`: the number of calls that providers count for it.
     `websocket`: open a WebSocket at this http or https URL instead, and send `body` as one message.
+    `reuse_key`: a recent response may stand in for a new one if its request had the same key.
     """
 
     method: str = "POST"
@@ -40,6 +41,7 @@ class Question:
     calls: int = 1
     optional: bool = False
     websocket: str = ""
+    reuse_key: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

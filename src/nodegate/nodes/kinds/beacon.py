@@ -68,7 +68,11 @@ class Beacon(KindAdapter):
         if response.status != 200:
             raise Malformed(f"{SYNCING}: status {response.status}")
         state = part(parse_object(response.body), "data")
-        responses = yield tuple(_request(path, further=True) for path in OPTIONAL_PATHS)
+        # Finality is part of the head's state.
+        keys = {VERSION: "version", FINALITY: str(optional_quantity(state.get("head_slot")))}
+        responses = yield tuple(
+            _request(path, further=True, reuse_key=keys.get(path, "")) for path in OPTIONAL_PATHS
+        )
         optional = dict(zip(OPTIONAL_PATHS, map(_optional_data, responses), strict=True))
         head = quantity(state.get("head_slot"), "head_slot")
         chain = optional_quantity(optional.get(CONTRACT, {}).get("chain_id"))
@@ -101,9 +105,11 @@ class Beacon(KindAdapter):
         return ProbeResult(reading, learned)
 
 
-def _request(path: str, *, further: bool = False) -> Question:
+def _request(path: str, *, further: bool = False, reuse_key: str = "") -> Question:
     headers = {"Accept": "application/json"}
-    return Question(method="GET", path=path, headers=headers, parallel=further, optional=further)
+    return Question(
+        method="GET", path=path, headers=headers, parallel=further, optional=further, reuse_key=reuse_key
+    )
 
 
 def _optional_data(response: Answer) -> Mapping[str, Any]:

@@ -32,6 +32,7 @@ from nodegate.nodes.kinds.adapter import NO_RESPONSE, TIMED_OUT, Conversation, R
 from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.kinds.probe_errors import is_throttled
 from nodegate.nodes.probe.exchange import REDIRECTS, Deadline, Exchanger, ExchangeResult
+from nodegate.nodes.probe.reuse import ReusableResponses
 from nodegate.nodes.probe.target import Target
 
 # Stops an adapter that keeps yielding requests from holding its probe until the timeout.
@@ -71,6 +72,7 @@ async def probe_once(
     exchanger: Exchanger | None = None,
     target: Target | None = None,
     learn: Learn | None = None,
+    reusable: ReusableResponses | None = None,
     grace: float = 0.0,
 ) -> Observation:
     """Probe one node within `settings.timeout` seconds. Any node error becomes part of the observation. `learn`
@@ -82,7 +84,15 @@ async def probe_once(
     if exchanger is None:
         async with Exchanger(max_bytes=settings.max_bytes) as own:
             return await probe_once(
-                adapter, node, settings, clock, exchanger=own, target=target, learn=learn, grace=grace
+                adapter,
+                node,
+                settings,
+                clock,
+                exchanger=own,
+                target=target,
+                learn=learn,
+                reusable=reusable,
+                grace=grace,
             )
     target = target or Target.of(node)
     if has_final_slash(node.url):  # adapters take the path for a prefix
@@ -96,6 +106,7 @@ async def probe_once(
         exchanger=exchanger,
         deadline=deadline,
         learn=learn,
+        reusable=reusable,
     )
     first = await probe(target)
     if not _asks_with_final_slash(adapter, node, target):
@@ -128,6 +139,7 @@ async def _probe_at(
     exchanger: Exchanger,
     deadline: Deadline,
     learn: Learn | None,
+    reusable: ReusableResponses | None,
 ) -> Observation:
     began = clock.now()
     responses: tuple[Answer, ...] = ()
@@ -139,7 +151,7 @@ async def _probe_at(
         if _is_too_late(responses, deadline) and all(request.optional for request in requests):
             responses += (TIMED_OUT,) * len(requests)
             continue
-        exchanges = await _send_all(exchanger, target, requests, deadline)
+        exchanges = await _send_all(exchanger, target, requests, deadline, reusable)
         calls += sum(
             request.calls
             for request, result in zip(requests, exchanges, strict=False)
@@ -253,17 +265,32 @@ def _is_metered(kind: str, result: ExchangeResult) -> bool:
 
 
 async def _send_all(
-    exchanger: Exchanger, target: Target, requests: Sequence[Question], deadline: Deadline
+    exchanger: Exchanger,
+    target: Target,
+    requests: Sequence[Question],
+    deadline: Deadline,
+    reusable: ReusableResponses | None = None,
 ) -> Sequence[ExchangeResult]:
     """The results in order: sent concurrently if all requests allow it, else sequentially up to the first failure."""
+
+    async def send(request: Question) -> ExchangeResult:
+        if reusable is None or not request.reuse_key:
+            return await exchanger.send(target, request, deadline)
+        if (known := reusable.get(request)) is not None:
+            return ExchangeResult(outcome=known, address=None)
+        result = await exchanger.send(target, request, deadline)
+        if isinstance(result.outcome, Answer):
+            reusable.add(request, result.outcome)
+        return result
+
     started = perf_counter()
     done: list[ExchangeResult] = []
     is_parallel = len(requests) > 1 and all(request.parallel for request in requests)
     if is_parallel:
-        done = await asyncio.gather(*(exchanger.send(target, request, deadline) for request in requests))
+        done = await asyncio.gather(*map(send, requests))
     else:
         for request in requests:
-            done.append(await exchanger.send(target, request, deadline))
+            done.append(await send(request))
             if isinstance(done[-1].outcome, Failure) and not request.optional:
                 break
     durations = [each.outcome.duration for each in done if isinstance(each.outcome, Answer)]

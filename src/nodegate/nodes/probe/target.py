@@ -22,6 +22,7 @@ from nodegate.common.systemfile.pem import client_context
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.core.planner.upstream import at_verified_url, host_header, upstream_of, with_key
 from nodegate.nodes.kinds import adapters, option_faults
+from nodegate.nodes.probe.reuse import ReusableResponses
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,6 +144,7 @@ class Subject:
     fault: str | None
     is_idle_provider: bool = False
     brief_until: float = 0.0  # an idle pool needs no full probe before this time
+    reusable: ReusableResponses | None = None  # only of a third party, who pays for the traffic
     _learned: Mapping[str, Scalar] = field(default_factory=dict)
     _until: float = 0.0
 
@@ -186,7 +188,10 @@ def subject_of(node: Node, upstreams: Mapping[str, Upstream]) -> Subject:
     except Malformed as error:
         faults = (*faults, str(error))
         target = Target.of(replace(node, key=None), upstream)  # never probed
-    return Subject(node=node, adapter=adapter, target=target, fault="; ".join(faults) or None)
+    reusable = ReusableResponses() if node.is_third_party and node.paid_plan is None else None
+    return Subject(
+        node=node, adapter=adapter, target=target, fault="; ".join(faults) or None, reusable=reusable
+    )
 
 
 def probe_config_changed(before: Node, after: Node) -> bool:

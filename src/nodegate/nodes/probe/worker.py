@@ -306,6 +306,7 @@ class Prober:
                 exchanger=exchanger,
                 target=subject.target,
                 learn=lambda options: subject.learn(options, self._clock.now()),
+                reusable=subject.reusable,
                 grace=self._settings.timeout,
             )
         except Unavailable:
@@ -363,7 +364,10 @@ class Prober:
 
     def _keep(self, observation: Observation) -> None:
         node_id = observation.node_id
-        self._subjects[node_id].follow(observation)
+        subject = self._subjects[node_id]
+        subject.follow(observation)
+        if subject.reusable is not None:
+            subject.reusable.expire(observation.at, has_failed=observation.reading is None)
         self._observations[node_id] = observation.after(self._observations.get(node_id))
 
     def _finish(self, node_id: str, ok: bool | None, again_in: Seconds | None) -> None:

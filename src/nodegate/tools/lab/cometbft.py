@@ -24,6 +24,7 @@ from nodegate.tools.lab.outcomes import Rejected, Reply, Upgraded, rpc_error_res
 CHAIN_ID: Final = "lab-1"
 OTHER_CHAIN_ID: Final = "lab-2"
 MAX_BATCH: Final = 10
+MAX_BLOCK_METAS: Final = 20
 MAX_MEMPOOL: Final = 1_000
 
 _INTEGER: Final = re.compile(r"-?(0|[1-9][0-9]{0,17})")
@@ -256,6 +257,24 @@ def _commit(node: CometNode, arguments: Arguments, now: Instant) -> Any:
     return {"signed_header": signed_header, "canonical": height < node.height(now)}
 
 
+def _blockchain(node: CometNode, arguments: Arguments, now: Instant) -> Any:
+    """The range is narrowed to what the node has, and a limit of 0 is none (rpc/core/blocks.go)."""
+    lowest = arguments.get("minHeight", 0)
+    highest = arguments.get("maxHeight", 0)
+    if min(lowest, highest) < 0:
+        raise internal_error("heights must be non-negative")
+    head = node.height(now)
+    highest = min(highest or head, head)
+    lowest = max(lowest, node.earliest(now), highest - MAX_BLOCK_METAS + 1)
+    if lowest > highest:
+        raise internal_error(f"min height {lowest} can't be greater than max height {highest}")
+    metas = [
+        {"block_id": {"hash": node.block_hash(height, now)}, "header": node.header(height, now)}
+        for height in range(highest, lowest - 1, -1)
+    ]
+    return {"last_height": str(head), "block_metas": metas}
+
+
 def _block_results(node: CometNode, arguments: Arguments, now: Instant) -> Any:
     return {"height": str(_height(node, arguments, now)), "txs_results": [{"code": 0}]}
 
@@ -343,6 +362,7 @@ METHODS: Final[
     "block": (_block, _HEIGHT),
     "block_by_hash": (_block_by_hash, {"hash": Encoding.BASE64}),
     "block_results": (_block_results, _HEIGHT),
+    "blockchain": (_blockchain, {"minHeight": Encoding.DECIMAL, "maxHeight": Encoding.DECIMAL}),
     "broadcast_tx_async": (_broadcast, _TRANSACTION),
     "broadcast_tx_sync": (_broadcast, _TRANSACTION),
     "commit": (_commit, _HEIGHT),

@@ -20,12 +20,16 @@ MAX_SKIPPED_DEPTH: Final = 32
 def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     """Request the headers of the slots `heights`, the head, and the finalized and justified blocks."""
     del node
-    paths = (FINALITY, *(f"{HEADERS}{name}" for name in ("head", "finalized", *heights)))
-    checkpoints, *responses = yield tuple(map(get, paths))
-    head, finalized, *numbered = (_block(document_of(response)) for response in responses)
+    checkpoints, *tagged = yield (get(FINALITY), get(f"{HEADERS}head"), get(f"{HEADERS}finalized"))
+    head, finalized = (_block(document_of(response)) for response in tagged)
+    known = {block.height for block in (head, finalized) if block is not None}
+    slots = [slot for slot in heights if slot not in known]
+    root = optional_hash(dig(document_of(checkpoints), "data", "current_justified", "root"))
+    responses = yield tuple(get(f"{HEADERS}{name}") for name in (*slots, root) if name is not None)
+    safe = None if root is None else _block(document_of(responses[-1]))
     hashes = {}
-    safe = None
-    for slot, block, response in zip(heights, numbered, responses[2:], strict=True):
+    for slot, response in zip(slots, responses, strict=False):
+        block = _block(document_of(response))
         if block is not None and block.height == slot:
             hashes[slot] = block.hash
         elif (
@@ -34,11 +38,6 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
             and (block or response.status == 404)
         ):
             hashes[slot] = NO_BLOCK  # some clients return the block before an empty slot
-    if (
-        root := optional_hash(dig(document_of(checkpoints), "data", "current_justified", "root"))
-    ) is not None:
-        (response,) = yield (get(HEADERS + root),)
-        safe = _block(document_of(response))
     hashes |= {block.height: block.hash for block in (head, safe, finalized) if block is not None}
     return BlockReport(hashes=hashes, safe=safe, finalized=finalized)
 

@@ -20,6 +20,7 @@ from nodegate.nodes.kinds.files.schema import parse_kind_file, policy_of
 from nodegate.nodes.kinds.jsonrpc import Call
 
 _HEIGHT = Wanted("height")
+_HASH = Wanted("hash")
 _FORK_DETECTION_KEYS = ("finalized", "hash_at")
 """The reads that probes leave out."""
 
@@ -79,9 +80,12 @@ class FileKind(KindAdapter):
         )
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Request the height alone, so that other software gets only one request, then everything else."""
+        """Request the head alone, so that other software gets only one request, then everything else."""
         reader = Reader(self.probe)
-        self._require((yield from reader.read([_HEIGHT])))
+        head = yield from reader.read([_HEIGHT, _HASH] if self.probe.hash else [_HEIGHT])
+        self._require(head)
+        # The version decides nothing, and a node with the same head is still on the same chain.
+        reader.reuse_keys = {"version": "version", "chain": head.get(_HASH, Outcome()).value or ""}
         outcomes = yield from reader.read(
             [Wanted(key) for key in self.probe.reads if key not in _FORK_DETECTION_KEYS]
         )
@@ -140,7 +144,7 @@ class BlockReadingFileKind(FileKind):
         final = found.get(Wanted("finalized"), Outcome())
         if final.is_path_error and not self.probe.reads["finalized"].optional:
             raise self._error("finalized", final)
-        wanted = {head, *(height for height in heights if height <= head)}
+        wanted = {head, *(height for height in heights if self.probe.first_height <= height <= head)}
         if final.value is not None:
             wanted.add(final.value)
         outcomes = yield from reader.read([Wanted("hash_at", height) for height in sorted(wanted)])

@@ -36,11 +36,12 @@ class Outcome:
 
 
 class Reader:
-    """The reads of one conversation."""
+    """The reads of one conversation. `reuse_keys` has the `Question.reuse_key` of some reads, by their keys."""
 
     def __init__(self, probe: ProbeTable) -> None:
         self._version = probe.jsonrpc
         self._reads = probe.reads
+        self.reuse_keys: Mapping[str, str] = {}
         self._results: dict[tuple[str, bytes], Outcome] = {}
 
     def read(self, wanted: Sequence[Wanted]) -> Conversation[dict[Wanted, Outcome]]:
@@ -62,6 +63,10 @@ class Reader:
             is_optional = self._reads[each.key].optional
             if identity not in self._results and (identity not in unsent or not is_optional):
                 unsent[identity] = (step, replace(request, optional=is_optional))
+        for identity, (step, request) in unsent.items():
+            key, *others = (each.key for each in steps if identities[each] == identity)
+            if key in self.reuse_keys and not others:
+                unsent[identity] = (step, replace(request, reuse_key=self.reuse_keys[key]))
         if unsent:
             responses = yield tuple(request for _, request in unsent.values())
             for (identity, (step, _)), response in zip(unsent.items(), responses, strict=True):

@@ -91,6 +91,7 @@ class NodeTable(Section):
 class ProbeTable(Section):
     jsonrpc: Literal["1.0", "2.0"] = "2.0"
     finality_depth: int | None = Field(None, ge=0, le=1_000_000)
+    first_height: int = Field(0, ge=0)
     chains: Mapping[str, Label] = Field(default_factory=dict)
     height: Read
     hash: Read | None = None

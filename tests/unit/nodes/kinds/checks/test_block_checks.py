@@ -50,6 +50,11 @@ def test_a_beacon_slot_is_empty_only_just_below_the_nodes_head() -> None:
     assert report_of("beacon", (999,), lambda each: None).hashes == {}
 
 
+def test_cometbft_is_not_asked_for_height_0_which_means_its_latest_block() -> None:
+    result = {"sync_info": {"latest_block_height": "9"}, "block_metas": [{"block_id": {"hash": ROOT}}]}
+    assert report_of("cometbft", (0, 1), lambda each: {"id": 1, "result": result}).hashes.keys() == {1, 9}
+
+
 def test_graphql_and_hornet_1_report_their_hashes_as_final() -> None:
     graphql = report_of(
         "rebased-graphql", (7, 8), lambda each: {"data": {"c7": {"digest": "5Kd3NBUAdU"}, "c8": None}}
