@@ -21,7 +21,7 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.activity import AFTER_CHANGE, AFTER_REQUEST, Activity
+from nodegate.core.health.activity import AFTER_CHANGE, AFTER_REQUEST, CLIENT_TTL, Activity
 
 POOLS = ("one", "two")
 NODES = tuple(Node(id=pool, url="http://192.0.2.1", kind="evm", pool=pool) for pool in POOLS)
@@ -32,6 +32,7 @@ def after(
     now: float,
     *,
     requests: int = 0,
+    sessions: int = 0,
     hits: int = 0,
     unsettled: Collection[str] = (),
     **health: object,
@@ -45,7 +46,7 @@ def after(
         inventory=Inventory(nodes=NODES, index=1, read_at=Instant(now)),
         health=FleetHealth(nodes=nodes, pools={pool: PoolView(pool=pool) for pool in POOLS}),
     )
-    traffic = {(backend_name("one"), "one"): ServerTraffic(requests=requests)}
+    traffic = {(backend_name("one"), "one"): ServerTraffic(requests=requests, sessions=sessions)}
     running = Running(
         routing=Routing(config_hash=""), pid=1, uptime=now, traffic=traffic, requests=requests + hits
     )
@@ -81,3 +82,18 @@ def test_a_change_of_health_keeps_a_pool_busy(idle: Activity, health: dict[str, 
     changed = after(idle, 100, **health)
     assert after(changed, 99 + AFTER_CHANGE).idle_pools == {"two"}
     assert after(changed, 100 + AFTER_CHANGE).is_idle
+
+
+def test_a_node_has_clients_for_a_while_after_each_request(idle: Activity) -> None:
+    assert not after(idle, 100, hits=1).with_clients
+    busy = after(idle, 100, requests=5)
+    assert after(busy, 99 + CLIENT_TTL, requests=5).with_clients == {"one"}
+    resting = after(busy, 100 + CLIENT_TTL, requests=5)
+    assert not resting.with_clients
+    for requests in (6, 1):  # a reload resets HAProxy's counters
+        assert after(resting, 200, requests=requests).with_clients == {"one"}
+
+
+def test_a_node_with_a_subscription_keeps_having_clients(idle: Activity) -> None:
+    subscribed = after(idle, 100, requests=1, sessions=1)
+    assert after(subscribed, 1000, requests=1, sessions=1).with_clients == {"one"}

@@ -339,6 +339,23 @@ def test_on_a_fast_chain_a_node_that_is_really_behind_is_found(fleet: Build) -> 
     assert pool.statuses() == "up down up"
 
 
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize(("duration", "lag", "is_up"), [(3.0, 25, True), (0.3, 25, False), (3.0, 200, False)])
+def test_a_node_may_lack_the_blocks_that_were_made_during_its_probe(
+    fleet: Build, size: int, duration: float, lag: int, is_up: bool
+) -> None:
+    pool = fleet(size, max_lag=5, fall=1)
+    for at in range(0, 80, 2):
+        height = 10_000 + 10 * at
+        for name in pool.nodes:
+            pool.observe(name, at, height)
+        if at > 60:
+            pool.observe("b", at, height - lag, latency=0.3)
+            pool.observations["b"] = replace(pool.observations["b"], duration=duration)
+        pool.evaluate(at)
+    assert (pool["b"].status is Status.UP) == is_up
+
+
 def test_a_node_probed_before_the_others_advanced_does_not_lag(fleet: Build) -> None:
     pool = fleet(5, max_lag=1, fall=1)
     pool.observe("a", 0.0, 10_000)
