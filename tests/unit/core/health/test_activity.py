@@ -88,10 +88,10 @@ def test_a_node_has_clients_for_a_while_after_each_request(idle: Activity) -> No
     assert not after(idle, 100, hits=1).with_clients
     busy = after(idle, 100, requests=5)
     assert after(busy, 99 + CLIENT_TTL, requests=5).with_clients == {"one"}
-    resting = after(busy, 100 + CLIENT_TTL, requests=5)
-    assert not resting.with_clients
+    unused = after(busy, 100 + CLIENT_TTL, requests=5)
+    assert not unused.with_clients
     for requests in (6, 1):  # a reload resets HAProxy's counters
-        assert after(resting, 200, requests=requests).with_clients == {"one"}
+        assert after(unused, 200, requests=requests).with_clients == {"one"}
 
 
 def test_a_node_with_a_subscription_keeps_having_clients(idle: Activity) -> None:
