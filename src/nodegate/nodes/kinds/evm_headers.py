@@ -9,8 +9,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.model import Node, Scalar
+from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.adapter import Conversation, is_on
-from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.jsonrpc import Call, batch, parse_batch
 
 HAS_HEADERS: Final = "known_headers"
