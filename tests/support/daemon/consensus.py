@@ -114,7 +114,7 @@ class Pool:
         )
         if planned is None:
             return
-        is_sampled = self.state.is_spot_check_due(planned)
+        is_sampled = self.state.is_spot_check_due(planned.view, planned.at)
         reports = {
             each.node.id: self.ask(
                 each.node, evm.blocks(each.node, planned.heights, with_transactions=is_sampled)

@@ -294,7 +294,7 @@ class ConsensusChecker:
 
     async def _run_round(self, pool: _Pool, planned: Round, exchanger: Exchanger) -> None:
         has_spot_checks = self._settings.pool(planned.view.pool).checks == "all"
-        is_sampled = has_spot_checks and pool.state.is_spot_check_due(planned)
+        is_sampled = has_spot_checks and pool.state.is_spot_check_due(planned.view, planned.at)
         found = await self._ask_all(
             exchanger,
             planned.members,

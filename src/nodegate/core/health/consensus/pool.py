@@ -187,7 +187,8 @@ class PoolState:
             name for hashes in heads.values() for name in _minority(hashes)
         }
         if is_due and self.is_settled and not suspects:
-            candidates = self.schedule.without_resting(candidates, view.trust, now)
+            is_full = self.is_spot_check_due(view, now)
+            candidates = self.schedule.without_resting(candidates, view.trust, now, is_full=is_full)
         if not is_due or not (members := self.schedule.choose(candidates, suspects, view.trust, now)):
             return None
         probed = {each.node.id: each.height for each in members}
@@ -246,16 +247,16 @@ class PoolState:
             return False
         return bool(self.after(planned, (), reports, None, {}).disputes.ejected - self.disputes.ejected)
 
-    def is_spot_check_due(self, planned: Round) -> bool:
-        interval = min(planned.view.step or 0.0, MAX_SPOT_INTERVAL)
-        return self._rechecks_data or planned.at - self.spot_at >= interval
+    def is_spot_check_due(self, view: PoolView, now: Instant) -> bool:
+        interval = min(view.step or 0.0, MAX_SPOT_INTERVAL)
+        return self._rechecks_data or now - self.spot_at >= interval
 
     def spot_check(
         self, planned: Round, reports: Mapping[str, BlockReport]
     ) -> tuple[SpotCheck, list[Candidate]] | None:
         """The spot check that follows a round's block `reports`, and the nodes that have its blocks; None if none is
         due."""
-        if not self.is_spot_check_due(planned):
+        if not self.is_spot_check_due(planned.view, planned.at):
             return None
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
         canonical = samples.canonical_samples(reports, agreed, planned.low, planned.view.trust)

@@ -92,10 +92,11 @@ class Schedule:
         return [*first, *others[: MAX_ROUND_NODES - len(first)]]
 
     def without_resting(
-        self, candidates: Sequence[Candidate], trust: Trust, now: Instant
+        self, candidates: Sequence[Candidate], trust: Trust, now: Instant, *, is_full: bool
     ) -> Sequence[Candidate]:
         """The nodes for a round without open questions. A third party without clients is compared as rarely as an idle
-        pool, because its owner pays for the traffic. Its vote is not needed while trusted nodes check each other."""
+        pool, because its owner pays for the traffic. Its vote is not needed while trusted nodes check each other.
+        It waits for a round that `is_full`, or it could miss every spot check of a slow chain."""
         trusted = sum(
             trust.is_trusted(each.node.id) and not metered_interval(each.node) for each in candidates
         )
@@ -106,7 +107,8 @@ class Schedule:
             for each in candidates
             if each.has_clients
             or each.node.id not in trust.owners
-            or now - self.checked_at.get(each.node.id, -inf) >= IDLE_ROUND_INTERVAL
+            or each.node.id not in self.checked_at
+            or (is_full and now - self.checked_at[each.node.id] >= IDLE_ROUND_INTERVAL)
         ]
 
     def _rounds_left(self, node: Node, now: Instant) -> float:

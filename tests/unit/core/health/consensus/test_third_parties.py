@@ -96,3 +96,15 @@ def test_a_volunteer_is_compared_rarely_until_it_has_clients(with_clients, secon
     pool.with_clients = with_clients
     pool.run(seconds)
     assert pool.ever_ejected == {"n0"}
+
+
+@pytest.mark.parametrize("last_client_at", [12, 15, 18, 21])
+def test_a_volunteer_without_clients_still_gets_the_spot_checks_of_a_slow_chain(last_client_at):
+    pool = Pool(3, block_time=12)
+    pool.nodes = with_owners(pool.nodes, "L--")
+    pool.with_clients = {"n0"}
+    pool.run(last_client_at)
+    pool.with_clients = set()
+    pool.fault("wrong-state", "n0")
+    pool.run(50)
+    assert pool.ejected == {"n0"}
