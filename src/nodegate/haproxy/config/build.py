@@ -159,7 +159,7 @@ def _defaults(gateway: GatewaySettings) -> tuple[Words, ...]:
         # Browsers and connection pools open connections that they never use. Those are not bad requests.
         words("option", "http-ignore-probes"),
         words("option", "dontlognull"),
-        # Drop a queued request whose client has disconnected.
+        # Drop a queued request whose client has disconnected. `guard/half_close.zig` excepts clients that still read.
         words("option", "abortonclose"),
         words("option", "redispatch", 1),
         words("http-reuse", "safe"),

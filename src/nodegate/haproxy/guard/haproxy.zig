@@ -10,6 +10,7 @@ const address_limits = @import("keys/address_limits.zig");
 const block_routing = @import("routing/block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
+const half_close = @import("half_close.zig");
 const latency = @import("latency/binding.zig");
 const lookups = @import("failover/lookup_binding.zig");
 const monotonic = @import("routing/monotonic.zig");
@@ -109,6 +110,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 /// The module: a table of functions.
 export fn luaopen_guard(lua: *Lua) c_int {
     ack_timeout.allowAtRunTime();
+    half_close.install();
     api.createTable(lua);
     const own = .{
         .{ "cut", luaCut },

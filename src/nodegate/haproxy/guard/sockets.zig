@@ -13,10 +13,13 @@ const TcpInfo = extern struct {
     ms_since_data_sent: u32,
     ms_since_ack_sent: u32,
     ms_since_data_received: u32,
+    ms_since_ack_received: u32,
+    unused_sizes: [8]u8,
+    round_trip_us: u32,
 };
 
-fn infoOf(lua: *api.Lua) ?TcpInfo {
-    const descriptor = std.math.cast(c_int, api.toInteger(lua, 1)) orelse return null;
+/// Null for anything but a TCP socket.
+pub fn tcpInfo(descriptor: c_int) ?TcpInfo {
     var info: TcpInfo = undefined;
     var length: c.socklen_t = @sizeOf(TcpInfo);
     if (c.getsockopt(descriptor, c.IPPROTO.TCP, std.os.linux.TCP.INFO, &info, &length) != 0) return null;
@@ -25,7 +28,8 @@ fn infoOf(lua: *api.Lua) ?TcpInfo {
 
 /// silent_ms(DESCRIPTOR): for how long no data has been on its way, in either direction.
 fn luaSilentMs(lua: *api.Lua) callconv(.c) c_int {
-    const info = infoOf(lua) orelse return 0;
+    const descriptor = std.math.cast(c_int, api.toInteger(lua, 1)) orelse return 0;
+    const info = tcpInfo(descriptor) orelse return 0;
     if (info.unacknowledged > 0) return api.pushInteger(lua, 0);
     return api.pushInteger(lua, @min(info.ms_since_data_sent, info.ms_since_data_received));
 }

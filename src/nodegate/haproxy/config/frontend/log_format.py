@@ -89,9 +89,8 @@ _BODY = f"var({Var.BODY}),json(utf8s)"
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """The `global` lines that choose the log's target. HAProxy's own target for a descriptor is only the fallback, because
-    it drops a line when two threads write at once."""
-    if not gateway.settings.gateway.access_log:
-        return ()
+    it drops a line when two threads write at once. A gateway without a log has them too: they load the guard's library,
+    which also serves half-closed connections."""
     directory = gateway.paths.directory
     return (
         words("unsetenv", _TARGET_VARIABLE),  # the master keeps its environment across reloads
