@@ -104,7 +104,11 @@ async def test_every_kind_of_call_gets_its_response(pool: RpcPool) -> None:
     for device in devices_of(pool):
         for style in STYLES:
             for name, document in CALLS.items():
-                assert RESULT in await device.send(request_of(encoded(document), style)), (device, style, name)
+                assert RESULT in await device.send(request_of(encoded(document), style)), (
+                    device,
+                    style,
+                    name,
+                )
         assert (await device.send(request_of(encoded(NONCE)) * 3)).count(RESULT) == 3
 
 
