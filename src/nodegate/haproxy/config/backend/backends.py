@@ -9,6 +9,7 @@ from nodegate.common.errors import Unsafe
 from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import (
     HISTORY_FEATURES,
+    MAIN_LANE,
     TRUSTED_SUFFIX,
     UPGRADE_LANE,
     LaneConfig,
@@ -365,7 +366,11 @@ def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:
     if lane == UPGRADE_LANE or (has_one_lane and pool.websocket) or not pool.retries:
         return Connections()
     has_streams = _has_streams(gateway, name, lane) or gateway.traffic_of(name).http2
-    return Connections(ack_timeout=ack_timeout_for(pool.connect_timeout), has_streams=has_streams)
+    return Connections(
+        ack_timeout=ack_timeout_for(pool.connect_timeout),
+        has_streams=has_streams,
+        has_slow_calls=has_one_lane or lane != MAIN_LANE,
+    )
 
 
 def _retry_on(traffic: Traffic, *, once: bool) -> Words:

@@ -13,7 +13,8 @@ from nodegate.haproxy.config.language.syntax import Words, milliseconds, words
 ACK_TIMEOUT_KEYWORD = "tcp-ut"
 
 MIN_ACK_TIMEOUT = 1.5
-"""Seconds. It also limits a handshake, whose first packet is sent again after one second."""
+"""Seconds. It also limits a handshake, whose first packet is sent again after one second. For a request, Linux counts
+it from the first retransmission timeout: that adds 0.4 s nearby, and 1.4 s at 300 ms."""
 
 _CONNECT_MARGIN = 0.5
 """Seconds by which the limit stays below `connect_timeout`. Handshakes are repeated at whole seconds, so none is left out."""
@@ -23,6 +24,10 @@ IDLE_HALF_LIFE = "30s"
 
 _QUICK_KEEPALIVE = ("3s", "1s")
 """Idle time and interval. A retry may find another forgotten connection, so all must be gone before the call times out."""
+
+_QUICKEST_KEEPALIVE = ("2s", "1s")
+"""The same for plain reads. At 300 ms, idle connections are then gone before the first retry. Slow calls would need more
+keepalives, and so lose their connections more often."""
 
 _SLOW_KEEPALIVE = ("20s", "5s")
 """The same where a connection may carry something that is not retried. Some routers forget after 30 s."""
@@ -37,13 +42,17 @@ class Connections:
     ack_timeout: float | None = None
     """Seconds for which the node's host may leave packets unacknowledged; None for the system's many minutes."""
     has_streams: bool = False
+    has_slow_calls: bool = True
 
     def reuse_line(self) -> Words:
         return words("http-reuse", "always") if self.are_kept else words("option", "http-server-close")
 
     def keepalive_lines(self) -> tuple[Words, ...]:
         # With an `ack_timeout`, one lost keepalive ends the connection.
-        idle, interval = _QUICK_KEEPALIVE if self.ack_timeout and not self.has_streams else _SLOW_KEEPALIVE
+        if self.ack_timeout is None or self.has_streams:
+            idle, interval = _SLOW_KEEPALIVE
+        else:
+            idle, interval = _QUICK_KEEPALIVE if self.has_slow_calls else _QUICKEST_KEEPALIVE
         return (words("option", "srvtcpka"), words("srvtcpka-idle", idle), words("srvtcpka-intvl", interval))
 
     def server_options(self) -> Words:
