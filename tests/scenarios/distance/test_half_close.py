@@ -120,6 +120,17 @@ async def test_a_call_fails_over(pool: RpcPool) -> None:
             assert pool.reached[0] == 1
 
 
+async def test_concurrent_uploads_of_any_size_get_their_responses(pool: RpcPool) -> None:
+    """The kernel's times of the last data and the last acknowledgement then come in either order."""
+
+    async def upload(device: Device) -> None:
+        for size in range(1000, 120_000, 2000):
+            transaction = rpc("eth_sendRawTransaction", "0x02" + "ab" * size)
+            assert RESULT in await device.send(request_of(encoded(transaction))), (device, size)
+
+    await asyncio.gather(*map(upload, devices_of(pool)))
+
+
 async def test_a_large_response_is_complete(pool: RpcPool) -> None:
     result = "0x" + "ab" * 1_000_000
     pool.reset(responding({"result": result}))

@@ -105,8 +105,9 @@ fn awaitsResponse(connection: *const Connection) bool {
 fn classify(descriptor: c_int, ms_since_read: i64) End {
     const info = sockets.tcpInfo(descriptor) orelse return .departure;
     // For the kernel, the alert that ends TLS is data too.
-    const ms_since_request = @max(ms_since_read, info.ms_since_data_received);
-    const delay_ms = ms_since_request - info.ms_since_ack_received;
+    const ms_since_request: i64 = @max(ms_since_read, info.ms_since_data_received);
+    const ms_since_end = @min(info.ms_since_ack_received, info.ms_since_data_received);
+    const delay_ms = ms_since_request - ms_since_end;
     const grace_ms = min_grace_ms + grace_round_trips * (info.round_trip_us / std.time.us_per_ms);
     return if (delay_ms <= @min(grace_ms, max_grace_ms)) .half_close else .departure;
 }
