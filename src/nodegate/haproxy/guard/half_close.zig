@@ -102,10 +102,10 @@ fn awaitsResponse(connection: *const Connection) bool {
 }
 
 /// The kernel's times hold even if HAProxy reads late. The relay has Unix sockets, so its ends are departures.
-fn classify(descriptor: c_int, ms_since_read: i64) End {
+fn classify(descriptor: c_int, ms_since_read: i64, is_tls: bool) End {
     const info = sockets.tcpInfo(descriptor) orelse return .departure;
-    // For the kernel, the alert that ends TLS is data too.
-    const ms_since_request: i64 = @max(ms_since_read, info.ms_since_data_received);
+    // For the kernel, the alert that ends TLS is data too, and acknowledgements of the handshake look like an end.
+    const ms_since_request: i64 = if (is_tls) ms_since_read else @max(ms_since_read, info.ms_since_data_received);
     const ms_since_end = @min(info.ms_since_ack_received, info.ms_since_data_received);
     const delay_ms = ms_since_request - ms_since_end;
     const grace_ms = min_grace_ms + grace_round_trips * (info.round_trip_us / std.time.us_per_ms);
@@ -113,7 +113,8 @@ fn classify(descriptor: c_int, ms_since_read: i64) End {
 }
 
 fn hideHalfClose(connection: *Connection, input: *Input) void {
-    if (input.end == .unseen) input.end = classify(connection.descriptor, clock.monotonic() - input.read_at_ms);
+    const is_tls = connection.transport_context != 0;
+    if (input.end == .unseen) input.end = classify(connection.descriptor, clock.monotonic() - input.read_at_ms, is_tls);
     if (input.end == .departure) return;
     connection.flags &= ~input_has_ended;
     // TLS can end without a FIN, and then nothing would make HAProxy read the end again.
