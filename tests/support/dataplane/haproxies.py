@@ -19,6 +19,7 @@ ON_BOTH = frozenset(
         "test_access_log.py",
         "test_failover.py",
         "test_failure_matrix.py",
+        "test_full_lanes.py",
         "test_half_close.py",
         "test_relay_restarts.py",
         "test_reload.py",

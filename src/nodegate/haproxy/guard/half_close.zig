@@ -1,7 +1,8 @@
 //! Lets a client that closes its sending side get its response. See docs/decisions/haproxy-process.md.
 //!
-//! With `option abortonclose`, HAProxy takes the end of a client's input for the client's departure. This file wraps two
-//! functions of HAProxy's transport layers. They hide an end that follows its request at once, until the response is sent.
+//! With `option abortonclose`, HAProxy takes the end of a client's input for the client's departure. This file wraps
+//! two functions of HAProxy's transport layers. They hide an end that follows its request at once, until the response
+//! is sent.
 
 const std = @import("std");
 const api = @import("lua.zig");
@@ -27,7 +28,6 @@ const Layout = struct {
 const layouts = [_]Layout{
     .{ .version = "2.8.", .mux_name_offset = 180, .endpoint_flags_offset = 24, .has_unparsed_input = 0x80000 },
     .{ .version = "3.0." },
-    .{ .version = "3.1." },
     .{ .version = "3.2." },
 };
 const input_has_ended: u32 = 0x40000; // CO_FL_SOCK_RD_SH
@@ -142,7 +142,12 @@ fn Wrapper(comptime index: usize) type {
         }
 
         /// A hidden end is always readable, so polling would spin. HAProxy subscribes again after the response.
-        fn subscribe(connection: *Connection, context: ?*anyopaque, events: c_int, waiter: *anyopaque) callconv(.c) c_int {
+        fn subscribe(
+            connection: *Connection,
+            context: ?*anyopaque,
+            events: c_int,
+            waiter: *anyopaque,
+        ) callconv(.c) c_int {
             if (inputOf(connection, registered_xprt.?[index])) |input| {
                 if (events == input_event and input.end == .half_close and awaitsResponse(connection)) return 0;
             }
