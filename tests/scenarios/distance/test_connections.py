@@ -22,7 +22,7 @@ from support.nodes.rebased_pool import (
 pytestmark = pytest.mark.scenario
 
 PATIENT = '[pools.main]\nkind = "rebased"\nmax_stall = 3600\nmax_head_age = 3600\n'
-"""The chain stands still."""
+"""The chain makes no blocks."""
 
 CALLS = [
     rpc("iota_getTotalTransactionBlocks"),

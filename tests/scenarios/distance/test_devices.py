@@ -208,12 +208,12 @@ async def test_transactions_leave_a_queue_only_for_trusted_nodes(
     async with PolicyRig(TWO_SLOTS, kind=kind) as rig:
         nodes = [await rig.serve(name, accept) for name in "abc"]
         [own] = await fill(rig, 1)
-        trusted, stranger = (node for node in nodes if node is not own)
-        volunteers = [stranger, own] if is_volunteers_client else [stranger]
+        trusted, untrusted = (node for node in nodes if node is not own)
+        volunteers = [untrusted, own] if is_volunteers_client else [untrusted]
         await rig.set_owners(**{node.name: node.name for node in volunteers})
         await fill(rig, 12)
         assert len(trusted.requests) >= 5
-        assert not stranger.requests
+        assert not untrusted.requests
 
 
 async def test_a_steady_upload_outlasts_the_client_timeout_and_a_stalled_one_does_not() -> None:

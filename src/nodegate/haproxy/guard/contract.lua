@@ -240,6 +240,7 @@ local Header = {
   WAITED = "x-nodegate-waited",
   RESENT = "x-nodegate-resent",
   ONCE = "x-nodegate-once",
+  URGENT = "x-nodegate-urgent",
   BALANCED = "x-nodegate-balanced",
   TRUSTED_ONLY = "x-nodegate-trusted-only",
   QUORUM = "x-nodegate-quorum",
