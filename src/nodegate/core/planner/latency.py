@@ -61,9 +61,8 @@ Probes = tuple[tuple[Instant, Seconds], ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Slowness:
-    """A node's state between reconciliations. `reason` is empty unless it is
-    deprioritised; that last changed at `changed_at` and holds for `hold` seconds. `pending_since` is when the opposite
-    began to be called for."""
+    """A node's state between reconciliations. `reason` is empty unless it is deprioritised; that last changed at
+    `changed_at` and holds for `hold` seconds. `pending_since` is when the opposite began to be called for."""
 
     probes: Probes = ()
     round_trip: float = 0.0

@@ -342,7 +342,7 @@ async def test_malformed_results_are_no_evidence(methods: tuple[str, ...], junk:
 
 
 async def test_another_checkpoint_ejects_its_node_in_one_round_without_the_checks_of_state() -> None:
-    pool = Pool()
+    pool = Pool("abcde")
     pool.fault("c", "fork")
     members = pool.candidates()
     view = PoolView(pool="main", step=Seconds(STEP), trust=pool.trust)
@@ -351,4 +351,5 @@ async def test_another_checkpoint_ejects_its_node_in_one_round_without_the_check
     assert pool.state.ejects_by_blocks(planned, reports)
     state = pool.state.after(planned, [each.node for each in members], reports, None, {})
     assert state.disputes.ejected == {"c"}
-    assert not state.ejects_by_blocks(planned, reports), "it must not keep the others' state unchecked"
+    second_fork = reports | {"d": reports["c"]}
+    assert not state.ejects_by_blocks(planned, second_fork), "forks must not keep the others' state unchecked"

@@ -119,6 +119,7 @@ class PoolState:
     spot: SpotCheck | None = None
     indexed: tuple[samples.IndexedBlock, ...] = ()
     has_stray_blooms: bool = False
+    has_just_ejected: bool = False
     round_at: float = -inf
     spot_at: float = -inf
 
@@ -241,11 +242,14 @@ class PoolState:
         )
 
     def ejects_by_blocks(self, planned: Round, reports: Mapping[str, BlockReport]) -> bool:
-        """Whether the block `reports` alone eject a node. The round then ends without its other checks, to save their time."""
+        """Whether the block `reports` alone eject a node. The round then ends without its other checks, to save their time.
+
+        False right after an ejection, or an owner with many nodes could put those checks off."""
         blocks = {block for report in reports.values() for block in report.hashes.items()}
-        if len(blocks) == len(dict(blocks)):  # all nodes agree
+        all_agree = len(blocks) == len(dict(blocks))
+        if all_agree or self.has_just_ejected:
             return False
-        return bool(self.after(planned, (), reports, None, {}).disputes.ejected - self.disputes.ejected)
+        return self.after(planned, (), reports, None, {}).has_just_ejected
 
     def is_spot_check_due(self, view: PoolView, now: Instant) -> bool:
         interval = min(view.step or 0.0, MAX_SPOT_INTERVAL)
@@ -329,9 +333,11 @@ class PoolState:
             advanced_at=planned.view.height_at or inf,
             is_conclusive=all(report.is_conclusive for report in reports.values()),
         )
+        disputes = self.disputes.after(results, reports, progress, planned.at)
         state = replace(
             self,
-            disputes=self.disputes.after(results, reports, progress, planned.at),
+            disputes=disputes,
+            has_just_ejected=bool(disputes.ejected - self.disputes.ejected),
             passed=passed,
             schedule=self.schedule.after(nodes, [each.node.id for each in planned.members], planned.at),
             doubts=self.doubts.after(results, planned.at),
