@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import csv
 from contextlib import AsyncExitStack
+from functools import partial
 
 import pytest
 from aiohttp import ClientSession, TCPConnector
 
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.relay.reads import NodeClient
+from support import until
+from support.dataplane.rpc_nodes import NONCE, rpc_pool
 from support.gateway import Gateway
 from support.links import Internet
 from support.nodes.distant import distant
@@ -44,3 +50,24 @@ async def test_more_lookups_than_a_lane_has_slots_find_a_block_that_one_node_has
         )
     assert {each["error"]["message"] for each in responses[:-1]} == {"Block not found"}
     assert responses[-1]["result"]["hash"] == newest
+
+
+async def test_an_urgent_call_of_the_relay_passes_the_clients_in_a_queue() -> None:
+    async with rpc_pool("[classes.read]\nconcurrency = 1\n", size=1) as pool:
+        (node,) = pool.nodes
+        paths = pool.rig.driver.paths
+
+        async def are_queued(count: int) -> bool:
+            (stats,) = await RuntimeSocket(paths.runtime_socket).send(["show stat"])
+            return sum(int(row["qcur"] or 0) for row in csv.DictReader(stats.splitlines())) == count
+
+        reads = NodeClient("main", paths.reads_socket, is_urgent=True)
+        node.gate.clear()
+        async with reads.session, asyncio.TaskGroup() as calls:
+            for _ in range(5):
+                calls.create_task(pool.call(NONCE))
+            await until(partial(are_queued, 4))
+            calls.create_task(reads.request("eth_blockNumber", [], node.name))
+            await until(partial(are_queued, 5))
+            node.gate.set()
+    assert b"eth_blockNumber" in node.requests[1].body
