@@ -12,6 +12,7 @@ from nodegate.common.model import (
     NO_BLOCK,
     BlockRef,
     BlockReport,
+    BlockSample,
     Check,
     Consensus,
     Evidence,
@@ -178,7 +179,8 @@ class PoolState:
         if pending:
             # Rechecks keep their distance, since a round without a tie-breaker decides nothing. Only an ejection is urgent.
             deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
-            is_urgent = any(self.round_at < deadline <= now for deadline in deadlines)
+            # The round at a deadline is repeated once, because a reorg may have spoilt it.
+            is_urgent = any(self.round_at - MIN_ROUND_INTERVAL < deadline <= now for deadline in deadlines)
             is_imminent = any(now < deadline <= now + DISTANT_ROUND for deadline in deadlines)
             is_due = is_urgent or (now - self.round_at >= RECHECK_DELAY and not is_imminent)
         else:
@@ -224,7 +226,7 @@ class PoolState:
             return set()
         earlier = []
         if self._rechecks_data:
-            earlier = [self.spot.activity, self.spot.state, *(each.sample for each in self.indexed)]
+            earlier = [self.spot.activity, self.spot.state, *self._indexed_to_recheck]
         elif any(samples.activity_of(self.spot.activity)):
             earlier = [self.spot.activity]
         elif self.indexed:
@@ -235,6 +237,12 @@ class PoolState:
     def _rechecks_data(self) -> bool:
         pending = (*self.disputes.pending, *self.doubts.pending)
         return any(check not in {Check.FORK, Check.FINALITY} for _, check in pending)
+
+    @property
+    def _indexed_to_recheck(self) -> list[BlockSample]:
+        """Earlier blocks tell a late index from a lost one. That takes round trips, which a dispute about state is spared."""
+        pending = {check for _, check in (*self.disputes.pending, *self.doubts.pending)}
+        return [each.sample for each in self.indexed] if pending & {Check.LOGS, Check.RECEIPT} else []
 
     def _electorate(self, planned: Round) -> votes.Electorate:
         return votes.Electorate(
@@ -289,9 +297,9 @@ class PoolState:
         if Check.STATE in disputed and samples.has_block(agreed, last.state):
             new = replace(new, state=last.state)
         ancestors = (
-            each.sample
-            for each in self.indexed
-            if each.sample.block.height <= new.newest.height and samples.has_block(agreed, each.sample)
+            each
+            for each in self._indexed_to_recheck
+            if each.block.height <= new.newest.height and samples.has_block(agreed, each)
         )
         return replace(new, indexed=next(ancestors, None), is_recheck=True)
 

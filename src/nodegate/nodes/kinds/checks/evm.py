@@ -91,7 +91,12 @@ def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Che
     head = spot.heads.get(node.id) if node.paid_plan is None else None
     state_calls = _state_calls(node, spot.state) if head else ()
     receipt_calls = _receipt_calls(node, reading, spot.activity)
-    replies = yield from send(node, [*state_calls, *receipt_calls])
+    if spot.is_recheck and state_calls:
+        # On a fast chain, the round's head is outdated by now, and the repeat would delay an ejection.
+        latest, *replies = yield from send(node, [header_call(node, "latest"), *state_calls, *receipt_calls])
+        head = _block_in(latest)
+    else:
+        replies = list((yield from send(node, [*state_calls, *receipt_calls])))
     found = yield from _activity(node, reading, spot.activity, replies[len(state_calls) :])
     state = yield from _balances(node, spot.state, head, replies[: len(state_calls)])
     if state is not None:

@@ -308,3 +308,17 @@ def test_a_chain_that_returns_to_an_earlier_block_gets_a_new_identity_and_finali
     assert pool.consensus.identity not in {None, before.identity}
     assert pool.consensus.finalized is not None
     assert pool.consensus.finalized.height < pool.chain.height(pool.now)
+
+
+def test_a_recheck_of_state_reads_no_earlier_logs_and_is_repeated_at_once_if_it_is_spoilt() -> None:
+    pool = Pool()
+    pool.run(10)
+    pool.fault("wrong-state", "n0")
+    pool.run(10, until=lambda: pool.state.disputes.pending)
+    usual = pool.lab["n0"].habit
+    pool.override("eth_getBalance", lambda _: None, "n0")
+    pool.run(10, until=lambda: pool.state.spot.is_recheck)
+    assert pool.state.spot.indexed is None
+    assert not pool.ejected
+    pool.lab["n0"].habit = usual
+    assert pool.run(10, until=lambda: pool.ejected) < 2
