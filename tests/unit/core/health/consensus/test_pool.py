@@ -316,7 +316,8 @@ def test_a_recheck_of_state_reads_no_earlier_logs_and_is_repeated_at_once_if_it_
     pool.fault("wrong-state", "n0")
     pool.run(10, until=lambda: pool.state.disputes.pending)
     usual = pool.lab["n0"].habit
-    pool.override("eth_getBalance", lambda _: None, "n0")
+    busy = {"eth_getBalance": lambda *_: {"error": {"code": -32002, "message": "request timed out"}}}
+    pool.lab["n0"].habit = Habit("busy", busy)
     pool.run(10, until=lambda: pool.state.spot.is_recheck)
     assert pool.state.spot.indexed is None
     assert not pool.ejected
