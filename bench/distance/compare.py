@@ -78,9 +78,12 @@ async def _measure(net: Internet, kind: str, seconds: float) -> Measured:
         servers = "\n".join(f"server {node.id} {node.address}" for node in nodes)
         plain = await stack.enter_async_context(Proxy(PEER, 0, workdir, {"{servers}": servers}))
         daemon = await stack.enter_async_context(Daemon(workdir, "".join(node.table for node in nodes)))
-        for url, calls in ((daemon.url, measured.ours), (plain.url, measured.plain)):
-            for number in range(CLIENTS):
-                await stack.enter_async_context(running(_keep_visiting(kind, url, number, calls)))
+        wallets = (
+            _keep_visiting(kind, url, number, calls)
+            for url, calls in ((daemon.url, measured.ours), (plain.url, measured.plain))
+            for number in range(CLIENTS)
+        )
+        await stack.enter_async_context(running(*wallets))
         await asyncio.sleep(WARM_UP)
         measured.since = time.monotonic()
         while time.monotonic() < measured.since + seconds:
