@@ -34,7 +34,7 @@ _OWN_LINE = re.compile(
     r"""^(
         Description=nodegate,\ health-aware\ gateway\ for\ full\ nodes$
       | Description=HAProxy\ of\ nodegate$
-      | \#\ nodegate:\ (probes\ nodes|names\ the\ command)
+      | \#\ nodegate:\ (probes\ nodes|names\ the\ command|open\ files\ for)
       | \#\ HAProxy,\ which\ carries\ every\ byte
       | \#\ The\ distribution's\ HAProxy\ compiles
       | u\ \S+\ -\ "nodegate"\ /var/lib/\S+\ /usr/sbin/nologin$

@@ -21,6 +21,9 @@ UNITS = (CONTROL, TRAFFIC)
 FIRST_UNPRIVILEGED_PORT = 1024
 """Ports below this one need a capability."""
 
+OPEN_FILES = 524_288
+"""systemd's default hard limit. HAProxy needs one for each node in each lane, and takes no more than it needs."""
+
 _ALLOW_JIT = """\
 # The distribution's HAProxy compiles regular expressions to machine code, also when nodegate has it check a configuration.
 [Service]
@@ -86,9 +89,21 @@ def render_systemd(host: Host) -> tuple[Rendered, ...]:
             text=_haproxy(host),
         ),
         Rendered(path="nodegate.sysusers.conf", install="/etc/sysusers.d/nodegate.conf", text=sysusers),
+        _open_files_drop_in(host),
         *(JIT_DROP_INS if host.jit and host.own_haproxy else ()),
         *(_repair_drop_in(host, unit) for unit in UNITS if host.repair),
     )
+
+
+def _open_files_drop_in(host: Host) -> Rendered:
+    """Raises the unit's limit without a restart of HAProxy. Its name sorts first, so that the operator's drop-ins override it."""
+    text = f"""\
+# nodegate: open files for the health checks of any number of nodes, beside the connections.
+[Service]
+LimitNOFILE={max(OPEN_FILES, 4 * host.maxconn)}
+"""
+    path = f"{TRAFFIC}.d/00-nodegate-open-files.conf"
+    return Rendered(path=path, install=f"/etc/systemd/system/{path}", text=text)
 
 
 def _repair_drop_in(host: Host, unit: str) -> Rendered:
@@ -116,6 +131,8 @@ def _argument(text: str) -> str:
 
 
 def _nodegate(host: Host) -> str:
+    # An HAProxy with a capability would be hidden too, but the daemon reads its memory, threads and cgroup.
+    sandbox = _sandbox(host, hides_processes=not host.low_ports)
     return f"""\
 # nodegate: probes nodes and configures HAProxy. Stopping it leaves HAProxy serving.
 [Unit]
@@ -134,7 +151,7 @@ RestartSec=1
 KillMode=process
 # HAProxy is the other unit's; nodegate must not try to start one in this unit's sandbox.
 Environment=NODEGATE_GATEWAY__START_HAPROXY=false
-{_sandbox(host)}CapabilityBoundingSet=
+{sandbox}CapabilityBoundingSet=
 RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
 OOMScoreAdjust=-100
 
@@ -177,7 +194,7 @@ WantedBy=multi-user.target
 """
 
 
-def _sandbox(host: Host) -> str:
+def _sandbox(host: Host, *, hides_processes: bool = True) -> str:
     """Sandbox settings of both units. Home directories are hidden unless they hold the program or its configuration."""
     at_home = any(path.startswith(("/home/", "/root/")) for path in (host.program, host.config))
     state = PurePosixPath(host.state).relative_to("/var/lib")
@@ -193,7 +210,7 @@ ProtectHome={"read-only" if at_home else "yes"}
 PrivateTmp=yes
 PrivateDevices=yes
 DevicePolicy=closed
-ProtectProc=invisible
+ProtectProc={"invisible" if hides_processes else "default"}
 ProcSubset=pid
 ProtectClock=yes
 ProtectHostname=yes

@@ -170,3 +170,13 @@ def test_the_command_refuses_what_its_user_may_not_read(tmp_path: Path) -> None:
         )
         assert (done.returncode, done.stdout) == (3, "")
         assert f"{words[-2]}: {words[-1]}: the user nodegate may not enter" in done.stderr
+
+
+def test_a_drop_in_raises_the_open_files_so_that_an_upgrade_restarts_nothing() -> None:
+    assert "LimitNOFILE=10100\n" in text_of("nodegate-haproxy.service")
+    assert "LimitNOFILE=524288\n" in text_of("nodegate-haproxy.service.d/00-nodegate-open-files.conf")
+
+
+def test_the_daemon_sees_an_haproxy_that_has_a_capability() -> None:
+    assert "ProtectProc=default" in text_of("nodegate.service", replace(HOST, low_ports=True))
+    assert "ProtectProc=invisible" in text_of("nodegate-haproxy.service", replace(HOST, low_ports=True))
