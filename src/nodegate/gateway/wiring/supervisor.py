@@ -7,6 +7,7 @@ has to handle changing settings. The admin API and the dashboard keep running, a
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import signal
 from collections.abc import Callable, Iterator, Sequence
@@ -184,6 +185,8 @@ class Supervisor(Reloader):
                             result.set_result(await self._switch(loaded))
                         except NodegateError as error:
                             result.set_exception(error)
+                        # The old daemon is cyclic garbage. Full collections are so rare that dozens would add up.
+                        gc.collect()
         finally:
             stop.set()
             self._ending.set()
