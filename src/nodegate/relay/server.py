@@ -19,6 +19,7 @@ from nodegate import __version__
 from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
 from nodegate.common.pace import until_tick
+from nodegate.common.systemfile.resources import own_resources
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
@@ -67,7 +68,7 @@ from nodegate.relay.jsonrpc import (
     parsed_size,
     to_bytes,
 )
-from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
+from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation, total_for
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.relay.requests.block_ranges import TOO_LARGE
 from nodegate.relay.requests.bodies import REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
@@ -126,7 +127,7 @@ class Server:
         self._event_streams: set[EventStream] = set()
         self._names = count(1)
         self._is_closing = False
-        self._budget = MemoryBudget()
+        self._budget = MemoryBudget(total_for(own_resources().memory))
         self._calls = SubscriptionCalls(self._follower, self._budget, paths)
         self._gateway = CompatibleClient(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
@@ -428,7 +429,7 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     with suppress(FileNotFoundError):  # the daemon has already moved it, if no other relay was running
         paths.new_subscriptions_socket.replace(paths.subscriptions_socket)
     jobs = [asyncio.create_task(run) for run in (server.maintain(), _until_replaced(paths, stop))]
-    jobs.append(asyncio.create_task(Workers(directory, shared, max_workers()).run()))
+    jobs.append(asyncio.create_task(Workers(directory, shared, max_workers(own_resources())).run()))
     await stop.wait()
     listening.close()
     sharing.close()

@@ -17,6 +17,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from nodegate.common.model.resources import Resources
+
 log = logging.getLogger("nodegate.relay")
 
 MODULE = "nodegate.relay.worker"
@@ -47,12 +49,9 @@ WORKER_DRAIN_TIMEOUT = 120.0
 """Seconds for a stopped worker to finish its requests."""
 
 
-def max_workers() -> int:
-    """How many workers this machine has cores and memory for."""
-    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    with suppress(OSError, ValueError):  # not in a container, or without a limit
-        memory = min(memory, int(Path("/sys/fs/cgroup/memory.max").read_bytes()))
-    return min(MAX_WORKERS, len(os.sched_getaffinity(0)) - 1, memory // MEMORY_PER_PROCESS - 1)
+def max_workers(resources: Resources) -> int:
+    """How many workers there are cores and memory for."""
+    return min(MAX_WORKERS, resources.usable_cores - 1, resources.memory // MEMORY_PER_PROCESS - 1)
 
 
 def is_overloaded(loads: Sequence[float]) -> bool:

@@ -7,6 +7,7 @@ import os
 import signal
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
+from itertools import count, islice
 
 import pytest
 
@@ -112,6 +113,29 @@ async def test_a_retired_worker_takes_no_request_and_closes_what_its_pool_now_re
             await idle.send()
     await until_closed(other)
     assert await is_open(main)
+
+
+async def test_on_a_small_machine_a_worker_is_stopped_once_it_has_only_streams(gateway: Reloads) -> None:
+    many = [await gateway.websocket() for _ in range(5)]
+    await gateway.reload()
+    lone = await gateway.websocket()
+    supervisor = gateway.rig.driver.old_workers
+    seconds = count()
+    async with gateway.rig.client() as uploading:
+        assert (await uploading.send()).status == 200
+        await gateway.reload()
+        await gateway.check()
+        supervisor.granted_bytes = retention.BASE_BYTES
+        for part in (b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{", b"}"):  # idle, then busy
+            for now in islice(seconds, 5):
+                await supervisor.check(now)
+            assert await is_open(lone)
+            uploading.writer.write(part)
+        assert (await uploading.reader.read()).startswith(b"HTTP/1.1")
+    for now in islice(seconds, 10):
+        await supervisor.check(now)
+    await until_closed(lone)
+    assert await is_open(many[0])
 
 
 async def test_a_worker_is_stopped_if_it_exceeds_the_memory_limit_or_hangs(

@@ -215,6 +215,8 @@ class GatewaySettings(Section):
     """Show an alias in `node_header` if the node's id would reveal its address. If false, the id is always shown."""
     request_id_header: Header = "X-Request-Id"
     """Header that carries the request id to the node and back to the client. An empty string disables it."""
+    threads: int | None = Field(None, ge=1, le=64)
+    """Number of HAProxy's threads. If unset, it [fits the CPU and memory](guides/sizing.md) that HAProxy is granted."""
     maxconn: int = Field(4000, ge=1, le=1_000_000)
     """Maximum number of concurrent client connections on all listeners. Further ones wait in the kernel's queue.
     Above three quarters of the limit, connections are closed after each response, to make room for other clients."""

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
+from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.backend import error_responses, screening
 from nodegate.haproxy.config.backend.backends import pool_backend
 from nodegate.haproxy.config.caching import cache
@@ -26,10 +27,6 @@ HEADER_BYTES = 17_408
 
 MIN_BUFFER_BYTES = 16_384
 """HAProxy's default. Response headers must fit too."""
-
-HOT_MEMORY_BYTES = 8_388_608
-"""Size of each thread's local cache of buffers. HAProxy's default of 512 KiB holds only ten of the size that a policy
-needs; beyond that, buffers move back and forth between threads."""
 
 _ADMIN = ("mode", "600", "level", "admin", "expose-fd", "listeners")
 """Permissions of the runtime socket, including taking over the listeners."""
@@ -109,10 +106,9 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("default-path", "config"),
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),
-        words("maxconn", settings.gateway.maxconn + listeners.RESERVED_CONNECTIONS),
+        *sizing.process_lines(settings.gateway, gateway.resources),
         words("mworker-max-reloads", MAX_RELOADS),
         words("tune.bufsize", max(buffers)),
-        words("tune.memory.hot-size", HOT_MEMORY_BYTES),
         # Disable the cache of pattern matches: a lookup in it is slower than nearly all of the matches.
         words("tune.pattern.cache-size", 0),
         # Otherwise servers that are added together would always be checked together.

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from nodegate.common.model import Traffic
+from nodegate.common.model.resources import Resources
 from nodegate.common.settings import PoolSettings, Settings, routes_of
 from nodegate.haproxy.config.backend.server_names import named_pools, node_sample
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy, GuardedPools
@@ -33,6 +34,7 @@ class GatewaySpec:
     """The routes declared by services, None if service routes are off."""
     dominant_client: Mapping[str, str] = field(default_factory=dict)
     """The entries of the map `client_address.DOMINANT_CLIENT`."""
+    resources: Resources = field(default_factory=Resources)
 
     @cached_property
     def pools(self) -> tuple[str, ...]:

@@ -7,9 +7,10 @@ from dataclasses import dataclass, replace
 
 from nodegate.common.model import Server, Traffic
 from nodegate.common.model.lanes import MAIN_LANE, TRUSTED_SUFFIX, Topology, backend_name
+from nodegate.common.model.resources import Resources
 from nodegate.common.routes import PlacedRoute
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config import pools
+from nodegate.haproxy.config import pools, sizing
 from nodegate.haproxy.config.backend.backends import connections_of, pool_ca_bundle
 from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.config.build import build
@@ -53,10 +54,15 @@ def build_static_config(
     services: Services | None = None,
     *,
     dominant_client: Mapping[str, str] | None = None,
+    resources: Resources | None = None,
 ) -> StaticConfig:
     """Build the static config for the pools of `settings` and `names`. Raises Unsafe as `build`."""
     guarded = guarded or GuardedPools()
-    gateway = GatewaySpec(settings, tuple(names), traffic, paths, guarded, services, dominant_client or {})
+    resources = resources or Resources()
+    settings = sizing.fitted(settings, resources)
+    gateway = GatewaySpec(
+        settings, tuple(names), traffic, paths, guarded, services, dominant_client or {}, resources
+    )
     config = build(gateway)
     return StaticConfig(
         pools=gateway.pools,
@@ -108,6 +114,13 @@ class StaticConfigBuilder:
         self._inputs: tuple[object, ...] = ()
         self._last: StaticConfig | None = None
         self._dominant_client: Mapping[str, str] = {}
+        self.resources = Resources()
+
+    def set_resources(self, resources: Resources) -> None:
+        """Set what HAProxy is granted. If that changes its configuration, the next reconciliation reloads it."""
+        if resources != self.resources:
+            self.resources = resources
+            self._last = None
 
     def set_dominant_client(self, entries: Mapping[str, str]) -> None:
         """Set the entries of the map `client_address.DOMINANT_CLIENT`; the next reconciliation applies them."""
@@ -135,6 +148,7 @@ class StaticConfigBuilder:
                 guarded,
                 services,
                 dominant_client=self._dominant_client,
+                resources=self.resources,
             )
             self._inputs = inputs
         return self._last
@@ -149,6 +163,7 @@ class StaticConfigBuilder:
             guarded,
             static.services,
             dominant_client=self._dominant_client,
+            resources=self.resources,
         )
 
     def _services_of(self, names: Sequence[str], routes: Sequence[PlacedRoute]) -> Services:

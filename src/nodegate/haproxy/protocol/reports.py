@@ -369,8 +369,14 @@ _FRONTEND_ROW = re.compile(r"\n((?!exporter,)[^,\n]++,FRONTEND,.*)")
 
 def count_requests(stat: str) -> int:
     """The requests of all frontends in the reply to `show stat`. Raises Malformed."""
+    return sum(frontend_counts(stat, "req_tot").values())
+
+
+def frontend_counts(stat: str, column: str) -> dict[str, int]:
+    """One column of the reply to `show stat`, by frontend. Raises Malformed."""
     try:
         columns = stat[: stat.find("\n")].split(",")
-        return sum(_count(row.split(",")[columns.index("req_tot")]) for row in _FRONTEND_ROW.findall(stat))
+        rows = (row.split(",") for row in _FRONTEND_ROW.findall(stat))
+        return {row[0]: _count(row[columns.index(column)]) for row in rows}
     except (ValueError, IndexError) as error:
         raise Malformed(f"cannot parse HAProxy's report of its frontends: {error}") from error

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.lanes import EVENTS_LANE, MAIN_LANE, pool_and_lane
-from nodegate.haproxy.config.relay import grpc
+from nodegate.haproxy.config.relay import events, grpc
 from nodegate.haproxy.config.relay.handover import CALLS
 from nodegate.haproxy.config.relay.subscriptions import FRONTEND
 from nodegate.haproxy.contract.headers import STREAM
@@ -20,6 +20,7 @@ SHOW_STREAMS = "show sess all"
 LIST_STREAMS = "show sess"
 """One line for each stream: a tenth of the size."""
 
+_RUNTIME_FRONTEND = "GLOBAL"
 _PATH = re.compile(r" fe=(\S+) be=(\S+) srv=(\S+)")
 _START = re.compile(r"^(?=0x[0-9a-f]+: )", re.MULTILINE)
 _ROUTE = re.compile(
@@ -50,6 +51,22 @@ def parse_paths(reply: str) -> list[StreamPath]:
     if not reply.startswith("0x"):
         raise Malformed(f"HAProxy's list of streams cannot be understood: {reply[:200]!r}")
     return [StreamPath(*each) for each in _PATH.findall(reply)]
+
+
+def has_requests(reply: str) -> bool:
+    """Whether `LIST_STREAMS` shows work that ends by itself: a request, or the transfer of stick tables to a successor."""
+    for line in reply.splitlines():
+        match = _PATH.search(line)
+        if match is None:
+            continue
+        path = StreamPath(*match.groups())
+        is_tunnel = path.server != "<none>" and line.count(",an=00h") == 2  # neither direction is analysed
+        is_event_stream = (
+            path.backend.startswith(events.BACKEND) or pool_and_lane(path.backend)[1] == EVENTS_LANE
+        )
+        if not (is_tunnel or is_event_stream or path.frontend == _RUNTIME_FRONTEND):
+            return True
+    return False
 
 
 class Connection(NamedTuple):

@@ -10,6 +10,7 @@ from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.firewall.connections import kept_of, kept_per_address
 from nodegate.haproxy.config.firewall.counters import CONNECTIONS, REFUSED_CONNECTIONS
 from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.protocol import idle_connections, wire
 from nodegate.haproxy.protocol.idle_connections import IdleConnection
 from nodegate.haproxy.runtime.lifecycle import read_info
@@ -35,10 +36,11 @@ class ClientConnections:
         """Close the idle HTTP/2 connections that would not have been kept alive with HTTP/1. Returns their number."""
         if not self._guarded().used:
             return 0
-        (info,) = await self._runtime.send([wire.SHOW_INFO])
-        total = read_info(info).connections
-        excess = total - kept_of(options.maxconn)
-        by_address = await self._excess_by_address(total, options.maxconn)
+        (reply,) = await self._runtime.send([wire.SHOW_INFO])
+        info = read_info(reply)
+        maxconn = info.max_connections - RESERVED_CONNECTIONS  # less than the setting if open files are few
+        excess = info.connections - kept_of(maxconn)
+        by_address = await self._excess_by_address(info.connections, maxconn)
         if excess <= 0 and not by_address:
             return 0
         chosen = idle_connections.to_close(

@@ -32,6 +32,8 @@ from nodegate.common.model.trust import Trust
 from nodegate.common.offload import offload
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
+from nodegate.common.systemfile.resources import own_resources, resources_of
+from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
 from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools, reload_reason
@@ -91,7 +93,10 @@ class HaproxyDriver:
         self._builder = StaticConfigBuilder(settings, self.paths, users)
         self.static_config = self._builder.get
         self.set_dominant_client = self._builder.set_dominant_client
-        self._bare = self._static = build_static_config(settings, (), {}, self.paths)
+        self._builder.set_resources(own_resources())  # an HAProxy that this process starts inherits them
+        self._bare = build_static_config(settings, (), {}, self.paths, resources=self._builder.resources)
+        self._static = self._bare
+        self._file_warning: str | None = None
         self._store = Store(self.paths, users, aliases=has_aliases(settings.gateway))
         self._process = HaproxyProcess(binary or find_haproxy(settings.gateway.haproxy), self.paths)
         self._servers = ServerChanges(self._process.runtime, self._store.alias_key)
@@ -185,6 +190,7 @@ class HaproxyDriver:
         self._report = report
         self._servers.ids = report.ids
         self._known = servers = report.servers
+        self._observe_resources(info.pid)
         self.pid = info.pid
         config_hash = "" if self.force_reload else parse_config_hash(info.description)
         self.old_workers.observe(info.pid, servers, self._access_of(config_hash))
@@ -202,6 +208,18 @@ class HaproxyDriver:
             votes=parse_votes(latency),
             unreachable_gateways=reports.unreachable_gateways(stat, self._static.guarded.sharing),
         )
+
+    def _observe_resources(self, pid: int) -> None:
+        """Read what a new worker is granted, and warn if its open files are too few. A service has limits of its own."""
+        if pid != self.pid:
+            with suppress(OSError):
+                self._builder.set_resources(resources_of(pid))
+        resources = self._builder.resources
+        self.old_workers.granted_bytes = resources.memory
+        warning = sizing.file_warning(self._settings.gateway, resources.open_files, len(self._known))
+        if warning and not self._file_warning:
+            log.warning("%s", warning)
+        self._file_warning = warning
 
     def _access_of(self, config_hash: str) -> Access | None:
         """How a worker with this hash admits clients; None if it has another configuration than the desired one."""
@@ -249,7 +267,7 @@ class HaproxyDriver:
         except _RejectedReload as error:
             message = str(error)
             if not self._settings.gateway.start_haproxy:
-                message += "; after a change to ports below 1024 or to maxconn, run `sudo nodegate install`"
+                message += "; after a change to ports below 1024, run `sudo nodegate install`"
             raise Refused(message) from error
         finally:
             self._is_all_or_nothing = False
@@ -389,8 +407,7 @@ class HaproxyDriver:
 
     def notes(self) -> tuple[str, ...]:
         """Advice about the running HAProxy, for `nodegate status`."""
-        warning = self._lifecycle.tls_warning
-        return () if warning is None else (warning,)
+        return tuple(filter(None, (self._lifecycle.tls_warning, self._file_warning)))
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:
         """Persist the running state. Blocks. A disk failure is reported, but does not stop the service."""

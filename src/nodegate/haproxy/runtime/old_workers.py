@@ -20,8 +20,9 @@ from pathlib import Path
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Server, ServerState
 from nodegate.common.model.lanes import BACKEND_PREFIX, backend_name, pool_and_lane
+from nodegate.common.model.resources import Resources
 from nodegate.common.pace import until_tick
-from nodegate.haproxy.config.frontend.listeners import RETIRED, RETIRED_ACL
+from nodegate.haproxy.config.frontend.listeners import CLIENTS, RETIRED, RETIRED_ACL
 from nodegate.haproxy.config.relay.subscriptions import FRONTEND
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.streams import (
@@ -29,6 +30,7 @@ from nodegate.haproxy.protocol.streams import (
     SHOW_STREAMS,
     StreamPath,
     end_stream,
+    has_requests,
     parse_paths,
     parse_streams,
 )
@@ -48,6 +50,9 @@ GRACE_SECONDS = 600.0
 LIST_INTERVAL = 30.0
 """Seconds between two listings of a worker's streams, which may be thousands and seldom change."""
 
+QUIET_SECONDS = 2.0
+"""After a worker's last request, until it has freed its stick tables and its memory counts."""
+
 MAX_TIMEOUTS = 2
 """In a row, before a worker is killed. Each leaves one of the master's ten connections occupied."""
 
@@ -59,17 +64,27 @@ class _OldWorker:
     pid: int
     replaced_at: float
     listed_at: float = -inf
+    quiet_since: float = inf
     streams: int = 0
     paths: Set[StreamPath] = frozenset()
     drained_at: dict[StreamPath, float] = field(default_factory=dict)
     is_retired: bool = False
     timeouts: int = 0
 
+    @property
+    def is_quiet(self) -> bool:
+        return self.listed_at - self.quiet_since >= QUIET_SECONDS
+
+    def is_finishing(self, now: float) -> bool:
+        """Whether it was just replaced, and still has requests. Most workers exit when those end."""
+        return now - self.replaced_at < LIST_INTERVAL and not self.is_quiet
+
 
 class OldWorkers:
-    """Reaches them through the `master`'s socket."""
+    """Reaches them through the `master`'s socket. `granted_bytes` is the memory that HAProxy may use."""
 
     def __init__(self, master: RuntimeSocket) -> None:
+        self.granted_bytes = Resources().memory
         self._master = master
         self._workers: dict[int, _OldWorker] = {}
         self._admitted_by: dict[int, Access] = {}  # by worker; unknown if it predates this daemon
@@ -110,11 +125,11 @@ class OldWorkers:
         for pid in found.old_workers:
             await self._supervise(self._workers.setdefault(pid, _OldWorker(pid, now)), now)
         loads = (
-            WorkerLoad(each.pid, each.is_retired, each.streams, _private_bytes(each.pid))
+            WorkerLoad(each.pid, each.is_retired, each.is_quiet, each.streams, _private_bytes(each.pid))
             for each in self._workers.values()
-            if now - each.replaced_at >= LIST_INTERVAL  # most workers finish their requests and exit before
+            if not each.is_finishing(now)
         )
-        for pid in surplus(loads):
+        for pid in surplus(loads, self.granted_bytes):
             _stop(self._workers[pid], "the old workers exceed their limit in number or memory")
 
     async def _supervise(self, worker: _OldWorker, now: float) -> None:
@@ -133,17 +148,25 @@ class OldWorkers:
             _stop(worker, "a listen address or a trusted proxy was removed")
 
     async def _update(self, worker: _OldWorker, socket: WorkerSocket, now: float) -> None:
-        if now - worker.listed_at < LIST_INTERVAL:
+        if now - worker.listed_at < LIST_INTERVAL and not worker.is_finishing(now):
             return
         if not worker.is_retired and now - worker.replaced_at >= GRACE_SECONDS:
             # Read back, because a command that a reload interrupts has the same empty reply as one that succeeds.
             _, patterns = await socket.send([f"add acl #{RETIRED_ACL} {RETIRED}", f"show acl #{RETIRED_ACL}"])
             worker.is_retired = RETIRED in patterns
-        (reply,) = await socket.send([LIST_STREAMS])
+        frontends, reply = await socket.send([wire.SHOW_FRONTENDS, LIST_STREAMS])
         paths = parse_paths(reply)
         worker.streams = len(paths)
         worker.paths = {each for each in paths if each.backend.startswith(BACKEND_PREFIX)}
         worker.listed_at = now
+        is_busy = has_requests(reply)
+        # An idle connection may carry a request at any moment, which would be lost with the worker.
+        connections = reports.frontend_counts(frontends, "scur").get(CLIENTS, inf)
+        has_idle = connections > sum(each.frontend == CLIENTS for each in paths)
+        worker.quiet_since = inf if is_busy or has_idle else min(worker.quiet_since, now)
+        if not (is_busy and worker.is_finishing(now)):
+            # It no longer reads its head cache. The purge also returns the memory of its stick tables to the system.
+            await socket.send([wire.purge_cache_entries("", "")])
 
     async def _release(self, worker: _OldWorker, socket: WorkerSocket, now: float) -> None:
         """Close streams as `release` does in the current worker, and those of pools that may no longer admit them."""

@@ -14,25 +14,33 @@ MAX_OLD_WORKERS = 24
 MAX_RETIRED_BYTES = 512 * 2**20
 """Private memory of the retired workers together."""
 
+BASE_BYTES = 512 * 2**20
+SPARE_SHARE = 1 / 8
+"""Old workers get this share of the memory that a gateway is granted beyond its base."""
+
 
 class WorkerLoad(NamedTuple):
-    """A worker `is_retired` once its requests have had time to finish. `memory` is in bytes."""
+    """A worker `is_retired` once its requests have had time to finish. It `is_quiet` once they have, and only long-lived
+    streams are left. `memory` is in bytes."""
 
     pid: int
     is_retired: bool
+    is_quiet: bool
     streams: int
     memory: int
 
 
-def surplus(workers: Iterable[WorkerLoad]) -> list[int]:
+def surplus(workers: Iterable[WorkerLoad], granted_bytes: int) -> list[int]:
     """The workers that exceed the bounds: those with the fewest streams, and among equals the last. The busiest one may
     exceed the memory limit alone, because its clients would need as much in the current worker."""
+    spare = (granted_bytes - BASE_BYTES) * SPARE_SHARE
     kept = 0
     memory = 0
     stopped = []
     for worker in sorted(workers, key=lambda each: -each.streams):
-        needed = worker.memory if worker.is_retired else 0
-        if kept >= MAX_OLD_WORKERS or (memory and needed and memory + needed > MAX_RETIRED_BYTES):
+        needed = worker.memory if worker.is_retired or worker.is_quiet else 0
+        limit = min(spare, MAX_RETIRED_BYTES) if worker.is_retired else spare
+        if kept >= MAX_OLD_WORKERS or (memory and needed and memory + needed > limit):
             stopped.append(worker.pid)
         else:
             kept += 1

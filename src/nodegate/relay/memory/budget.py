@@ -9,6 +9,9 @@ from typing import Self
 
 TOTAL_BYTES = 160 * 2**20
 
+MEMORY_SHARE = 1 / 4
+"""The most that the budget takes of a small machine's memory."""
+
 TIERS = ((1 / 2048, 1.0), (1 / 320, 0.85), (1 / 20, 0.75), (2 / 5, 0.6))
 """Pairs of fractions of the total: a client that holds at most the first (80 KiB, 512 KiB, 8 MiB, 64 MiB) may fill the budget up to the
 second. So clients that hold much cannot starve those that need little. The last tier is a client's share."""
@@ -24,6 +27,11 @@ WAIT_TIMEOUT = 10.0
 
 MAX_WAITERS, MAX_WAITERS_PER_CLIENT = 96, 32
 """Each one keeps the buffers of a socket, which the budget does not cover yet."""
+
+
+def total_for(memory: int) -> int:
+    """The budget of a process that is granted `memory` bytes."""
+    return min(TOTAL_BYTES, int(memory * MEMORY_SHARE))
 
 
 class OverBudget(Exception):

@@ -7,9 +7,11 @@ import pytest
 from nodegate.common.settings import Settings
 from nodegate.haproxy.runtime.retention import MAX_OLD_WORKERS, MAX_RETIRED_BYTES, Access, WorkerLoad, surplus
 
+LARGE = 64 * 2**30
+
 
 def worker(pid: int, *, streams: int, share: float = 0.0, is_retired: bool = True) -> WorkerLoad:
-    return WorkerLoad(pid, is_retired, streams, int(share * MAX_RETIRED_BYTES))
+    return WorkerLoad(pid, is_retired, False, streams, int(share * MAX_RETIRED_BYTES))
 
 
 def access(**settings: object) -> Access:
@@ -18,14 +20,22 @@ def access(**settings: object) -> Access:
 
 def test_the_workers_with_the_fewest_streams_are_stopped_beyond_the_limit() -> None:
     busy = [worker(pid, streams=5) for pid in range(MAX_OLD_WORKERS)]
-    assert surplus(busy) == []
-    assert surplus([worker(100, streams=1), *busy]) == [100]
+    assert surplus(busy, LARGE) == []
+    assert surplus([worker(100, streams=1), *busy], LARGE) == [100]
 
 
 def test_the_memory_limit_spares_the_busiest_worker_and_those_that_still_finish_requests() -> None:
-    assert surplus(worker(pid, streams=pid, share=0.4) for pid in (1, 2, 3)) == [1]
+    assert surplus([worker(pid, streams=pid, share=0.4) for pid in (1, 2, 3)], LARGE) == [1]
     recent = worker(3, streams=1, share=1, is_retired=False)
-    assert surplus([worker(1, streams=9, share=2), worker(2, streams=2, share=0.1), recent]) == [2]
+    assert surplus([worker(1, streams=9, share=2), worker(2, streams=2, share=0.1), recent], LARGE) == [2]
+
+
+@pytest.mark.parametrize(("granted_mib", "kept"), [(256, 1), (1024, 4), (2048, 12), (4096, MAX_OLD_WORKERS)])
+def test_a_small_machine_keeps_fewer_workers_with_only_streams(granted_mib: int, kept: int) -> None:
+    quiet = [
+        WorkerLoad(pid, is_retired=False, is_quiet=True, streams=2, memory=16 * 2**20) for pid in range(30)
+    ]
+    assert surplus(quiet, granted_mib * 2**20) == list(range(kept, 30))
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,9 @@ from nodegate.haproxy.contract.headers import DECISION, STREAM
 from nodegate.haproxy.contract.paths import certificate_name
 from nodegate.haproxy.contract.variables import Var
 
+CLIENTS = "clients"
+"""The frontend of the public listeners."""
+
 RESERVED_CONNECTIONS = 50
 """Connections on top of `gateway.maxconn`, so that a full gateway can still be measured."""
 
@@ -38,7 +41,7 @@ _HOST = re.compile(r"\*|[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]")
 def clients(gateway: GatewaySpec) -> Frontend:
     options = gateway.settings.gateway
     return Frontend(
-        name="clients",
+        name=CLIENTS,
         lines=(
             *(_bind(options, address) for address in options.client_addresses),
             words("maxconn", options.maxconn),

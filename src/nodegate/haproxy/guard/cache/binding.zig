@@ -284,7 +284,18 @@ fn pushLines(lua: *Lua, kind: @FieldType(dispatch.Operation, "kind")) c_int {
 
 /// purge(METHOD, TEXT): remove matching entries and return their number.
 fn luaPurge(lua: *Lua) callconv(.c) c_int {
-    return api.pushString(lua, executeShort(.{ .purge = .{ .method = toString(lua, 1), .text = toString(lua, 2) } }));
+    const count = executeShort(.{ .purge = .{ .method = toString(lua, 1), .text = toString(lua, 2) } });
+    trimHeap();
+    return api.pushString(lua, count);
+}
+
+/// Return freed memory to the system. HAProxy has its own `malloc_trim`, which does nothing in some builds.
+fn trimHeap() void {
+    const libc = std.c.dlopen("libc.so.6", .{ .LAZY = true, .NOLOAD = true }) orelse return;
+    defer _ = std.c.dlclose(libc);
+    const symbol = std.c.dlsym(libc, "malloc_trim") orelse return;
+    const trim: *const fn (usize) callconv(.c) c_int = @ptrCast(@alignCast(symbol));
+    _ = trim(0);
 }
 
 pub const functions = .{

@@ -1,0 +1,91 @@
+"""Fits HAProxy's threads, buffers and connections to the resources that it is granted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.model.resources import Resources
+from nodegate.common.settings import GatewaySettings, Settings
+from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
+from nodegate.haproxy.config.language.syntax import Words, words
+
+MIB = 2**20
+
+MAX_THREADS = 64
+"""HAProxy's limit for one thread group."""
+
+MEMORY_PER_THREAD = 128 * MIB
+"""Of the machine. A thread needs over 1 MiB in every worker, old ones included, and its cache of buffers."""
+
+MAX_HOT_MIB = 8
+"""Size of each thread's cache of buffers. HAProxy's default of 512 KiB holds only ten of the size that a policy
+needs; beyond that, buffers move back and forth between threads."""
+
+HOT_SHARE = 1 / 128
+"""Of the memory, for these caches together."""
+
+OWN_FILES = 60
+"""Open files for HAProxy's listeners, pipes and runtime socket."""
+
+SPARE_FILE_SHARE = 1 / 5
+"""Of a limit that is too low for `gateway.maxconn`, this much is kept for health checks and idle connections to nodes."""
+
+LENIENT_LIMITS = "no strict-limits"
+"""Otherwise HAProxy exits unless it could check all servers at once while all connections are in use."""
+
+
+def process_lines(options: GatewaySettings, resources: Resources) -> Iterator[Words]:
+    """The `global` lines that depend on the machine."""
+    yield words("maxconn", options.maxconn + RESERVED_CONNECTIONS)
+    yield words(*LENIENT_LIMITS.split())
+    threads = options.threads or min(resources.usable_cores, max(1, resources.memory // MEMORY_PER_THREAD))
+    # Where nothing limits them, HAProxy's own choice is better: it keeps to one NUMA node.
+    if options.threads or threads < min(resources.cores, MAX_THREADS):
+        yield words("nbthread", threads)
+    hot_mib = int(resources.memory * HOT_SHARE / threads / MIB)
+    yield words("tune.memory.hot-size", min(MAX_HOT_MIB, max(1, hot_mib)) * MIB)
+
+
+def with_lenient_limits(text: str) -> str:
+    """Make a configuration that an earlier release has left start under any limit of open files."""
+    if LENIENT_LIMITS in text:
+        return text
+    return text.replace("global\n", f"global\n    {LENIENT_LIMITS}\n", 1)
+
+
+def files_needed(maxconn: int, servers: int = 0) -> int:
+    """Two open files for each connection, and one for each server's health check."""
+    return 2 * (maxconn + RESERVED_CONNECTIONS) + OWN_FILES + servers
+
+
+def fitted_maxconn(maxconn: int, open_files: int | None) -> int:
+    """The connections that the limit allows. Servers do not count, so that a change of nodes needs no reload."""
+    if open_files is None or files_needed(maxconn) <= open_files:
+        return maxconn
+    usable = int(open_files * (1 - SPARE_FILE_SHARE)) - files_needed(0)
+    return max(1, usable // 2)
+
+
+def fitted(settings: Settings, resources: Resources) -> Settings:
+    """The settings with the `fitted_maxconn`, from which the limits for single clients are derived too."""
+    maxconn = fitted_maxconn(settings.gateway.maxconn, resources.open_files)
+    return settings.model_copy(update={"gateway": settings.gateway.model_copy(update={"maxconn": maxconn})})
+
+
+def file_warning(options: GatewaySettings, open_files: int | None, servers: int) -> str | None:
+    """What a limit of open files that is too low means, and how to raise it."""
+    needed = files_needed(options.maxconn, servers)
+    if open_files is None or needed <= open_files:
+        return None
+    effect = "so connections may fail under full load"
+    if (maxconn := fitted_maxconn(options.maxconn, open_files)) < options.maxconn:
+        effect = f"so it accepts only {maxconn:,} connections"
+    remedy = "raise the hard limit (`ulimit -Hn`, or a container's `nofile`), and restart the gateway"
+    if not options.start_haproxy:
+        remedy = (
+            "run `sudo nodegate install` or raise LimitNOFILE, and restart nodegate-haproxy at a quiet time"
+        )
+    return (
+        f"HAProxy's limit of open files is {open_files:,}, but gateway.maxconn and the nodes need {needed:,}, "
+        f"{effect}: {remedy}"
+    )
