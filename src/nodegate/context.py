@@ -56,8 +56,11 @@ RoleOf = Callable[[str], Role | None]
 class Firewall(Protocol):
     """HAProxy's counters and bans (`nodegate.haproxy.runtime.firewall`). All raise Unavailable."""
 
-    async def tables(self) -> Tables:
-        """The current counters."""
+    async def tables(self, *, top: int = 0, also: Collection[str] = ()) -> Tables:
+        """The current counters. Of many clients, it lists only the `top` ones and those in `also`."""
+
+    async def ban_of(self, client: str) -> Ban | None:
+        """The current ban of an address or a key. Raises Malformed."""
 
     async def refusals(self) -> Tables:
         """Only the rule counters and bans, which is cheaper."""

@@ -5,7 +5,7 @@ the port, and snapshots that follow it. No probes and no HAProxy: verdicts and s
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -46,7 +46,7 @@ from nodegate.core.views.events import AlertsDocument
 from nodegate.core.views.models import OpenCounts, SubscriptionsView
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.runtime.cache import CacheEntry, CacheStats
-from nodegate.haproxy.runtime.tables import Ban, Tables, client_network
+from nodegate.haproxy.runtime.tables import Ban, Tables, client_id, client_network
 from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.telemetry.events import Event, Severity
@@ -301,9 +301,13 @@ class MemoryFirewall:
         self.lost: str | None = None
         self._clock = clock
 
-    async def tables(self) -> Tables:
+    async def tables(self, *, top: int = 0, also: Collection[str] = ()) -> Tables:
         self._reach()
         return self.counts
+
+    async def ban_of(self, client: str) -> Ban | None:
+        self._reach()
+        return next((ban for ban in self.counts.bans if ban.client == client_id(client)), None)
 
     async def refusals(self) -> Tables:
         return await self.tables()

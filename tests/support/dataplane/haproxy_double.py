@@ -4,6 +4,7 @@ answers all other commands with replies that the test sets."""
 from __future__ import annotations
 
 import asyncio
+import operator
 import shutil
 import tempfile
 from collections.abc import AsyncIterator, Mapping
@@ -58,9 +59,10 @@ class HaproxyDouble:
                 return self._map(verb, rest, dict(row.split(" ", 1) for row in payload.splitlines()))
             case ["nodegate", "seen", pool, *numbers]:
                 self.seen[pool] = tuple(map(int, numbers))
-            case ["show", "table", name]:
+            case ["show", "table", name, *selector]:
                 rows = self.tables.setdefault(name, {}).items()
-                return "".join(f"0x1: key={key} use=0 exp=0 {_cells(row)}\n" for key, row in rows)
+                chosen = ((key, row) for key, row in rows if _is_selected(key, row, selector))
+                return "".join(f"0x1: key={key} use=0 exp=0 {_cells(row)}\n" for key, row in chosen)
             case ["set", "table", name, "key", key, *data]:
                 row = self.tables.setdefault(name, {}).setdefault(key, {})
                 row |= {
@@ -92,6 +94,15 @@ class HaproxyDouble:
             entries |= {pair[0]: pair[1]} if pair else {}
             (present if version is None else self._prepared).update(entries)
         return ""
+
+
+def _is_selected(key: str, row: dict[str, int], selector: list[str]) -> bool:
+    match selector:
+        case ["key", wanted]:
+            return key == wanted
+        case [counter, comparison, value]:
+            return bool(getattr(operator, comparison)(row[counter.removeprefix("data.")], int(value)))
+    return True
 
 
 def _reference(key: str) -> str:

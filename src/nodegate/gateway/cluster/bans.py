@@ -94,8 +94,11 @@ class SharedBans:
     def faults(self) -> tuple[str, ...]:
         return tuple(filter(None, (self._read_error, self.warning)))
 
-    async def tables(self) -> Tables:
-        return await self.local.tables()
+    async def tables(self, *, top: int = 0, also: Collection[str] = ()) -> Tables:
+        return await self.local.tables(top=top, also=also)
+
+    async def ban_of(self, client: str) -> Ban | None:
+        return await self.local.ban_of(client)
 
     async def refusals(self) -> Tables:
         return await self.local.refusals()
@@ -115,7 +118,7 @@ class SharedBans:
         """Lift a ban on all gateways; False if none had it. Raises like the local firewall."""
         client = client_id(client)
         async with self._lock:
-            own = (await self._local_bans()).get(client)
+            own = await self.local.ban_of(client)
             await self.local.unban(client)
             record = BanRecord(until=Instant(0.0), by=self.me, at=self.clock.now(), reason=current_reason())
             if own is not None:

@@ -25,6 +25,7 @@ MAX_PAYLOAD_BYTES = 8_000
 """Bytes of map entries per command, which must fit into one HAProxy buffer."""
 
 SHOW_LIBRARY_PATH = "show env LD_LIBRARY_PATH"
+SHOW_TABLE_SIZES = "show table"
 SHOW_INFO = "show info"
 SHOW_SERVERS = "show servers state"
 SHOW_STAT = "show stat"
@@ -179,6 +180,10 @@ def purge_cache_entries(method: str, text: str) -> str:
 
 def show_table(name: str) -> str:
     return f"show table {_table(name)}"
+
+
+def show_entry(name: str, key: str) -> str:
+    return f"{show_table(name)} key {command_word(key)}"
 
 
 def set_table(name: str, key: str, values: Mapping[str, int]) -> str:

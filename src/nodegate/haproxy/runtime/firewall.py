@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -15,11 +15,13 @@ from pydantic import TypeAdapter
 from nodegate.common.errors import Malformed, Refused, Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.model.clients import is_key_client
+from nodegate.common.offload import offload
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
-from nodegate.haproxy.config.firewall.counters import BANS, BY_NODE, CLIENTS_1M, KEY_BANS
+from nodegate.haproxy.config.firewall.counters import BANS, BY_NODE, CLIENTS_1M, KEY_BANS, METHODS, RULES
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime import tables
+from nodegate.haproxy.runtime.client_tables import SMALL_TABLE, ClientTables, reusable_until
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import Ban, Tables
 
@@ -118,6 +120,9 @@ class HaproxyFirewall:
         self.file = file
         self._changes = 0
         self._restored_pid: int | None = None
+        self._clients = ClientTables(runtime)
+        self._last_bans = Tables()
+        self._last_bans_expire = 0.0
 
     async def restore_bans(self, pid: int) -> None:
         """Restore lost bans, once per HAProxy `pid`. Raises Unavailable, or Refused if it has no tables yet."""
@@ -132,13 +137,31 @@ class HaproxyFirewall:
                 wire.check_reply(reply)
         self._restored_pid = pid
 
-    async def tables(self) -> Tables:
-        """HAProxy's counters. Raises Unavailable if HAProxy does not respond."""
-        return await self._read(tables.ALL)
+    async def tables(self, *, top: int = 0, also: Collection[str] = ()) -> Tables:
+        """HAProxy's counters and bans. Of many clients, it lists only the `top` ones by requests, cost and refusals, and
+        those in `also`. Raises Unavailable if HAProxy does not respond."""
+        if not self._guarded().used:
+            return Tables()
+        clients, unlisted = await self._clients.read(self._guarded(), top, also)
+        bans = await self._read_bans()
+        found = await self._parse(clients | await self._show((RULES, METHODS)))
+        return replace(found, bans=bans.bans, lifted=bans.lifted, unlisted=unlisted)
 
     async def refusals(self) -> Tables:
-        """Only rules and bans, which is cheap regardless of the number of clients. Raises as `tables`."""
-        return await self._read(tables.REFUSALS)
+        """Only rules and bans. Raises as `tables`."""
+        if not self._guarded().used:
+            return Tables()
+        bans = await self._read_bans()
+        found = await self._parse(await self._show((RULES,)))
+        return replace(bans, rules=found.rules)
+
+    async def ban_of(self, client: str) -> Ban | None:
+        """The current ban of an address or a key. Raises Malformed for an invalid one, and otherwise as `tables`."""
+        key = tables.client_id(client)
+        if not self._guarded().used:
+            return None
+        found = await self._parse(await self._show((_table_of(key),), f" key {wire.command_word(key)}"))
+        return next(iter(self.file.with_nodes(found.bans, Instant(time.time()))), None)
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
         """Ban an address at the request of `node` (None: an operator). Raises Malformed for an invalid address, Refused if
@@ -151,6 +174,7 @@ class HaproxyFirewall:
         for reply in await self._runtime.send([_ban_command(found)]):
             wire.check_reply(reply)
         self._changes += 1
+        self._last_bans_expire = 0.0
         await self.file.load()
         self.file.put(found)
         await self.file.save(now, at_once=True)
@@ -159,7 +183,7 @@ class HaproxyFirewall:
     async def unban(self, client: str) -> bool:
         """Lift the ban of an address or a key; False when there was none. Raises as `ban`."""
         key = tables.client_id(client)
-        if all(ban.client != key for ban in (await self.tables()).bans):
+        if await self.ban_of(key) is None:
             return False
         # Clear its refusals too, or the next one within the minute would ban it again.
         sharing = self._guarded().sharing
@@ -173,31 +197,44 @@ class HaproxyFirewall:
         replies = await self._runtime.send(forget)
         wire.check_reply(replies[0])
         self._changes += 1
+        self._last_bans_expire = 0.0
         self.file.drop(key)
         await self.file.save(Instant(time.time()), at_once=True)
         return True
 
-    async def _read(self, names: Sequence[str]) -> Tables:
-        if not self._guarded().used:
-            return Tables()
+    async def _read_bans(self) -> Tables:
+        """The current and the lifted bans. A long list is reused for a while, unless this gateway changes it."""
+        began = time.monotonic()
+        if began < self._last_bans_expire:
+            return self._last_bans
         changes = self._changes
         now = Instant(time.time())
-        replies = await self._show(names)
-        kinds = {policy.kind for policy in self._guarded().used}
-        only_kind = kinds.pop() if len(kinds) == 1 else None
-        try:
-            found = await asyncio.to_thread(tables.read_tables, replies, now, only_kind=only_kind)
-        except (Malformed, Refused) as error:
-            raise Unavailable(str(error)) from error
+        # An expired ban stays in its table for weeks.
+        found = await self._parse(await self._show(tables.BAN_TABLES, f" data.gpt0 gt {int(now)}"))
+        if self._guarded().sharing.listen:
+            zeroed = await self._parse(await self._show(tables.BAN_TABLES, " data.gpt0 eq 0"))
+            found = replace(found, lifted=zeroed.lifted)
         found = replace(found, bans=self.file.with_nodes(found.bans, now))
         if changes == self._changes:  # otherwise the read may predate an operator's change
             self.file.learn(found.bans, found.lifted)
+            self._last_bans = found
+            if len(found.bans) + len(found.lifted) > SMALL_TABLE:
+                self._last_bans_expire = reusable_until(began, time.monotonic())
             await self.file.save(now)
         return found
 
-    async def _show(self, names: Sequence[str]) -> dict[str, str]:
+    async def _parse(self, replies: Mapping[str, str]) -> Tables:
+        kinds = {policy.kind for policy in self._guarded().used}
+        only_kind = kinds.pop() if len(kinds) == 1 else None
+        size = sum(map(len, replies.values()))
+        try:
+            return await offload(size, tables.read_tables, replies, Instant(time.time()), only_kind=only_kind)
+        except (Malformed, Refused) as error:
+            raise Unavailable(str(error)) from error
+
+    async def _show(self, names: Sequence[str], selector: str = "") -> dict[str, str]:
         """The replies to `show table`, by name. An HAProxy that an earlier release has started lacks `KEY_BANS`."""
-        replies = await self._runtime.send([wire.show_table(name) for name in names])
+        replies = await self._runtime.send([wire.show_table(name) + selector for name in names])
         pairs = zip(names, replies, strict=True)
         return {name: reply for name, reply in pairs if name != KEY_BANS or _NO_TABLE not in reply}
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from nodegate.common.errors import Malformed, Unavailable
@@ -44,17 +45,31 @@ class RuntimeSocket:
         """Send one command without prompts, as the master socket requires, and return the reply. Raises as `send`."""
         return (await self._exchange(f"{command}\n".encode(), None)).decode(errors="replace")
 
+    async def scan(self, command: str, consume: Callable[[bytes], None]) -> None:
+        """Pass a reply of any size to `consume`, in pieces that consist of whole lines. Raises as `send`."""
+        async with self._connected(f"{command}\n".encode(), half_close=True) as reader:
+            rest = b""
+            while chunk := await self._chunk(reader):
+                lines, _, rest = (rest + chunk).rpartition(b"\n")
+                consume(lines)
+                await asyncio.sleep(0)  # reading buffered data does not yield
+
     async def _exchange(self, request: bytes, prompts: int | None) -> bytes:
         """Write `request`, and read until `prompts` prompts have arrived or, with None, until EOF."""
+        async with self._connected(request, half_close=prompts is None) as reader:
+            return await self._read(reader, prompts)
+
+    @asynccontextmanager
+    async def _connected(self, request: bytes, *, half_close: bool) -> AsyncIterator[asyncio.StreamReader]:
         try:
             async with asyncio.timeout(TOTAL_TIMEOUT):
                 reader, writer = await asyncio.open_unix_connection(self.path, limit=_CHUNK_BYTES)
                 try:
                     # No waiting for the write: HAProxy stops reading commands while its replies are not read.
                     writer.write(request)
-                    if prompts is None:
+                    if half_close:
                         writer.write_eof()
-                    return await self._read(reader, prompts)
+                    yield reader
                 finally:
                     writer.transport.abort()  # `close` would wait for unsent commands
         except TimeoutError as error:
@@ -64,12 +79,15 @@ class RuntimeSocket:
         except OSError as error:
             raise Unavailable(f"lost HAProxy on {self.path}: {error.strerror or error}") from error
 
+    async def _chunk(self, reader: asyncio.StreamReader) -> bytes:
+        async with asyncio.timeout(self._timeout):
+            return await reader.read(_CHUNK_BYTES)
+
     async def _read(self, reader: asyncio.StreamReader, prompts: int | None) -> bytes:
         data = bytearray()
         seen = 0
         while prompts is None or seen < prompts:
-            async with asyncio.timeout(self._timeout):
-                chunk = await reader.read(_CHUNK_BYTES)
+            chunk = await self._chunk(reader)
             if not chunk:
                 break
             overlap = max(0, len(data) - len(PROMPT) + 1)  # a prompt may be split between two reads

@@ -24,7 +24,10 @@ from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
 from nodegate.haproxy.config.firewall.sharing import strip_suffix
 from nodegate.haproxy.protocol import wire
 
+BAN_TABLES = (BANS, KEY_BANS)
+
 _ENTRY = re.compile(r"0x[0-9a-f]+: key=(?P<key>\S+) use=\d+ exp=(?P<exp>-?\d+)(?P<rest>.*)")
+_SIZE = re.compile(r"# table: (\S+), .*used:(\d+)")
 _KEY_CLIENT = re.compile(rf"{KEY_CLIENT_PREFIX}[A-Za-z0-9_.:-]{{1,64}}")
 _POOL_POLICY = re.compile(rf"^([^/|{POOL_SEPARATOR}]+){POOL_SEPARATOR}[^/|]+")
 """Matches the name of a pool-specific policy at the start of a key."""
@@ -86,18 +89,19 @@ class Ban:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tables:
-    """All counters at one moment. `lifted` are clients whose ban another gateway has lifted."""
+    """All counters at one moment. `lifted` are clients whose ban another gateway has lifted. `unlisted` counts the
+    tracked clients that are not in `clients`."""
 
     methods: tuple[MethodCount, ...] = ()
     rules: tuple[RuleCount, ...] = ()
     clients: tuple[ClientCount, ...] = ()
     bans: tuple[Ban, ...] = ()
     lifted: frozenset[str] = frozenset()
+    unlisted: int = 0
 
-
-REFUSALS = (RULES, BANS, KEY_BANS)
-"""The tables of rules and bans, which stay small regardless of the number of clients."""
-ALL = (*REFUSALS, METHODS, CLIENTS, CLIENTS_1M)
+    @property
+    def client_count(self) -> int:
+        return len(self.clients) + self.unlisted
 
 
 def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | None = None) -> Tables:
@@ -114,8 +118,13 @@ def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | No
     counted = {
         name: _summed((strip_suffix(key), row) for key, row in _entries(reply))
         for name, reply in replies.items()
+        if name not in BAN_TABLES
     }
-    bans = counted.pop(BANS) | counted.pop(KEY_BANS, {})
+    bans = {
+        key: Ban(client=key, until=Instant(row["gpt0"]), automatic=row["gpc0"] not in {0, BY_NODE})
+        for name in BAN_TABLES
+        for key, row in _entries(replies.get(name, ""))
+    }
     rows = {
         name: sorted(_summed((by_kind(key), row) for key, row in each.items()).items())
         for name, each in counted.items()
@@ -123,15 +132,16 @@ def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | No
     long = dict(rows.get(CLIENTS_1M, ()))
     return Tables(
         methods=tuple(_method(key, row) for key, row in rows.get(METHODS, ())),
-        rules=tuple(_rule(key, row) for key, row in rows[RULES]),
+        rules=tuple(_rule(key, row) for key, row in rows.get(RULES, ())),
         clients=tuple(_client(key, row, long.get(key, {})) for key, row in rows.get(CLIENTS, ())),
-        bans=tuple(
-            Ban(client=key, until=Instant(row["gpt0"]), automatic=row["gpc0"] not in {0, BY_NODE})
-            for key, row in sorted(bans.items())
-            if row["gpt0"] > now
-        ),
-        lifted=frozenset(key for key, row in bans.items() if row["gpt0"] == 0),
+        bans=tuple(bans[key] for key in sorted(bans) if bans[key].until > now),
+        lifted=frozenset(key for key, ban in bans.items() if ban.until == 0),
     )
+
+
+def read_sizes(reply: str) -> dict[str, int]:
+    """The number of entries by table, from the reply to `wire.SHOW_TABLE_SIZES`."""
+    return {name: int(used) for name, used in _SIZE.findall(reply)}
 
 
 def read_counter(reply: str, name: str) -> dict[str, int]:
@@ -183,7 +193,7 @@ def _entries(reply: str) -> Iterator[tuple[str, dict[str, int]]]:
         for word in match["rest"].split():
             name, _, value = word.partition("=")
             try:
-                row[re.sub(r"\(\d+\)$", "", name)] = int(value)
+                row[name.partition("(")[0]] = int(value)
             except ValueError as error:
                 raise Malformed(f"HAProxy's table has an invalid counter: {word!r}") from error
         yield match["key"], row

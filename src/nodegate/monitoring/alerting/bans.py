@@ -7,7 +7,7 @@ from typing import Protocol
 
 from nodegate.common.ports import Clock
 from nodegate.core.views.formats import iso
-from nodegate.haproxy.runtime.tables import Ban, Tables, client_id
+from nodegate.haproxy.runtime.tables import Ban, client_id
 from nodegate.monitoring.alerting.changes import ban_event
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.telemetry.audit import audit_event, current_actor, current_reason
@@ -17,7 +17,7 @@ from nodegate.monitoring.telemetry.events import Kind
 class Bans(Protocol):
     """The part of `nodegate.context.Firewall` that bans."""
 
-    async def refusals(self) -> Tables: ...
+    async def ban_of(self, client: str) -> Ban | None: ...
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban: ...
     async def unban(self, client: str) -> bool: ...
 
@@ -31,7 +31,7 @@ class AuditedBans:
     clock: Clock
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        previous = await self._current(client)
+        previous = await self.inner.ban_of(client)
         if previous is None:
             self.alerting.claim(Kind.BANNED, f"client/{client_id(client)}")
         ban = await self.inner.ban(client, seconds, node=node)
@@ -40,7 +40,7 @@ class AuditedBans:
         return ban
 
     async def unban(self, client: str) -> bool:
-        previous = await self._current(client)
+        previous = await self.inner.ban_of(client)
         key = client_id(client)
         if previous is not None:
             self.alerting.claim(Kind.UNBANNED, f"client/{key}")
@@ -49,7 +49,3 @@ class AuditedBans:
             old = previous and {"until": iso(previous.until)}
             self.alerting.emit(audit_event(self.clock.now(), Kind.UNBANNED, f"client/{key}", text, old=old))
         return lifted
-
-    async def _current(self, client: str) -> Ban | None:
-        key = client_id(client)
-        return next((ban for ban in (await self.inner.refusals()).bans if ban.client == key), None)

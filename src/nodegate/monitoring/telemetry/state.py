@@ -188,7 +188,7 @@ def _firewall(counts: Tables, names: LabelValues) -> Iterator[Family]:
     by_nodes = sum(ban.node is not None for ban in counts.bans)
     bans = {"policy": automatic, "node": by_nodes, "operator": len(counts.bans) - automatic - by_nodes}
     yield family("nodegate_bans", bans)
-    yield family("nodegate_clients", len(counts.clients))
+    yield family("nodegate_clients", counts.client_count)
 
 
 def _caches(caches: CacheSummary) -> Iterator[Family]:

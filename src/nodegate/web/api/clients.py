@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, replace
+from heapq import nlargest
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Response
@@ -62,8 +63,10 @@ async def list_clients(
     ] = "cost",
 ) -> ClientsDocument:
     """Clients that HAProxy tracks or that have WebSockets, subscriptions or filters, heaviest first, and all bans."""
-    tables = await context.firewall.tables()
-    return clients_document(tables, await read_open(context), await read_recent(context), top=top, by=by)
+    open_ = await read_open(context)
+    recent = await read_recent(context)
+    tables = await context.firewall.tables(top=top, also=notable_clients(open_, recent, top))
+    return clients_document(tables, open_, recent, top=top, by=by)
 
 
 Open = Mapping[tuple[str, str], OpenCounts]
@@ -94,6 +97,17 @@ async def read_open(context: GatewayContext) -> Open | None:
     for (pool, client), counts in found.items():
         of_client.setdefault((kinds.get(pool, ""), without_address(client)), []).append(counts)
     return {client: OpenCounts.sum_of(counts) for client, counts in of_client.items()}
+
+
+def notable_clients(open_: Open | None, recent: Recent, top: int) -> set[str]:
+    """The `top` clients by open streams, and by their latest requests and refusals."""
+    counts = open_ or {}
+    accounts = (
+        *nlargest(top, counts, key=lambda account: counts[account].total),
+        *nlargest(top, recent, key=lambda account: recent[account].requests),
+        *nlargest(top, recent, key=lambda account: recent[account].refused),
+    )
+    return {client for _, client in accounts}
 
 
 def clients_document(
@@ -133,7 +147,7 @@ def clients_document(
         return ClientRow(**(asdict(client) | found))
 
     return ClientsDocument(
-        seen=len(clients),
+        seen=max(len(clients), tables.client_count),
         clients=tuple(map(row, sorted(clients, key=orders[by], reverse=True)[:top])),
         bans=_rows(tables.bans),
         open=None if open_ is None else OpenCounts.sum_of(open_.values()),
@@ -171,7 +185,7 @@ def _untracked(kind: str, client: str) -> ClientCount:
 @router.get("/bans", summary="All bans", responses=_responses(503))
 async def list_bans(context: Context) -> BansDocument:
     """The banned clients, and when each ban expires."""
-    return BansDocument(bans=_rows((await context.firewall.tables()).bans))
+    return BansDocument(bans=_rows((await context.firewall.refusals()).bans))
 
 
 @router.post("/bans", summary="Ban a client", status_code=201, responses=_responses(403, 422, 503))
@@ -190,7 +204,7 @@ async def unban(context: Context, client: str) -> BansLifted:
     client = _parsed(client_id, client)
     users = []
     if is_key_client(client):
-        bans = (await context.firewall.tables()).bans
+        bans = (await context.firewall.refusals()).bans
         users = [ban.client for ban in bans if ban.client.startswith(f"{client}/")]
     lifted = [each for each in (client, *users) if await context.bans.unban(each)]
     if not lifted:
@@ -202,7 +216,7 @@ async def unban(context: Context, client: str) -> BansLifted:
 @router.delete("/bans", summary="Lift all bans", responses=_responses(503))
 async def unban_all(context: Context) -> BansLifted:
     """Unban all clients immediately."""
-    bans = (await context.firewall.tables()).bans
+    bans = (await context.firewall.refusals()).bans
     lifted = tuple([ban.client for ban in bans if await context.bans.unban(ban.client)])
     log_intent(f"bans lifted: {len(lifted)}")
     return BansLifted(lifted=lifted)

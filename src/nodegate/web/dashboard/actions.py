@@ -101,12 +101,11 @@ async def change_node(context: GatewayContext, node_id: str, changes: Mapping[st
 
 async def ban(context: GatewayContext, client: str, seconds: float) -> ActionResult:
     """Ban a client. Raises Refused without a policy, Malformed, Unavailable."""
-    earlier = {ban.client: ban for ban in (await context.firewall.refusals()).bans}
+    previous = await context.firewall.ban_of(client_network(client))
     found = await context.bans.ban(client_network(client), seconds)
     intents.log_intent(f"{found.client} is banned for {seconds:g} s", log=log, client=found.client)
 
     async def undo(context: GatewayContext) -> ActionResult:
-        previous = earlier.get(found.client)
         left = 0.0 if previous is None else previous.until - context.clock.now()
         if previous is None or left < 1:
             return await unban(context, found.client)

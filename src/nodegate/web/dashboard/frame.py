@@ -91,6 +91,7 @@ class Frame:
 
     def __init__(self, hub: Hub, client: Client, session: Session) -> None:
         self.hub = hub
+        self.top_clients = 0  # how many the page lists
         self.context = hub.context
         self.client = client
         self.session = session.id
@@ -271,7 +272,7 @@ async def open_page(hub: Hub, client: Client, request: Request, title: str, here
     frame.update(await hub.latest())
     if PRELOAD in request.scope:  # nobody will see it, and an update of 10,000 nodes takes a second
         return
-    hub.subscribe(client.id, frame.update, lambda: client.has_socket_connection)
+    hub.subscribe(client.id, frame.update, lambda: client.has_socket_connection, frame.top_clients)
     client.on_delete(lambda: hub.unsubscribe(client.id))
 
 

@@ -22,7 +22,7 @@ from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.web.api.cache import read_summary
-from nodegate.web.api.clients import Open, Recent, read_open, read_recent
+from nodegate.web.api.clients import Open, Recent, notable_clients, read_open, read_recent
 from nodegate.web.dashboard.sessions import Sessions
 from nodegate.web.dashboard.summaries import Row, merge_alerts, urgent_pools, with_traffic
 
@@ -34,7 +34,7 @@ UPDATE_INTERVAL = 2.0
 DATA_TTL = 2 * UPDATE_INTERVAL
 """Seconds for which data is reused for a newly opened page: with 10,000 nodes a read takes a quarter of a second."""
 UPDATES_PER_TABLE_READ = 3
-"""Updates between two reads of HAProxy's tables, which may have 100,000 clients, and of alerts, caches and registrations."""
+"""Updates between two reads of HAProxy's tables, and of alerts, caches and registrations."""
 CACHE_TIMEOUT = 2.0
 """Seconds to wait for the caches' figures: a slow Valkey must not hold up the pages, which keep the last figures."""
 WAITING = "waiting"
@@ -89,6 +89,7 @@ Show = Callable[[LiveData], None]
 class _Page:
     show: Show
     is_connected: Callable[[], bool]
+    top_clients: int
     was_connected: bool = False
 
 
@@ -106,9 +107,12 @@ class Hub:
         self._number = 0
         self._tables_number = 0  # of the refresh whose tables, alerts and registrations are shown
 
-    def subscribe(self, name: str, show: Show, is_connected: Callable[[], bool]) -> None:
-        """Call `show` at each update while `is_connected` is true; a page may lose its connection for a while."""
-        self._pages[name] = _Page(show, is_connected)
+    def subscribe(
+        self, name: str, show: Show, is_connected: Callable[[], bool], top_clients: int = 0
+    ) -> None:
+        """Call `show` at each update while `is_connected` is true; a page may lose its connection for a while.
+        `top_clients` is the number of clients that it lists."""
+        self._pages[name] = _Page(show, is_connected, top_clients)
         self._has_pages.set()
 
     def unsubscribe(self, name: str) -> None:
@@ -125,8 +129,9 @@ class Hub:
             return data
         return await self.refresh()
 
-    async def refresh(self, *, whole: bool = False) -> LiveData:
-        """Read the state again. `whole` includes the rarely read parts, which an action may have changed."""
+    async def refresh(self, *, whole: bool = False, top_clients: int = 0) -> LiveData:
+        """Read the state again. `whole` includes the rarely read parts, which an action may have changed.
+        `top_clients` is for a page that has not subscribed yet."""
         context = self.context
         before = self._data
         snapshot = context.snapshot()
@@ -150,9 +155,7 @@ class Hub:
         }
         infrequent: dict[str, Any] = {}
         if before is None or whole or self._number % UPDATES_PER_TABLE_READ == 0:
-            infrequent["tables"], infrequent["tables_error"] = await _read(context.firewall.tables())
-            infrequent["open"] = await read_open(context)
-            infrequent["recent"] = await read_recent(context)
+            infrequent = await self._read_clients(top_clients)
             infrequent["alerts"], error = await _read(context.alerting.document())
             if error:
                 log.warning("the dashboard cannot show alerts: %s", error)
@@ -177,6 +180,15 @@ class Hub:
         else:
             self._data = replace(latest, **fresh, **infrequent)
         return self._data
+
+    async def _read_clients(self, top: int) -> dict[str, Any]:
+        """Ranking all clients is expensive, so it is done only while a page lists them."""
+        top = max([top, *(page.top_clients for page in self._pages.values())])
+        open_ = await read_open(self.context)
+        recent = await read_recent(self.context)
+        also = notable_clients(open_, recent, top)
+        tables, error = await _read(self.context.firewall.tables(top=top, also=also))
+        return {"tables": tables, "tables_error": error, "open": open_, "recent": recent}
 
     def merged(self, events: Sequence[Event]) -> list[Event]:
         """Events of the log as the pages list them: newest first, with their alerts merged in."""

@@ -99,3 +99,18 @@ async def test_a_look_from_before_a_ban_was_lifted_does_not_bring_it_back(haprox
     haproxy.tables = {}
     await a_firewall(haproxy).restore_bans(8)
     assert haproxy.tables["st_bans"].keys() == {"192.0.2.2"}
+
+
+async def test_a_long_list_of_bans_is_reused_until_this_gateway_changes_it(
+    haproxy: HaproxyDouble, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nodegate.haproxy.runtime.firewall.reusable_until", lambda *_: float("inf"))
+    clients = [f"10.0.{number // 256}.{number % 256}" for number in range(600)]
+    haproxy.tables["st_bans"] = {client: {"gpt0": 2**32 - 1, "gpc0": 1} for client in clients}
+    firewall = a_firewall(haproxy)
+    await firewall.refusals()
+    haproxy.said.clear()
+    assert len((await firewall.refusals()).bans) == 600
+    assert await firewall.unban("10.0.0.1")
+    assert haproxy.heard("show table st_bans") == ["show table st_bans key 10.0.0.1"]
+    assert len((await firewall.refusals()).bans) == 599

@@ -134,7 +134,7 @@ async def test_a_look_that_began_before_an_action_does_not_hide_what_that_change
     reads = asyncio.Event()
     read = daemon.firewall.tables
 
-    async def slow() -> Tables:
+    async def slow(**_: object) -> Tables:
         found = await read()
         reads.set()
         await asyncio.sleep(0.05)
@@ -160,7 +160,7 @@ async def test_a_periodic_update_that_overtakes_an_action_does_not_hide_what_tha
     overtaken = asyncio.Event()
     read = daemon.firewall.tables
 
-    async def slow() -> Tables:
+    async def slow(**_: object) -> Tables:
         reading.set()
         await overtaken.wait()
         return await read()

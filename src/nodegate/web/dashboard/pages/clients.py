@@ -87,6 +87,14 @@ BANS = (
 )
 
 
+async def _request_clients(frame: Frame) -> None:
+    """Have the hub read the top clients, now and at its updates."""
+    frame.top_clients = MAX_CLIENTS
+    tables = (await frame.hub.latest()).tables
+    if tables is not None and tables.unlisted:
+        await frame.hub.refresh(whole=True, top_clients=MAX_CLIENTS)
+
+
 async def build(frame: Frame) -> None:
     shown: tuple[Tables, Open | None, Recent, str] | None = None
 
@@ -140,7 +148,7 @@ async def build(frame: Frame) -> None:
         if data.tables is None:  # the last data stays
             return
         known = data.tables, data.open, data.recent, chosen()
-        if known == shown:  # HAProxy may track 100,000 clients: sorting them takes a while
+        if known == shown:
             return
         shown = known
         document = clients_document(data.tables, data.open, data.recent, top=MAX_CLIENTS, by=chosen())
@@ -152,4 +160,5 @@ async def build(frame: Frame) -> None:
         open_ = document.open or OpenCounts()
         seen.set_text(more + (f"Open now: {open_.text}." if open_.total else ""))
 
+    await _request_clients(frame)
     frame.on_update(show)

@@ -14,7 +14,7 @@ from nodegate.core.views.nodes import node_detail
 from nodegate.core.views.policy import ClientRow
 from nodegate.core.views.requests import KEY_PREFIX, normalise_client
 from nodegate.core.views.why import Explanation
-from nodegate.haproxy.runtime.tables import Tables
+from nodegate.haproxy.runtime.tables import Tables, client_id
 from nodegate.web.api.clients import MAX_TOP, Open, Recent, clients_document
 from nodegate.web.api.keys import keys_of
 from nodegate.web.api.requests import show_request
@@ -49,7 +49,7 @@ async def build(frame: Frame) -> None:
     if query:
         nodes = _nodes(frame, data, query)
         methods = _methods(frame, query)
-        clients = _clients(frame, data, query)
+        clients = await _clients(frame, data, query)
         keys = await _keys(frame, query)
         known = bool(nodes) or bool(keys) or methods or clients
         if not known and await _request(frame, query, alone=nodes is None and keys is None):
@@ -189,11 +189,13 @@ def _methods(frame: Frame, query: str) -> bool:
     return True
 
 
-def _clients(frame: Frame, data: LiveData, query: str) -> bool:
-    if data.tables is None:
-        return False
+async def _clients(frame: Frame, data: LiveData, query: str) -> bool:
     account = normalise_client(query)
-    document = clients_document(*_only(account, data), top=MAX_TOP, by="requests")
+    try:
+        tables = await frame.context.firewall.tables(also=[client_id(account)])
+    except NodegateError:  # the query is no client, or HAProxy is unreachable
+        return False
+    document = clients_document(*_only(account, tables, data), top=MAX_TOP, by="requests")
     rows = document.clients
     ban = next((ban for ban in document.bans if ban.client == account), None)
     if not rows and ban is None:
@@ -213,15 +215,14 @@ def _clients(frame: Frame, data: LiveData, query: str) -> bool:
     return True
 
 
-def _only(account: str, data: LiveData) -> tuple[Tables, Open | None, Recent]:
-    """Filter the data to one client. HAProxy may track 100,000, more than any document lists."""
-    assert data.tables is not None
-    its = tuple(client for client in data.tables.clients if client.client == account)
+def _only(account: str, tables: Tables, data: LiveData) -> tuple[Tables, Open | None, Recent]:
+    """Filter the data to one client."""
+    its = tuple(client for client in tables.clients if client.client == account)
     open_ = (
         None if data.open is None else {of: counts for of, counts in data.open.items() if of[1] == account}
     )
     recent = {of: use for of, use in data.recent.items() if of[1] == account}
-    return replace(data.tables, clients=its), open_, recent
+    return replace(tables, clients=its), open_, recent
 
 
 def _client(frame: Frame, row: ClientRow) -> None:
