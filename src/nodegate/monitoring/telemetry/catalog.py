@@ -76,7 +76,7 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
         "nodegate_method_response_bytes_total": _counter("Size of the responses in bytes.", "kind", "method"),
         "nodegate_refused_total": _counter("Requests that a rule or a rate limit refused.", "kind", "rule"),
         "nodegate_bans": _gauge("Active bans by origin: `policy`, `operator` or `node`.", "by"),
-        "nodegate_clients": _gauge("Clients that HAProxy tracks, until ten minutes after their last request."),
+        "nodegate_clients": _gauge("Clients that HAProxy tracks, until ten minutes after their last request. Above 500, a client counts for each pool policy and gateway that has served it."),
         "nodegate_policy_info": _gauge("Always 1. The label identifies the active policy.", "kind", "version"),
         "nodegate_policy_faults": _gauge("Policy documents with errors. The last valid ones stay active."),
     },
