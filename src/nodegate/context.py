@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import date
 from pathlib import Path
 from typing import Any, Protocol
 
 from nodegate import __version__
+from nodegate.common.error_output import dropped_lines
 from nodegate.common.errors import Refused
 from nodegate.common.model import Snapshot
 from nodegate.common.model.node_errors import UnmatchedErrors
@@ -280,6 +281,10 @@ class GatewayContext:
             ),
         )
 
+    def _host_notes(self) -> Iterator[str]:
+        if dropped := dropped_lines():
+            yield f"{dropped:,} lines of the daemon's log were dropped, because its reader had stalled or gone"
+
     def access_notes(self) -> tuple[str, ...]:
         """Notes on pools whose API keys or WebSockets are probably not checked as the operator intends."""
         pools = {node.pool for node in self.snapshot().nodes}
@@ -304,6 +309,7 @@ class GatewayContext:
             panic_threshold=self.settings.safety.panic_threshold,
             notes=(
                 *self.reloader.notes(),
+                *self._host_notes(),
                 *self.client_notes(),
                 *self.access_notes(),
                 *trust_notes(self.snapshot().nodes, self.settings.cluster),

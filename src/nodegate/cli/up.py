@@ -20,6 +20,7 @@ from typer import Argument, Option
 from nodegate.cli.common.options import DaemonOptions, JsonOptions, State
 from nodegate.cli.common.plain import note
 from nodegate.common.addresses import host_port, split_host_port
+from nodegate.common.error_output import queue_stderr, unblock_output
 from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.listener import bind_listener
 from nodegate.common.redaction import shown_url
@@ -90,6 +91,7 @@ def up(
     from nodegate.gateway.daemon.config_source import ConfigSource
     from nodegate.gateway.wiring import run
 
+    queue_stderr()
     if any(shown_url(text) != text for text in node or []):
         note(
             "a key in --node was briefly visible in the list of processes, which all users of this machine can read. Keep it in "
@@ -161,6 +163,7 @@ def haproxy(config: ConfigFile = None, state: State = None) -> None:
     from nodegate.haproxy.runtime.driver import HaproxyDriver
 
     settings = settings_for(config, os.environ)
+    unblock_output()  # HAProxy writes its warnings from the threads that serve requests
     HaproxyDriver(settings, state or default_state_dir(os.environ)).become()
 
 

@@ -50,6 +50,7 @@ class Figures:
 
     faults: Sequence[str] = ()
     lost_lines: int = 0
+    dropped_lines: int = 0  # of the daemon's own log
     gateways: GatewaysDocument = NO_CLUSTER
     subscriptions: SubscriptionsView | None = None
     firing: Sequence[Severity] = ()
@@ -79,6 +80,7 @@ class StateCollector(Collector):
             yield from _pools(snapshot)
             yield from _costs(snapshot)
         yield family("nodegate_access_log_lost_total", figures.lost_lines)
+        yield family("nodegate_log_dropped_total", figures.dropped_lines)
         yield from _policies(figures.names)
         if figures.counts is not None:
             yield from _firewall(figures.counts, figures.names)

@@ -10,6 +10,7 @@ import socket
 import sys
 
 from nodegate import __version__
+from nodegate.common.error_output import queue_stderr
 from nodegate.common.errors import Unavailable
 from nodegate.common.event_loop import EventLoop
 from nodegate.nodes.probe.connections import raise_file_limit
@@ -49,6 +50,7 @@ async def _carry_out(order: Order, exchanger: Exchanger, channel: Channel) -> No
 
 
 if __name__ == "__main__":
+    queue_stderr()
     raise_file_limit()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD)

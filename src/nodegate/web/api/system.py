@@ -12,6 +12,7 @@ from fastapi import APIRouter, Header, Query, Request
 from pydantic import BaseModel
 from starlette.responses import JSONResponse, Response
 
+from nodegate.common.error_output import dropped_lines
 from nodegate.common.errors import Malformed, NotFound, Unavailable
 from nodegate.common.model import Instant, Intent, Status
 from nodegate.context import GatewayContext
@@ -160,6 +161,7 @@ async def figures_of(context: GatewayContext) -> Figures:
     return Figures(
         faults=context.condition().faults,
         lost_lines=context.lost_lines(),
+        dropped_lines=dropped_lines(),
         gateways=context.gateways(),
         subscriptions=context.subscriptions.view(),
         firing=alerting.firing(),
