@@ -81,7 +81,7 @@ class Outbox(ABC, Generic[M]):
 
     @abstractmethod
     async def refused(self, message: M, why: str) -> None:
-        """Record a permanent rejection."""
+        """Record a permanent rejection, and whether the receiver `works` or `fails`."""
 
     @abstractmethod
     async def postpone(self, message: M, why: str, until: Instant) -> None:
@@ -126,10 +126,9 @@ class Outbox(ABC, Generic[M]):
         try:
             await self.send(message)
         except Refused as error:
-            # The receiver works, but will never accept this: trying again would not help.
+            # Trying again would not help.
             self.log.error("%s refuses a message, which is dropped: %s", self._name, error)
             self.dropped += 1
-            self.works()
             await self.refused(message, str(error))
             return None
         except NodegateError as error:

@@ -15,6 +15,9 @@ from nodegate.monitoring.alerting.channels import Channel
 from nodegate.monitoring.alerting.store import Delivery, EventStore
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY, Outbox, TryLater
 
+DELIVERY_TIMEOUT = 900.0
+"""Seconds after which an attempt fails, even if a plug-in's channel ignores its `timeout`."""
+
 
 class ChannelOutbox(Outbox[Delivery]):
     """One channel's queue: at most `queue` `deliveries`, by id, each kept for at most `keep` seconds."""
@@ -56,7 +59,10 @@ class ChannelOutbox(Outbox[Delivery]):
 
     async def send(self, message: Delivery) -> None:
         try:
-            await self._channel.deliver(json.loads(message.payload), str(message.id))
+            async with asyncio.timeout(DELIVERY_TIMEOUT):
+                await self._channel.deliver(json.loads(message.payload), str(message.id))
+        except TimeoutError as error:
+            raise Unavailable("the delivery timed out") from error
         except TryLater as error:
             if error.partly_delivered:
                 self._partly.add(message.id)
@@ -67,6 +73,8 @@ class ChannelOutbox(Outbox[Delivery]):
         await self._change({message.id: None})
 
     async def refused(self, message: Delivery, why: str) -> None:
+        """The channel fails until its next delivery: the operator has chosen a receiver that loses alerts."""
+        self.fails(f"an alert was dropped: {why}")
         await self.sent(message)
 
     async def postpone(self, message: Delivery, why: str, until: Instant) -> None:

@@ -369,7 +369,12 @@ class Alerting:
             names = list(self._channels)
         now = self._clock.now()
         tests = (try_channel(name, self._channels[name], self._gateway, now) for name in names)
-        return TestsDocument(results=tuple(await asyncio.gather(*tests)))
+        results = tuple(await asyncio.gather(*tests))
+        for result in results:
+            outbox = self.outboxes.by_channel[result.channel]
+            if result.ok and not outbox.waiting:  # no retry would show that it works again
+                outbox.works()
+        return TestsDocument(results=results)
 
 
 def _most_important(events: list[Event]) -> list[Event]:

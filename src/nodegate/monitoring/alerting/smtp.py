@@ -26,11 +26,21 @@ PASSWORD = "NODEGATE_MAIL_PASSWORD"  # noqa: S105 -- the variable's name
 
 _ENHANCED = re.compile(r"(?<![\d.])5\.(\d{1,3})\.(\d{1,3})(?!\.?\d)")
 """A permanent failure's enhanced status code (RFC 3463), anywhere in the reply."""
-_SENDER_FAULTS = re.compile(
-    r"relay|rcpthosts|authenti|log ?in|sender|helo|client|policy|spam|spf|dkim|dmarc|tls|block|black"
+_ADDRESS = re.compile(r"\S+@\S+|https?://\S+")
+_BAD_RECIPIENT_CODES = frozenset({(1, 1), (1, 2), (1, 3), (1, 4), (1, 6), (1, 10)})
+_MAILBOX_CODES = frozenset({(2, 1), (2, 2)})
+_SIZE_CODES = frozenset({(2, 3), (3, 4)})
+_VAGUE_CODES = frozenset({(0, 0), (1, 0), (2, 0), (5, 0)})
+_ABOUT_SENDER = re.compile(r"sender|sending|send ?as|submission|mail from|from address|not verified")
+_ABOUT_SETUP = re.compile(
+    r"relay|rcpthosts|authenti|log ?in|helo|client|policy|spam|spf|dkim|dmarc|tls|block|black"
     r"|denied|not (?:allowed|permitted)"
 )
-"""Phrases by which servers without such codes refuse the sender or its address, rather than the recipient."""
+_ABOUT_RECIPIENT = re.compile(
+    r"(?:no such|unknown|invalid|bad|unroute?able) (?:user|recipient|mailbox|address|local)"
+    r"|(?:user|recipient|mailbox|address) (?:is |was )?(?:unknown|not found|unavailable|rejected|full|does ?n)"
+    r"|no mailbox"
+)
 
 
 def compose_mail(
@@ -57,7 +67,7 @@ async def send(
     message: EmailMessage, settings: MailSettings, environ: Mapping[str, str] | None = None
 ) -> None:
     """Submit the mail. Raises Unavailable if a retry may help, possibly after somebody fixes the login, the sender or the
-    server's rules; Refused if it will never be accepted (unknown recipient, or rejected content)."""
+    server's rules; Refused if it will never be accepted (unknown recipient, or too large)."""
     if settings.server is None:
         raise Unavailable("mail.server is not set: no mail can be sent")
     host, port = split_host_port(settings.server)
@@ -81,12 +91,15 @@ async def send(
         )
     except aiosmtplib.SMTPRecipientsRefused as error:
         refusal = error.recipients[0]
-        raise _smtp_error(settings, refusal.code, refusal.message, to, about_mail=True) from error
+        is_final = is_permanent(refusal.code, refusal.message)
+        raise _smtp_error(settings, refusal.code, refusal.message, to, is_final=is_final) from error
     except aiosmtplib.SMTPResponseException as error:
-        about_mail = isinstance(error, aiosmtplib.SMTPDataError)
-        raise _smtp_error(settings, error.code, error.message, to, about_mail=about_mail) from error
+        after_data = isinstance(error, aiosmtplib.SMTPDataError)
+        is_final = after_data and is_permanent(error.code, error.message, after_data=True)
+        raise _smtp_error(settings, error.code, error.message, to, is_final=is_final) from error
     except aiosmtplib.SMTPNotSupported as error:
-        raise Refused(
+        failure = Unavailable if to.isascii() else Refused  # the sender's address can be corrected
+        raise failure(
             f"mail server {settings.server} accepts no addresses with characters beyond ASCII (SMTPUTF8)"
         ) from error
     except (aiosmtplib.SMTPException, OSError) as error:
@@ -109,34 +122,32 @@ def helo_name(host: str, port: int) -> str:
     return f"[{address}]"
 
 
-def is_permanent(code: int, output: str) -> bool:
-    """Return True if the reply rejects this mail permanently, whatever is changed in the setup.
+def is_permanent(code: int, output: str, *, after_data: bool = False) -> bool:
+    """Return True if the reply is known to reject this mail's recipient or size, whatever is changed in the setup.
 
-    A reply to a recipient is often about something else: relay access, a missing login, a rejected sender, a host on a
-    blocklist. Those can be fixed, so the mail must not be dropped."""
-    if code < 500:
+    Any other reply may be about relay access, a login, the sender or its account. Those can be fixed, so the mail must
+    not be dropped. `after_data`: the server had accepted the recipient."""
+    words = _ADDRESS.sub("", output.lower())
+    if code < 500 or _ABOUT_SENDER.search(words):
         return False
-    lowered = output.lower()
     found = _ENHANCED.search(output)
-    if found is None:
-        return code in {550, 551, 552, 553, 554, 556} and _SENDER_FAULTS.search(lowered) is None
-    match int(found[1]), int(found[2]):
-        case 1, detail:
-            return detail not in {7, 8}  # those two are about the sender's address
-        case (2 | 6, _) | (3, 4):  # mailbox, content, size
-            return True
-        case 4, 1:  # Exchange Online's reply for an unknown mailbox
-            return "recipient address rejected" in lowered
-    return False
+    status = (int(found[1]), int(found[2])) if found else (0, 0)
+    if status in _BAD_RECIPIENT_CODES | _SIZE_CODES:
+        return True
+    if status in _MAILBOX_CODES:
+        return not after_data  # then the mailbox may be the sender's
+    if status == (4, 1):  # Exchange Online's reply for an unknown mailbox
+        return "recipient address rejected" in words
+    return status in _VAGUE_CODES and not _ABOUT_SETUP.search(words) and bool(_ABOUT_RECIPIENT.search(words))
 
 
 def _smtp_error(
-    settings: MailSettings, code: int, output: str, to: str, *, about_mail: bool
+    settings: MailSettings, code: int, output: str, to: str, *, is_final: bool
 ) -> Unavailable | Refused:
     """The error for a reply, with the recipient redacted: not everyone who sees the error may see the address."""
     reply = re.sub(re.escape(to), "the recipient", on_one_line(output), flags=re.IGNORECASE)
     message = f"mail server {settings.server} said {code} {reply[:300]}"
-    if about_mail and is_permanent(code, output):
+    if is_final and settings.sender.lower() not in reply.lower():
         return Refused(message)
     return Unavailable(message)
 

@@ -187,6 +187,7 @@ async def test_a_final_no_drops_that_one_alone(rig: Rig) -> None:
     rig.receiver.error = Refused("550 no such mailbox")
     await rig.put(1)
     await rig.outbox.deliver()
+    assert rig.outboxes.failing()["ops"][1] == "an alert was dropped: 550 no such mailbox"
     rig.receiver.error = None
     await rig.put(2)
     await rig.outbox.deliver()

@@ -197,6 +197,12 @@ def test_a_no_to_one_recipient_or_text_is_final(answer: str) -> None:
         "550 5.7.26 This message does not have authentication information",
         "550 blocked: host 5.1.1.7 sends spam",
         "451 4.7.1 Greylisted",
+        "554 5.2.252 SendAsDenied; a@x.org not allowed to send as c@x.org",
+        "554 Message rejected: Email address is not verified.",
+        "554 Message rejected: Sending paused for this account.",
+        "550 5.1.0 <a@x.org>: Sender address rejected: User unknown in virtual mailbox table",
+        "554 5.6.0 Invalid message content",
+        "550 a reason that nobody has seen before",
     ],
 )
 def test_a_no_to_the_sender_or_the_set_up_is_not_final(answer: str) -> None:
@@ -212,6 +218,10 @@ async def test_a_mail_waits_when_the_server_refuses_the_set_up_at_whatever_step(
         server.refuse_text = "550 5.7.26 This mail is unauthenticated"
         with pytest.raises(Unavailable, match="unauthenticated"):
             await send(MAIL, plain(server.port))
+        for reply in ("554 5.2.2 mailbox full", f"550 5.1.1 <{MailSettings().sender}> is unknown"):
+            server.refuse_text = reply
+            with pytest.raises(Unavailable, match=reply):
+                await send(MAIL, plain(server.port))
         server.refuse_text = "552 5.3.4 Message too big"
         with pytest.raises(Refused, match="too big"):
             await send(MAIL, plain(server.port))
@@ -229,3 +239,10 @@ async def test_a_refusal_for_good_differs_from_one_for_now() -> None:
         await send(MAIL, plain(free_port()))
     with pytest.raises(Unavailable, match=r"mail\.server"):
         await send(MAIL, MailSettings())
+
+
+async def test_a_mail_waits_when_the_server_hangs() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        settings = plain(silent.getsockname()[1]).model_copy(update={"timeout": 0.05})
+        with pytest.raises(Unavailable, match="Timed out"):
+            await send(MAIL, settings)
