@@ -15,6 +15,7 @@ from nodegate.common.backoff import retry_after
 from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile.pem import system_context
 from nodegate.monitoring.alerting.channels import Channel, on_one_line, read_secret
+from nodegate.monitoring.alerting.channels.proxy import proxy_for
 from nodegate.monitoring.alerting.notices import Document, for_slack, payload
 from nodegate.monitoring.outbox import TryLater
 
@@ -50,10 +51,12 @@ class WebhookChannel(Channel):
         host = urlsplit(url).hostname  # the rest of the URL may be a secret
         timeout = aiohttp.ClientTimeout(total=self.settings.timeout)
         try:
+            if proxy := await proxy_for(url):
+                host = f"{host} (through the proxy)"
             async with (
                 aiohttp.ClientSession(timeout=timeout, trust_env=False) as session,
                 session.post(
-                    url, data=body, headers=headers, allow_redirects=False, ssl=system_context()
+                    url, data=body, headers=headers, allow_redirects=False, ssl=system_context(), proxy=proxy
                 ) as response,
             ):
                 output = on_one_line(
@@ -65,6 +68,10 @@ class WebhookChannel(Channel):
                     if output:
                         raise TryLater(f"{text}: {output}", retry_after=delay)
                     raise TryLater(text, retry_after=delay)
+        except aiohttp.ClientHttpProxyError as error:
+            raise Unavailable(
+                f"{host} cannot be reached: the proxy responded with status {error.status}"
+            ) from error
         except TimeoutError as error:
             raise Unavailable(f"{host} did not respond within {self.settings.timeout:g} s") from error
         except (aiohttp.ClientError, OSError, ValueError) as error:

@@ -1,0 +1,63 @@
+"""Webhooks behind an outgoing proxy."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from typing import Any
+
+import pytest
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.settings import ChannelSettings
+from nodegate.monitoring.alerting.channels.proxy import proxy_for
+from nodegate.monitoring.alerting.channels.webhook import WebhookChannel
+
+NAMES = {"localhost": "127.0.0.1", "chat.test": "10.0.0.5", "public.test": "192.0.2.1"}
+
+
+@pytest.fixture(autouse=True)
+def _own_network(monkeypatch: pytest.MonkeyPatch) -> None:
+    def resolve(host: str, port: int | None) -> Any:
+        if host not in NAMES:
+            raise socket.gaierror
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (NAMES[host], port))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+
+
+async def test_only_outside_receivers_get_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HTTPS_PROXY", "proxy.test:3128")
+    monkeypatch.setenv("NO_PROXY", ".own.test, 198.51.100.0/24")
+    for host in ("public.test", "unresolved.test", "[2001:db8::1]"):
+        assert await proxy_for(f"https://{host}/") == "http://proxy.test:3128"
+    for host in ("localhost", "[::1]", "192.168.1.2:8443", "chat.test", "a.own.test", "198.51.100.7"):
+        assert await proxy_for(f"https://{host}/") is None
+    assert await proxy_for("http://public.test/") is None
+
+
+@pytest.mark.parametrize(
+    ("scheme", "start"), [("http", b"POST http://hooks.test/secret "), ("https", b"CONNECT hooks.test:443 ")]
+)
+async def test_the_proxy_gets_its_login_and_its_refusal_is_reported(
+    monkeypatch: pytest.MonkeyPatch, scheme: str, start: bytes
+) -> None:
+    heads = []
+
+    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        heads.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+        writer.close()
+
+    async with await asyncio.start_server(refuse, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        monkeypatch.setenv(f"{scheme}_proxy", f"http://me:secret@127.0.0.1:{port}")
+        settings = ChannelSettings.model_validate({"kind": "webhook", "url": f"{scheme}://hooks.test/secret"})
+        with pytest.raises(Unavailable, match=r"through the proxy.* 403") as caught:
+            await WebhookChannel(settings).deliver({}, "1")
+    assert "secret" not in str(caught.value)
+    assert heads[0].startswith(start)
+    assert b"Proxy-Authorization: Basic bWU6c2VjcmV0" in heads[0]
