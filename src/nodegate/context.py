@@ -14,10 +14,11 @@ from nodegate.common.errors import Refused
 from nodegate.common.model import Snapshot
 from nodegate.common.model.node_errors import UnmatchedErrors
 from nodegate.common.pace import Pace
-from nodegate.common.ports import Clock
+from nodegate.common.ports import Clock, clock_error
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
 from nodegate.core.api_keys import KeySettings, PlanSettings
+from nodegate.core.health.rules import MAX_CLOCK_SKEW
 from nodegate.core.joining import PoolKeys
 from nodegate.core.policy.active import Policies
 from nodegate.core.policy.key_requirement import key_notes
@@ -25,6 +26,7 @@ from nodegate.core.policy.tunnels import tunnel_notes
 from nodegate.core.views.api_keys import IssuedKey, KeyRow
 from nodegate.core.views.cache import PersistentFigures
 from nodegate.core.views.cluster import GatewaysDocument, kind_file_notes
+from nodegate.core.views.formats import span
 from nodegate.core.views.guarantees import guarantee_notes
 from nodegate.core.views.key_plans import KeyPlanRow
 from nodegate.core.views.key_usage import Dimension, UsageDocument
@@ -284,6 +286,11 @@ class GatewayContext:
     def _host_notes(self) -> Iterator[str]:
         if dropped := dropped_lines():
             yield f"{dropped:,} lines of the daemon's log were dropped, because its reader had stalled or gone"
+        if (error := abs(clock_error(self.clock))) > MAX_CLOCK_SKEW:
+            yield (
+                f"this host's clock has jumped; the times shown for nodes, alerts and charts are off by {span(error)}, "
+                "until they have caught up or nodegate is restarted"
+            )
 
     def access_notes(self) -> tuple[str, ...]:
         """Notes on pools whose API keys or WebSockets are probably not checked as the operator intends."""

@@ -46,6 +46,8 @@ class ReconcileFacts:
     ages: Mapping[str, Seconds] = field(default_factory=dict)
     chains: Mapping[str, str] = field(default_factory=dict)
     may_elect: bool = True
+    clock_error: float = 0.0
+    """Seconds by which `now` and the observations' times are ahead of the system's time, after that was corrected."""
 
     running: Routing = _NO_ROUTING
     main: Routing = _NO_ROUTING

@@ -110,6 +110,8 @@ class NodeHealth:
     rests_until: Instant | None = None
     memory: tuple[tuple[float, ...], ...] = ()
     chain: str | None = None
+    head_time: Instant | None = None
+    keeps_pace: bool = False  # its blocks' timestamps advance about as fast as time does
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,6 +167,7 @@ class Snapshot:
 
     at: Instant
     started_at: Instant
+    clock_error: float = 0.0  # as in `ReconcileFacts`
     passes: int = 0
     pass_duration: Seconds = _NO_TIME
     ready: bool = False
@@ -186,6 +189,12 @@ class Snapshot:
     haproxy_error: str | None = None
     refused: tuple[str, ...] = ()
     storage_faults: tuple[str, ...] = ()
+
+    @property
+    def system_time(self) -> Instant:
+        """`at` on the system's clock, for comparisons with dates."""
+        return Instant(self.at - self.clock_error)
+
     missing_guarantees: tuple[str, ...] = ()  # for the operator, each with its pools and its reason
 
     @property

@@ -44,6 +44,7 @@ from nodegate.common.settings import HealthSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import reported_chain
 from nodegate.core.health.formats import plain, short
+from nodegate.core.health.host_clock import common_age, keeps_pace, naming_the_clock
 from nodegate.core.health.pool import is_level_with_pool, pool_findings
 from nodegate.core.health.quorum import Quorum, quorum_of
 from nodegate.core.health.rules import CHAIN, SYNCING, Finding, assess, down, format_reasons
@@ -63,7 +64,13 @@ def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
     for pool, nodes in facts.index.pools.items():
         quorum = quorum_of(pool, nodes, facts)
         context = _PoolContext(
-            quorum, facts.now, facts.settings.health, facts.ages, network_of(quorum, observations)
+            quorum,
+            facts.now,
+            facts.settings.health,
+            facts.ages,
+            network_of(quorum, observations),
+            facts.clock_error,
+            common_age(quorum.votes.values()),
         )
         views[pool] = quorum.view
         has_new_chain = facts.health.pools.get(pool, quorum.view).chain != quorum.view.chain
@@ -83,6 +90,8 @@ class _PoolContext:
     settings: HealthSettings
     ages: Mapping[str, Seconds]
     network: Network | None
+    clock_error: float
+    common_age: float | None
 
 
 class _Count(NamedTuple):
@@ -165,11 +174,18 @@ def _after_reading(
         pool_height = max(pool_height, leader.height)
     is_advancing = old is not None and old.height is not None and (reading.height or 0) > old.height
     findings: Sequence[Finding] = assess(
-        reading, quorum.criteria, now=at, latency=observation.latency, is_advancing=is_advancing
+        reading,
+        quorum.criteria,
+        now=Instant(at - context.clock_error),
+        latency=observation.latency,
+        is_advancing=is_advancing,
     )
+    is_following = keeps_pace(old, reading, at)
+    if is_following:
+        findings = naming_the_clock(findings, context.common_age)
     if context.network is not None:
         findings = without_network_faults(findings, reading, context.network, quorum.criteria.max_lag)
-    sample = sample_of(observation, old)
+    sample = sample_of(observation, old, context.clock_error)
     height = height_at = lag = None
     if sample is not None:
         height = sample.height
@@ -208,6 +224,8 @@ def _after_reading(
         failures=count.failures,
         rules=tuple(dict.fromkeys(finding.rule for finding in findings)),
         chain=chain,
+        head_time=reading.head_time,
+        keeps_pace=is_following,
     )
 
 

@@ -167,7 +167,9 @@ def _recent_samples(node_ids: Sequence[str], facts: ReconcileFacts) -> list[Samp
     return [
         sample
         for each in map(facts.observations.get, node_ids)
-        if each is not None and each.at >= oldest and (sample := sample_of(each, before.get(each.node_id)))
+        if each is not None
+        and each.at >= oldest
+        and (sample := sample_of(each, before.get(each.node_id), facts.clock_error))
     ]
 
 

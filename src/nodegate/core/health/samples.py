@@ -14,8 +14,9 @@ BLOCK_TIMESTAMP_TOLERANCE = Seconds(300.0)
 
 class Sample(NamedTuple):
     """A reading with a height. `tip` is the highest height that the node knows of (None if it is syncing without
-    one), `at` the probe's time, `since` when it reached `height`, and `head_time` its latest block's timestamp.
-    The height may have been read up to `age` seconds before `at`, because the probe had further calls."""
+    one), `at` the probe's time, `since` when it reached `height`, and `head_time` its latest block's timestamp,
+    all on the daemon's clock. The height may have been read up to `age` seconds before `at`, because the probe had
+    further calls."""
 
     node_id: str
     height: int
@@ -27,7 +28,7 @@ class Sample(NamedTuple):
     age: float = 0.0
 
 
-def sample_of(observation: Observation, old: NodeHealth | None) -> Sample | None:
+def sample_of(observation: Observation, old: NodeHealth | None, clock_error: float) -> Sample | None:
     """The height sample of an observation; None without a plausible height. `old` is the node's previous health."""
     reading = observation.outcome
     if isinstance(reading, Failure) or (height := plausible_height(reading.height)) is None:
@@ -39,9 +40,8 @@ def sample_of(observation: Observation, old: NodeHealth | None) -> Sample | None
     if old is not None and old.height == height and old.height_at is not None:
         since = old.height_at
     age = 0.0 if observation.latency is None else max(0.0, observation.duration - observation.latency)
-    return Sample(
-        observation.node_id, height, tip, reading.chain, observation.at, since, reading.head_time, age
-    )
+    head_time = None if reading.head_time is None else Instant(reading.head_time + clock_error)
+    return Sample(observation.node_id, height, tip, reading.chain, observation.at, since, head_time, age)
 
 
 def is_outdated(head_time: Instant | None, others: Iterable[Sample]) -> bool:

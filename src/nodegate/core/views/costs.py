@@ -44,7 +44,7 @@ def costs_document(snapshot: Snapshot) -> CostsDocument:
     for key, usage in snapshot.usage.items():
         node_id, slash, method = key.partition("/")
         if slash and method != OWN_CALLS:
-            methods[node_id][method] = usage.at(snapshot.at)
+            methods[node_id][method] = usage.at(snapshot.system_time)
     return CostsDocument(
         nodes=tuple(
             NodeCosts(
@@ -61,7 +61,7 @@ def usage_fields(node: Node, snapshot: Snapshot) -> dict[str, Any] | None:
     provider = node.provider
     if provider is None:
         return None
-    now = snapshot.at
+    now = snapshot.system_time
     total = snapshot.usage.get(node.id, Usage()).at(now)
     own = snapshot.usage.get(own_calls_key(node.id), Usage()).at(now)
     return {
@@ -90,7 +90,7 @@ def cost(calls: int, price: Decimal | None) -> str | None:
 
 def _methods(node: Node, snapshot: Snapshot, by_method: Mapping[str, Usage]) -> tuple[MethodCosts, ...]:
     assert node.provider is not None
-    total = snapshot.usage.get(node.id, Usage()).at(snapshot.at)
+    total = snapshot.usage.get(node.id, Usage()).at(snapshot.system_time)
     rest = _without(total, by_method.values())
     return tuple(
         MethodCosts(method=method, **_calls(usage, node.provider))
@@ -105,9 +105,9 @@ def _projection(node_id: str, provider: Provider, snapshot: Snapshot) -> dict[st
         return None
 
     def projected(key: str) -> int:
-        usage = snapshot.usage.get(key, Usage()).at(snapshot.at)
+        usage = snapshot.usage.get(key, Usage()).at(snapshot.system_time)
         return usage.this_month + round(
-            snapshot.usage_rates.get(key, 0.0) * (next_month(usage.day) - snapshot.at)
+            snapshot.usage_rates.get(key, 0.0) * (next_month(usage.day) - snapshot.system_time)
         )
 
     calls = projected(node_id)

@@ -391,7 +391,9 @@ class Cluster:
             case ["client", client]:
                 bans = (await self.firewall.refusals()).bans
                 return Rule(
-                    until=next((ban.until for ban in bans if ban.client == client), context.clock.now())
+                    until=next(
+                        (ban.until for ban in bans if ban.client == client), system_clock(context.clock).now()
+                    )
                 )
             case ["policy", kind]:
                 try:

@@ -38,7 +38,7 @@ class CheckedSystemClock(SystemClock):
 class SteadyClock:
     """Seconds since the epoch without jumps: a corrected system clock must not look like an outage.
 
-    Errors must not persist either, because blocks use the true time. Shared times use `system`."""
+    It is for durations. Blocks, certificates, dates and other processes' times are compared with `system`."""
 
     def __init__(self) -> None:
         self.system = CheckedSystemClock(self)

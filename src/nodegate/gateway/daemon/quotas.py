@@ -27,7 +27,7 @@ from nodegate.common.model import (
     Usage,
 )
 from nodegate.common.model.runtime_maps import SECRETS
-from nodegate.common.model.usage import own_calls_key
+from nodegate.common.model.usage import DAY, own_calls_key
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.core.node_index import index_of
 from nodegate.core.planner.quotas import granted
@@ -53,6 +53,8 @@ class Quotas:
     def __init__(self, file: Path, counters: ProviderCounters) -> None:
         self._file = file
         self._counters = counters
+        self._day = self._previous_day = -1
+        self._previous_usage: Mapping[str, Usage] = {}
         self._ledger: UsageLedger | None = None
         self._stored: tuple[UsageLedger, Mapping[str, int]] | None = None
         self._stored_at = Instant(-inf)
@@ -90,7 +92,7 @@ class Quotas:
             self._ledger = await asyncio.to_thread(self._load)
         counters, left = await self._counters.read()
         cooldowns = {name: Instant(now + seconds) for name, seconds in left.items()}
-        self._ledger = self._ledger.settled(counters, now)
+        self._ledger = self._after_date_change(self._ledger, now).settled(counters, now)
         if any(self._probes[node.id] for node in nodes):
             self._stored_at = Instant(-inf)  # HAProxy's counters do not include probes, so write now
         for node in nodes:
@@ -117,6 +119,23 @@ class Quotas:
             rates=self._trend.rates({key: found.usage.get(key, Usage()) for key in keys}, now),
             refusing=frozenset(name for name, seconds in left.items() if seconds > -REFUSAL_WINDOW),
         )
+
+    def _after_date_change(self, ledger: UsageLedger, now: Instant) -> UsageLedger:
+        """The ledger, with the usage that a wrong date has erased, once the clock has returned to the previous day."""
+        day = int(now // DAY)
+        if day == self._day:
+            return ledger
+        usage = dict(ledger.usage)
+        if day == self._previous_day:
+            for name, earlier in self._previous_usage.items():
+                meanwhile = usage.get(name, Usage())
+                if meanwhile.day not in {day, earlier.day}:
+                    usage[name] = earlier.plus(meanwhile.today, now)
+        else:
+            self._previous_usage = ledger.usage
+            self._previous_day = self._day
+        self._day = day
+        return replace(ledger, usage=usage)
 
     def _load(self) -> UsageLedger:
         try:

@@ -30,6 +30,7 @@ from nodegate.common.model.standby import idle_providers
 from nodegate.common.model.suspensions import Suspension
 from nodegate.common.model.validators import NodeRegistrations
 from nodegate.common.pace import IDLE_INTERVAL
+from nodegate.common.ports import clock_error
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import evaluate_health, restore_since, with_latest_since
@@ -274,7 +275,13 @@ class Reconciler:
         facts = with_ejections(self._evaluate(before.inventory, before.health), self.ejections())
         facts = with_latest_since(facts, before.health.nodes)
         await self.chains.save()  # before a node of a newly elected chain serves
-        known = replace(before, at=facts.now, observations=facts.observations, health=facts.health)
+        known = replace(
+            before,
+            at=facts.now,
+            clock_error=facts.clock_error,
+            observations=facts.observations,
+            health=facts.health,
+        )
         try:
             after = await self._apply(known, facts)
         except NodegateError as error:
@@ -309,6 +316,7 @@ class Reconciler:
         kinds = pools_of(self._settings, inventory)
         facts = ReconcileFacts(
             now=self._clock.now(),
+            clock_error=clock_error(self._clock),
             settings=settings,
             inventory=inventory,
             health=self._evaluated,
@@ -356,7 +364,7 @@ class Reconciler:
         for server in running.routing.servers.values():
             if server.marked_down:
                 self.prober.probe_soon(server.name)
-        granted = await self.quotas.update(facts.inventory, running, facts.now)
+        granted = await self.quotas.update(facts.inventory, running, Instant(facts.now - facts.clock_error))
         self.prober.set_throttled(granted.cooldowns.keys())
         facts = replace(facts, running=running.routing, main=main_lane(running.routing), granted=granted)
         self._crowding = update_overflow(self._crowding, facts)

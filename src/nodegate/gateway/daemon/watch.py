@@ -12,6 +12,7 @@ from pathlib import Path
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant
 from nodegate.common.pace import until_tick
+from nodegate.common.ports import system_clock
 from nodegate.common.settings import CertificateSettings
 from nodegate.common.systemfile.pem import read_pem
 from nodegate.common.systemfile.text import UnusableFile
@@ -106,7 +107,7 @@ class Watch:
         history = self.context.history
         directory = self.access_log.parent
         found = await asyncio.to_thread(lambda: digest(history.log.read(directory)))
-        history.keys.add(found, self.context.clock.now())
+        history.keys.add(found, system_clock(self.context.clock).now())
 
     def _jsonrpc_1_pools(self) -> set[str]:
         in_use = self.policies.in_use()

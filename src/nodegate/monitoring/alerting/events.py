@@ -69,7 +69,7 @@ def detect_changes(
             new.states(pools(snapshot, facts, now), released),
             new.bans(),
             new.policies(),
-            new.states(parts(facts, now), Kind.CHANNEL_BACK),
+            new.states(parts(facts, now, snapshot.clock_error), Kind.CHANNEL_BACK),
             new.faults(),
         )
     )

@@ -110,10 +110,17 @@ class Alerting:
         self._detect_changes(forced=False)
 
     def emit(self, *events: Event) -> None:
-        self._pending += events
+        self._pending += map(self._in_system_time, events)
         self._occurred += [signal_of(one) for one in events if one.kind.value in ALERT_EVENTS]
         del self._occurred[:-MAX_PENDING_EVENTS]
         self._wake.set()
+
+    def _in_system_time(self, event: Event) -> Event:
+        """Events are dated by the daemon's clock or by the system's. While those differ, the nearer one was used."""
+        error = clock_error(self._clock)
+        if abs(event.at - self._clock.now()) < abs(error) / 2:
+            return replace(event, at=Instant(event.at - error))
+        return event
 
     def claim(self, kind: Kind, subject: str) -> None:
         """Call before making a change that the caller will `emit` itself, so that detection does not report it too."""

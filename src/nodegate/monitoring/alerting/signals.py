@@ -46,7 +46,9 @@ def signals(snapshot: Snapshot, facts: AlertFacts, now: Instant, wanted: Set[str
     """All signals of the `wanted` names that are known now."""
     if any(name.startswith("node-") for name in wanted):
         yield from _nodes(snapshot, now, wanted)
-    for state in chain(pools(snapshot, facts, now), services(snapshot, now), parts(facts, now)):
+    for state in chain(
+        pools(snapshot, facts, now), services(snapshot, now), parts(facts, now, snapshot.clock_error)
+    ):
         if state.name in wanted and (signal := state.signal) is not None:
             yield signal
 
@@ -72,7 +74,7 @@ class _NodeState(NamedTuple):
     health: NodeHealth
     reading: Reading | None
     usage: Usage
-    now: Instant
+    now: Instant  # on the system's clock
 
 
 def _nodes(snapshot: Snapshot, now: Instant, wanted: Set[str]) -> Iterator[Signal]:
@@ -101,7 +103,9 @@ def _nodes(snapshot: Snapshot, now: Instant, wanted: Set[str]) -> Iterator[Signa
         is_known = health.status.is_healthy and health.rests_until is None
         observation = snapshot.observations.get(node.id)
         reading = observation.reading if observation else None
-        state = _NodeState(node, health, reading, snapshot.usage.get(node.id, Usage()), now)
+        state = _NodeState(
+            node, health, reading, snapshot.usage.get(node.id, Usage()), Instant(now - snapshot.clock_error)
+        )
         for name, measure in measures:
             if (is_known or name not in MEASURED) and (found := measure(state)) is not None:
                 yield Signal(name, subject, found[0], f"{node.id} {found[1]}", node.pool, node.kind)

@@ -308,10 +308,10 @@ def _withheld(snapshot: Snapshot) -> dict[str, list[str]]:
     return found
 
 
-def parts(facts: AlertFacts, now: Instant) -> Iterator[State]:
+def parts(facts: AlertFacts, now: Instant, clock_error: float) -> Iterator[State]:
     """States of the certificate, the policies, the peers and the alert channels."""
     if facts.certificate_ends is not None:
-        yield from _certificate(facts.certificate_ends, now)
+        yield from _certificate(facts.certificate_ends, Instant(now - clock_error))
     if faults := facts.policy_faults:
         summary = "a policy document is not active"
         yield State("policy-faults", "gateway", faults[0], len(faults), summary=summary)

@@ -15,6 +15,7 @@ from pydantic import Field
 
 from nodegate.common.errors import BadDocument, Malformed, NotFound, Unavailable
 from nodegate.common.model.clients import ALL_POLICIES, KEY_CLIENT_PREFIX, is_key_client, without_address
+from nodegate.common.ports import system_clock
 from nodegate.context import GatewayContext
 from nodegate.core.views.formats import iso
 from nodegate.core.views.models import OpenCounts
@@ -79,7 +80,7 @@ Recent = Mapping[Account, RecentUse]
 
 async def read_recent(context: GatewayContext) -> Recent:
     """Usage in the last minute, from the access log; empty if there is no log."""
-    now = context.clock.now()
+    now = system_clock(context.clock).now()
     try:
         return await asyncio.to_thread(lambda: recent_use(newest(context.directory), now))
     except Unavailable:

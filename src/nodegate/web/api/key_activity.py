@@ -7,6 +7,7 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.ports import system_clock
 from nodegate.core.views.key_activity import KeyActivityDocument, Period
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
@@ -30,4 +31,6 @@ async def key_activity(
     await (await keys_of(context)).row(name)
     if not context.settings.gateway.access_log:
         raise Unavailable("requests are not recorded, because gateway.access_log is false")
-    return context.history.keys.document(name, pool=pool, period=period, now=context.clock.now())
+    return context.history.keys.document(
+        name, pool=pool, period=period, now=system_clock(context.clock).now()
+    )

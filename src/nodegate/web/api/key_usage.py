@@ -9,6 +9,7 @@ from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from nodegate.common.errors import BadDocument
+from nodegate.common.ports import system_clock
 from nodegate.core.api_keys import day_of
 from nodegate.core.views.cluster import WARNING_HEADER
 from nodegate.core.views.key_usage import (
@@ -58,7 +59,7 @@ async def usage(
     if month is not None:
         if since or until:
             raise BadDocument.at("request", "give either a month, or since and until", key="month")
-        since, until = month_period(month, day_of(context.clock.now()))
+        since, until = month_period(month, day_of(system_clock(context.clock).now()))
         by = by or list(BILL_DIMENSIONS)
     groups = [each for each in ALL_DIMENSIONS if each in (by or DIMENSIONS)]
     document = await keys.usage(since, until, key, groups)

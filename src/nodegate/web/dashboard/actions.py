@@ -11,6 +11,7 @@ from nodegate.common.documents import parse
 from nodegate.common.errors import Conflict, NotFound, Refused
 from nodegate.common.model import Intent
 from nodegate.common.model.actor import Actor, ActorType
+from nodegate.common.ports import system_clock
 from nodegate.context import GatewayContext
 from nodegate.core.access import Right
 from nodegate.core.views.formats import plural, span
@@ -106,7 +107,7 @@ async def ban(context: GatewayContext, client: str, seconds: float) -> ActionRes
     intents.log_intent(f"{found.client} is banned for {seconds:g} s", log=log, client=found.client)
 
     async def undo(context: GatewayContext) -> ActionResult:
-        left = 0.0 if previous is None else previous.until - context.clock.now()
+        left = 0.0 if previous is None else previous.until - system_clock(context.clock).now()
         if previous is None or left < 1:
             return await unban(context, found.client)
         await context.bans.ban(found.client, left, node=previous.node)

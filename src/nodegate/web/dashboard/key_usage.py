@@ -8,6 +8,7 @@ from datetime import date, timedelta
 from nicegui import ui
 
 from nodegate.common.errors import NodegateError
+from nodegate.common.ports import system_clock
 from nodegate.core.api_keys import day_of, first_retained_day
 from nodegate.core.views.key_usage import ALL_DIMENSIONS, DIMENSIONS, Dimension, UsageDocument, usage_csv
 from nodegate.web.api.keys import keys_of
@@ -85,7 +86,7 @@ class UsageCard:
     async def _usage(self, by: Sequence[Dimension]) -> UsageDocument:
         context = self._frame.context
         keys = await keys_of(context)
-        days = days_of(self._period(), day_of(context.clock.now()))
+        days = days_of(self._period(), day_of(system_clock(context.clock).now()))
         pool = self._pool()
         if not pool:
             return await keys.usage(*days, self._name, by)

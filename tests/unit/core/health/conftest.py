@@ -43,6 +43,7 @@ class Fleet:
         self.observations: dict[str, Observation] = {}
         self.health = FleetHealth()
         self.resting: set[str] = set()
+        self.clock_error = 0.0
 
     def observe(
         self, name: str, at: float, outcome: Reading | Failure | int, *, latency: float = 0.01
@@ -63,6 +64,7 @@ class Fleet:
         facts = facts_of(
             self.nodes.values(),
             now=Instant(now),
+            clock_error=self.clock_error,
             health=self.health,
             observations=self.observations,
             criteria={"main": self.criteria},

@@ -196,3 +196,13 @@ async def test_calls_of_another_gateway_rarely_change_what_haproxy_has_to_know(t
         quotas.shared = lambda others=others: SharedUsage(others=others, gateways=2)
         found |= (await look(quotas, 7)).limits.items()
     assert found == {("paid", 44), ("paid", 42)}
+
+
+@pytest.mark.parametrize("days", [-400, -1, 1, 400])
+async def test_a_date_that_was_wrong_for_a_while_erases_no_usage(tmp_path: Path, days: int) -> None:
+    haproxy = Haproxy()
+    quotas = Quotas(tmp_path / "usage.json", haproxy)
+    for calls, after in ((30, 0), (35, days * 86_400), (36, 60)):
+        haproxy.calls = {"paid|7": calls}
+        await look(quotas, 7, after)
+    assert (quotas.own["paid"].today, quotas.own["paid"].this_month) == (36, 36)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,7 +23,7 @@ from nodegate.monitoring.alerting.sharing import PeerAlerts
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
 from support import until
-from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
 
 
 class Lost(EventStore):
@@ -205,3 +206,14 @@ async def test_more_events_at_once_than_may_wait_for_the_disk_are_all_stored_and
     assert first.count(Kind.BANNED) == 3
     assert first.count(Kind.NODE_DOWN) == 1
     assert await stored_kinds() == first
+
+
+@pytest.mark.parametrize("error", [-3600, 3600])
+async def test_events_are_stored_in_the_corrected_time(tmp_path: Path, error: int) -> None:
+    clock: Any = SimpleNamespace(now=lambda: T0 + error, system=SimpleNamespace(now=lambda: T0))
+    store = EventStore(tmp_path / "events.db", keep_events=1000, keep=Seconds(1e9))
+    alerting = Alerting(Settings(), store, {}, clock, gateway="gw1")
+    alerting.emit(*(event(each.now(), Kind.STARTED, "gateway", "started") for each in (clock, clock.system)))
+    await alerting._save_events()
+    assert [each.at for each in await alerting.recent(9)] == [T0, T0]
+    await store.close()

@@ -176,3 +176,19 @@ async def test_a_periodic_update_that_overtakes_an_action_does_not_hide_what_tha
     assert data.tables is not None
     assert [ban.client for ban in data.tables.bans] == ["198.51.100.1"]
     assert list(data.rows) == ["a", "b"]
+
+
+async def test_clients_are_ranked_only_while_a_page_lists_them(
+    hub: Hub, daemon: DaemonDouble, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wanted = []
+
+    async def read(*, top: int, also: object) -> Tables:
+        wanted.append(top)
+        return Tables()
+
+    monkeypatch.setattr(daemon.firewall, "tables", read)
+    for name, top in (("overview", 0), ("clients", 500)):
+        hub.subscribe(name, lambda _: None, lambda: True, top)
+        await hub.refresh(whole=True)
+    assert wanted == [0, 500]

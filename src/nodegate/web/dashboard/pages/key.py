@@ -9,6 +9,7 @@ from typing import cast
 from nicegui import ui
 
 from nodegate.common.errors import NodegateError, NotFound
+from nodegate.common.ports import system_clock
 from nodegate.core.access import Right
 from nodegate.core.access_line import parse_instant
 from nodegate.core.views.api_keys import KeyRow, Quota
@@ -164,7 +165,7 @@ def _activity_cards(frame: Frame) -> Callable[[KeyActivityDocument], None]:
         for (figure, caption), (value, text) in zip(tiles, figures, strict=True):
             figure.set_text(value)
             caption.set_text(text)
-        now = frame.context.clock.now()
+        now = system_clock(frame.context.clock).now()
         rates = {
             name: _per_minute(_points(activity.steps, name), activity.step_seconds, now)
             for name in ("requests", "refused", "failed")

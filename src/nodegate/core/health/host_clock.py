@@ -1,0 +1,43 @@
+"""Recognises a wrong clock on this host: a pool's nodes follow their chain, yet all seem equally late or early."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from nodegate.common.model import Instant, NodeHealth, Reading
+from nodegate.core.health.formats import format_age
+from nodegate.core.health.rules import FRESH_HEAD_AGE, MAX_CLOCK_SKEW, Finding
+from nodegate.core.health.samples import Sample
+
+MAX_PACE = 1.5
+"""Seconds of the chain per second. A faster node is catching up."""
+PACE_TOLERANCE = 5.0
+"""Seconds, for blocks that arrive between two probes."""
+
+
+def keeps_pace(old: NodeHealth | None, reading: Reading, at: Instant) -> bool:
+    """True if the node has advanced recently, and is not catching up."""
+    if old is None or old.head_time is None or old.height_at is None or reading.head_time is None:
+        return False
+    elapsed = at - old.height_at
+    if reading.height == old.height:
+        return old.keeps_pace and elapsed <= FRESH_HEAD_AGE
+    return 0 < reading.head_time - old.head_time <= MAX_PACE * elapsed + PACE_TOLERANCE
+
+
+def common_age(samples: Iterable[Sample]) -> float | None:
+    """The age of the newest block, if all latest blocks are about as old."""
+    ages = [sample.at - sample.head_time for sample in samples if sample.head_time is not None]
+    if ages and max(ages) - min(ages) <= MAX_CLOCK_SKEW:
+        return min(ages)
+    return None
+
+
+def naming_the_clock(findings: Sequence[Finding], age: float | None) -> Sequence[Finding]:
+    """The findings of a node that keeps pace, in a pool whose blocks have this common `age`."""
+    if age is None or abs(age) <= MAX_CLOCK_SKEW:
+        return findings
+    direction = "late" if age > 0 else "early"
+    text = f"all nodes advance, but their blocks seem {format_age(abs(age))} {direction}: check this host's clock"
+    return [replace(finding, text=text) if finding.rule == "head age" else finding for finding in findings]
