@@ -135,7 +135,7 @@ def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | No
         rules=tuple(_rule(key, row) for key, row in rows.get(RULES, ())),
         clients=tuple(_client(key, row, long.get(key, {})) for key, row in rows.get(CLIENTS, ())),
         bans=tuple(bans[key] for key in sorted(bans) if bans[key].until > now),
-        lifted=frozenset(key for key, ban in bans.items() if ban.until == 0),
+        lifted=frozenset(key for key, ban in bans.items() if not ban.until),
     )
 
 

@@ -67,7 +67,7 @@ async def list_clients(
     open_ = await read_open(context)
     recent = await read_recent(context)
     tables = await context.firewall.tables(top=top, also=notable_clients(open_, recent, top))
-    return clients_document(tables, open_, recent, top=top, by=by)
+    return await asyncio.to_thread(clients_document, tables, open_, recent, top=top, by=by)
 
 
 Open = Mapping[tuple[str, str], OpenCounts]
