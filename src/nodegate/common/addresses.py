@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from urllib.parse import SplitResult, urlsplit
 
 from nodegate.common.errors import Unsafe
+from nodegate.common.memo import fleet_cache
 
 WILDCARDS = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 -- compared, not bound
 """Wildcard listen hosts, each with its loopback address."""
@@ -99,13 +99,13 @@ def url_port(url: SplitResult) -> int:
     return url.port or (443 if url.scheme == "https" else 80)
 
 
-@lru_cache(maxsize=65_536)
+@fleet_cache
 def url_host_port(url: str) -> tuple[str, int]:
     parts = urlsplit(url)
     return parts.hostname or "", url_port(parts)
 
 
-@lru_cache(maxsize=65_536)  # sized for a fleet: called for every node in every reconciliation
+@fleet_cache  # called for every node in every reconciliation
 def url_path(url: str) -> str:
     """The path of a validated URL without a final slash, "" if it has none."""
     return urlsplit(url).path.rstrip("/")

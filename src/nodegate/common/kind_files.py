@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import cache, cached_property
+from functools import cache, cached_property, wraps
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
+from weakref import WeakKeyDictionary
 
 from nodegate.common.errors import BadDocument
 from nodegate.common.systemfile.text import UnusableFile, read_text
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 FOLDER = "kinds"
 """The folder beside nodegate.toml."""
 FOLDER_VARIABLE = "NODEGATE_KINDS"
+
+Value = TypeVar("Value")
 
 _BUILT_IN_FOLDER = Path(__file__).parents[1] / "nodes" / "kinds"
 
@@ -45,6 +48,20 @@ class KindFiles:
             for kind, each in self.documents.items()
             if not isinstance(each, BadDocument)
         }
+
+
+def cached_per_files(derive: Callable[[str, KindFiles], Value]) -> Callable[[str, KindFiles], Value]:
+    """Cache what is derived for a kind, for as long as its files are in use. Each reload replaces them."""
+    results: WeakKeyDictionary[KindFiles, dict[str, Value]] = WeakKeyDictionary()
+
+    @wraps(derive)
+    def cached(kind: str, files: KindFiles) -> Value:
+        by_kind = results.setdefault(files, {})
+        if kind not in by_kind:
+            by_kind[kind] = derive(kind, files)
+        return by_kind[kind]
+
+    return cached
 
 
 def kind_folder(config: Path | None, environ: Mapping[str, str]) -> Path | None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import wraps
-from typing import Any, Generic, ParamSpec, TypeVar
+from functools import lru_cache, wraps
+from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
@@ -12,6 +12,26 @@ Arguments = ParamSpec("Arguments")
 
 REMEMBERED_CALLS = 2
 """A reconciliation has two sets of nodes: with and without the copies that shared routes need."""
+
+MAX_FLEET_ENTRIES = 65_536
+MIN_FLEET_ENTRIES = 1024
+ENTRIES_PER_SERVER = 8
+
+_fleet_caches: list[Any] = []
+
+
+def fleet_cache(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]:
+    """An `lru_cache` for a function of a node or server, which `trim_fleet_caches` keeps in proportion to the fleet."""
+    cached = lru_cache(maxsize=MAX_FLEET_ENTRIES)(function)
+    _fleet_caches.append(cached)
+    return cast("Callable[Arguments, Value]", cached)
+
+
+def trim_fleet_caches(servers: int) -> None:
+    """Empty the caches that have mostly entries of former nodes and states. They would fill up on the smallest gateway."""
+    for cached in _fleet_caches:
+        if cached.cache_info().currsize > MIN_FLEET_ENTRIES + ENTRIES_PER_SERVER * servers:
+            cached.cache_clear()
 
 
 def memoised(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]:

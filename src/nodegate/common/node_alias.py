@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import hmac
 import re
-from functools import lru_cache
+
+from nodegate.common.memo import fleet_cache
 
 _PORT = r"-(?:[89][0-9]|[1-9][0-9]{2,4})(?:-[0-9a-f]{8})?$"
 
@@ -17,7 +18,7 @@ _ADDRESS = re.compile(
 (`settings.default_id`). Ports start at 80, which hand-numbered nodes rarely reach."""
 
 
-@lru_cache(maxsize=65_536)  # sized for a fleet: the whole map is rewritten whenever one server changes
+@fleet_cache  # the whole map is rewritten whenever one server changes
 def alias(name: str, key: str) -> str:
     """The public name for a `Server.name`: the node's id, or its HMAC with `key` if the id reveals an address."""
     node_id = name.partition(":")[0]

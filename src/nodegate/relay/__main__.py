@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import gc
 import logging
 import os
@@ -16,6 +15,7 @@ from pathlib import Path
 from traceback import format_tb
 
 from nodegate.common.event_loop import EventLoop
+from nodegate.common.heap import IS_GLIBC, LIBC, collect_after_growth
 from nodegate.common.pace import until_tick
 from nodegate.relay.server import serve
 
@@ -57,14 +57,13 @@ class RepeatFilter(logging.Filter):
 
 async def _return_freed_memory() -> None:
     """Keep the process within its memory budget. Left alone, glibc grows large buffers inside the heap and keeps the holes,
-    which doubles the size. Other C libraries return memory by themselves."""
-    libc = ctypes.CDLL(None)
-    if hasattr(libc, "malloc_trim"):
-        libc.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
-        libc.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
+    which doubles the size."""
+    if IS_GLIBC:
+        LIBC.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        LIBC.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
         while True:
             await asyncio.sleep(until_tick(TRIM_INTERVAL))
-            libc.malloc_trim(0)
+            LIBC.malloc_trim(0)
 
 
 def _take_listener() -> socket.socket:
@@ -81,7 +80,9 @@ async def _main(service: Service, directory: Path) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     trimming = asyncio.create_task(_return_freed_memory())
+    collecting = asyncio.create_task(collect_after_growth())
     await service(directory, _take_listener(), stop)
+    collecting.cancel()
     trimming.cancel()
 
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.memo import REMEMBERED_CALLS, memoised
+from nodegate.common.memo import REMEMBERED_CALLS, fleet_cache, memoised, trim_fleet_caches
 
 
 def scaled(numbers: list[int], *, factor: int = 1) -> list[int]:
@@ -25,3 +25,12 @@ def test_only_the_results_that_were_used_last_are_kept() -> None:
     reusing([-2])
     assert reusing([-1]) is first
     assert reusing([0]) is not others[0]
+
+
+def test_a_fleet_cache_is_emptied_once_it_is_far_larger_than_the_fleet() -> None:
+    cached = fleet_cache(lambda _: object())
+    first, *_ = map(cached, range(2000))
+    trim_fleet_caches(servers=2000)
+    assert cached(0) is first
+    trim_fleet_caches(servers=10)
+    assert cached(0) is not first

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, replace
-from functools import lru_cache
 from operator import attrgetter
 from urllib.parse import urlsplit
 
 from nodegate.common.addresses import is_address, url_port
+from nodegate.common.memo import fleet_cache
 from nodegate.common.model import (
     Intent,
     Node,
@@ -61,7 +61,7 @@ def pool_of(backend: str) -> str:
     return backend.removeprefix(BACKEND_PREFIX)
 
 
-@lru_cache(maxsize=65_536)
+@fleet_cache
 def endpoint(url: str) -> Endpoint:
     """The endpoint of a node's URL. Raises ValueError for what `settings.checked_url` refuses."""
     parts = urlsplit(url)

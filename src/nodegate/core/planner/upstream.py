@@ -20,6 +20,7 @@ from urllib.parse import SplitResult, quote, quote_plus, unquote, urlsplit
 
 from nodegate.common.addresses import has_final_slash, without_final_slash
 from nodegate.common.errors import Malformed
+from nodegate.common.memo import fleet_cache
 from nodegate.common.model import Node, Observation, Server
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.common.model.runtime_maps import REWRITE_HOST_SUFFIX
@@ -29,7 +30,7 @@ from nodegate.common.settings.nodes import KEY
 _DEFAULT_PORTS = {"http": "80", "https": "443"}
 
 
-@lru_cache(maxsize=65_536)
+@fleet_cache
 def host_header(url: str) -> str:
     """The Host header that a browser would send for `url`: without the scheme's default port."""
     parts = urlsplit(url)
@@ -53,7 +54,7 @@ def spellings(url: str) -> Iterator[str]:
         yield f"{host}:{'0' * zeros}{port}"
 
 
-@lru_cache(maxsize=65_536)  # called for every node in every reconciliation
+@fleet_cache  # called for every node in every reconciliation
 def is_spelling(name: str, url: str) -> bool:
     best = next(spellings(url))
     return _normalise(name, url) == _normalise(best, url)

@@ -13,6 +13,7 @@ from time import process_time
 
 from nodegate.common.backoff import MAX_WAIT, Throttled
 from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
+from nodegate.common.memo import trim_fleet_caches
 from nodegate.common.model import (
     Failure,
     FleetHealth,
@@ -364,6 +365,7 @@ class Reconciler:
         for server in running.routing.servers.values():
             if server.marked_down:
                 self.prober.probe_soon(server.name)
+        trim_fleet_caches(max(len(running.routing.servers), len(facts.inventory.nodes)))
         granted = await self.quotas.update(facts.inventory, running, Instant(facts.now - facts.clock_error))
         self.prober.set_throttled(granted.cooldowns.keys())
         facts = replace(facts, running=running.routing, main=main_lane(running.routing), granted=granted)

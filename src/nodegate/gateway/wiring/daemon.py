@@ -86,6 +86,11 @@ HAPROXY_START_TIMEOUT = 30.0
 Announce = Callable[[list[str]], None]
 
 
+def _role_of(files: Mapping[Role, TokenFile], token: str) -> Role | None:
+    """Not a method, or the admin API would keep the first daemon in memory."""
+    return role_of(token, {role: file.token for role, file in files.items()})
+
+
 class Daemon:
     """One gateway on one state directory. The constructor starts nothing, and raises BadDocument for invalid nodes.
     `previous` is the stopped daemon that this one replaces in a reload."""
@@ -246,7 +251,7 @@ class Daemon:
             telemetry=self.telemetry,
             alerting=self.alerting,
             history=self.history,
-            role_of=self._role_of,
+            role_of=partial(_role_of, self._tokens),
             policies=AuditedPolicies(self.policies, self.alerting, self.clock),
             firewall=self.driver.firewall,
             answers=self.driver.cache,
@@ -328,9 +333,6 @@ class Daemon:
         )
 
     # Callbacks between the parts
-
-    def _role_of(self, token: str) -> Role | None:
-        return role_of(token, {role: file.token for role, file in self._tokens.items()})
 
     async def _ask(self, node: Node, address: str | None, request: Question) -> Answer | None:
         result = await self._send(node, address, request, Seconds(self.settings.probe.timeout))
@@ -433,6 +435,7 @@ class Daemon:
         """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
         self.outliers.inherit(previous.outliers)
         self.audits.doubts = dict(previous.audits.doubts)
+        self.driver.access_log.inherit(previous.driver.access_log)
         self.driver.outcomes.inherit(previous.driver.outcomes)
         self.driver.old_workers.inherit(previous.driver.old_workers)
         await self.reconciler.inherit(previous.reconciler)

@@ -7,7 +7,6 @@ has to handle changing settings. The admin API and the dashboard keep running, a
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import signal
 from collections.abc import Callable, Iterator, Sequence
@@ -16,6 +15,7 @@ from dataclasses import fields, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from nodegate.common import heap
 from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import NodegateError, Refused, Unavailable, Unsafe
 from nodegate.common.kind_files import use_kind_files
@@ -96,7 +96,12 @@ class Supervisor(Reloader):
                 for note in self._context.access_notes():
                     log.warning("%s", note)
                 await admin.load_early()
-                await self._run({"admin API": admin.run, "reload": self._reload_on_hangup}, restart_command)
+                jobs: dict[str, Run] = {
+                    "admin API": admin.run,
+                    "reload": self._reload_on_hangup,
+                    "heap": heap.collect_after_growth,
+                }
+                await self._run(jobs, restart_command)
             except asyncio.CancelledError:  # Ctrl-C before the jobs run: HAProxy is already serving
                 pass
             await self._daemon.shut_down(self._ended_by or signal.SIGINT, announce)
@@ -185,8 +190,7 @@ class Supervisor(Reloader):
                             result.set_result(await self._switch(loaded))
                         except NodegateError as error:
                             result.set_exception(error)
-                        # The old daemon is cyclic garbage. Full collections are so rare that dozens would add up.
-                        gc.collect()
+                        heap.collect()  # the replaced daemon has several MB
         finally:
             stop.set()
             self._ending.set()

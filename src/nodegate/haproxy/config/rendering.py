@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from functools import lru_cache
 
 from nodegate.common.errors import Unsafe
+from nodegate.common.memo import fleet_cache
 from nodegate.common.model import Server
 from nodegate.haproxy.config.backend.server_names import node_entries, server_ids
 from nodegate.haproxy.config.backend.servers import Transport, Transports, parse_traits, server_line
@@ -86,6 +86,6 @@ def _without_state(server: Server) -> Server:
     return replace(server, sessions=0, marked_down=False)
 
 
-@lru_cache(maxsize=65_536)  # a whole fleet: the file is rewritten whenever a single server changes
+@fleet_cache  # the file is rewritten whenever a single server changes
 def _server_text(server: Server, transport: Transport) -> str:
     return line_text(("server", *server_line(server, transport)))

@@ -6,10 +6,10 @@ import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
 from operator import itemgetter
 
 from nodegate.common.errors import Malformed, Refused
+from nodegate.common.memo import fleet_cache
 from nodegate.common.model import Server, ServerState, ServerTraffic
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.backend.servers import parse_traits
@@ -270,7 +270,7 @@ def parse_failures(stat: str) -> dict[tuple[str, str], int]:
 
 # Polled every second, and most rows are unchanged, so reusing values is cheaper. Rows are read in a cycle, so an LRU
 # cache helps only if it holds them all: this one fits 10,000 nodes with their lanes.
-@lru_cache(maxsize=65_536)
+@fleet_cache
 def _server(
     backend: str, name: str, cells: tuple[str, ...], cookie: str, limit: str, current: str, backup: str
 ) -> Server:
@@ -299,7 +299,7 @@ def _server(
     )
 
 
-@lru_cache(maxsize=32_768)
+@fleet_cache
 def _traffic(total: str, errors: tuple[str, ...], current: str) -> ServerTraffic:
     return ServerTraffic(
         requests=_count(total),

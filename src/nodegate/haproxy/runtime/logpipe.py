@@ -155,6 +155,11 @@ class AccessLog:
         self.faults = tuple(faults)
         return restarted
 
+    def inherit(self, previous: AccessLog) -> None:
+        """Take over the pipe's descriptor and the writer, which would otherwise never be closed or reaped."""
+        self._reader = previous._reader
+        self._writer = previous._writer
+
     def dropped(self, worker: int, lines: int) -> None:
         """Record how many lines this HAProxy worker has dropped so far."""
         if lines > self._dropped.get(worker, lines):

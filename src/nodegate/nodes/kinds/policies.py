@@ -11,7 +11,7 @@ from typing import Any
 
 from nodegate.common.documents import Document, load, parse, validate
 from nodegate.common.errors import BadDocument
-from nodegate.common.kind_files import KindFiles, active_kind_files
+from nodegate.common.kind_files import KindFiles, active_kind_files, cached_per_files
 from nodegate.common.kind_names import package_of
 from nodegate.core.policy.compatibility import adapt_shipped, prefer_own_routes
 from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge, unset_faults
@@ -99,10 +99,9 @@ def _layered(kind: str, base: Document, own: Document) -> Layered:
     return Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)
 
 
-@lru_cache
+@cached_per_files
 def shipped_policy(kind: str, _: KindFiles) -> Policy:
-    """The policy of `kind` without an operator's. Raises BadDocument. The active kind files are part of the cache key,
-    because a reload may change them."""
+    """The policy of `kind` without an operator's. Raises BadDocument."""
     return load_policy(kind).policy
 
 
@@ -112,7 +111,7 @@ def idempotent_methods(kind: str) -> frozenset[str]:
     return _idempotent_methods(kind, active_kind_files())
 
 
-@lru_cache
+@cached_per_files
 def _idempotent_methods(kind: str, files: KindFiles) -> frozenset[str]:
     try:
         methods = shipped_policy(kind, files).methods

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
 from http import HTTPStatus
 
 from nodegate.common.errors import BadDocument
-from nodegate.common.kind_files import KindFiles, active_kind_files
+from nodegate.common.kind_files import KindFiles, active_kind_files, cached_per_files
 from nodegate.common.model import Answer
 from nodegate.common.model.node_errors import Classification
 from nodegate.enforcement.program import program_parts
@@ -28,9 +27,8 @@ def is_throttled(kind: str, response: Answer) -> bool:
     return classify(kind, response.status, response.body).is_throttling
 
 
-@lru_cache(maxsize=64)
+@cached_per_files
 def _guard(kind: str, files: KindFiles) -> Guard:
-    """The kind files are part of the cache key, because a reload may change them."""
     try:
         policy = shipped_policy(kind, files)
     except BadDocument:  # the daemon reports it

@@ -6,7 +6,6 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from functools import lru_cache
 from heapq import nlargest, nsmallest
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
@@ -14,6 +13,7 @@ from typing import Any, Literal, NamedTuple
 from nicegui import events, ui
 from nicegui.element import Element
 
+from nodegate.common.memo import fleet_cache
 from nodegate.common.model import Instant
 from nodegate.core.views.formats import plural
 from nodegate.web.dashboard.elements import button, enable
@@ -328,7 +328,7 @@ def read(row: Any, how: Read) -> Any:
     return row[how] if isinstance(row, Mapping) else getattr(row, how)
 
 
-@lru_cache(maxsize=50_000)
+@fleet_cache
 def sort_key(value: Any) -> tuple[bool, Any]:
     """A sort key that puts unknown values below all others, and `node-10` after `node-9`."""
     if isinstance(value, tuple):

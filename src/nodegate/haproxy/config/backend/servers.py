@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import NamedTuple
 
 from nodegate.common.addresses import host_port
 from nodegate.common.errors import Malformed, Unsafe
+from nodegate.common.memo import fleet_cache
 from nodegate.common.model import Server, ServerState
 from nodegate.haproxy.config.backend.connections import Connections
 from nodegate.haproxy.config.backend.server_names import server_name
@@ -140,7 +140,7 @@ def format_traits(server: Server) -> str:
     return kind
 
 
-@lru_cache(maxsize=65_536)  # a whole fleet: every read of HAProxy's state parses them again
+@fleet_cache  # every read of HAProxy's state parses them again
 def parse_traits(word: str) -> Traits:
     """Parse the output of `format_traits`. Raises Malformed for anything else."""
     match = _TRAITS.fullmatch(word)
