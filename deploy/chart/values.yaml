@@ -127,10 +127,12 @@ persistence:
   size: 1Gi
   storageClass: ""
 
+# Enough for 100,000 clients, an open dashboard and reloads. Threads, buffers and old workers adapt to `limits`, and
+# without those to the whole Kubernetes node.
 resources:
   requests:
     cpu: 250m
-    memory: 256Mi
+    memory: 512Mi
 
 # The admin API and dashboard of the first gateway; changes made there apply to all.
 dashboard:
