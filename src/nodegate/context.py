@@ -285,7 +285,7 @@ class GatewayContext:
 
     def _host_notes(self) -> Iterator[str]:
         if dropped := dropped_lines():
-            yield f"{dropped:,} lines of the daemon's log were dropped, because its reader had stalled or gone"
+            yield f"{dropped:,} lines of the daemon's log were dropped, because its reader had stalled or exited"
         if (error := abs(clock_error(self.clock))) > MAX_CLOCK_SKEW:
             yield (
                 f"this host's clock has jumped; the times shown for nodes, alerts and charts are off by {span(error)}, "

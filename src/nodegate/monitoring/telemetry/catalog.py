@@ -38,7 +38,7 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
         "nodegate_haproxy_up": _gauge("1 while HAProxy responds."),
         "nodegate_haproxy_restarts_total": _counter("Times that HAProxy was found dead and restarted."),
         "nodegate_task_restarts_total": _counter("Restarts of the daemon's tasks after a failure.", "task"),
-        "nodegate_log_dropped_total": _counter("Lines of the daemon's log that were dropped, because its reader had stalled or gone."),
+        "nodegate_log_dropped_total": _counter("Lines of the daemon's log that were dropped, because its reader had stalled or exited."),
         "nodegate_access_log_lost_total": _counter("Access log lines that could not be written."),
         "nodegate_certificate_expiry_timestamp_seconds": _gauge(
             "Unix time at which the gateway's certificate expires."),
