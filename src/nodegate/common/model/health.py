@@ -189,13 +189,12 @@ class Snapshot:
     haproxy_error: str | None = None
     refused: tuple[str, ...] = ()
     storage_faults: tuple[str, ...] = ()
+    missing_guarantees: tuple[str, ...] = ()  # for the operator, each with its pools and its reason
 
     @property
     def system_time(self) -> Instant:
         """`at` on the system's clock, for comparisons with dates."""
         return Instant(self.at - self.clock_error)
-
-    missing_guarantees: tuple[str, ...] = ()  # for the operator, each with its pools and its reason
 
     @property
     def nodes(self) -> tuple[Node, ...]:

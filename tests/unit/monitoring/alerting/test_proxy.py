@@ -6,13 +6,16 @@ import asyncio
 import os
 import socket
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.settings import ChannelSettings
+from nodegate.monitoring.alerting.channels import webhook
 from nodegate.monitoring.alerting.channels.proxy import proxy_for
 from nodegate.monitoring.alerting.channels.webhook import WebhookChannel
+from support import free_port
 
 NAMES = {"localhost": "127.0.0.1", "chat.test": "10.0.0.5", "public.test": "192.0.2.1"}
 
@@ -61,3 +64,18 @@ async def test_the_proxy_gets_its_login_and_its_refusal_is_reported(
     assert "secret" not in str(caught.value)
     assert heads[0].startswith(start)
     assert b"Proxy-Authorization: Basic bWU6c2VjcmV0" in heads[0]
+
+
+async def test_a_receiver_is_reached_directly_if_the_proxy_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    heads = []
+
+    async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        heads.append(await reader.readuntil(b"}"))
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        writer.close()
+
+    monkeypatch.setattr(webhook, "proxy_for", AsyncMock(return_value=f"http://127.0.0.1:{free_port()}"))
+    async with await asyncio.start_server(accept, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+        await WebhookChannel(ChannelSettings.model_validate({"kind": "webhook", "url": url})).deliver({}, "1")
+    assert len(heads) == 1

@@ -45,14 +45,24 @@ class WebhookChannel(Channel):
         headers = {"Content-Type": "application/json", "User-Agent": "nodegate", DELIVERY: number}
         if key is not None:
             headers[SIGNATURE] = signature(key, body, int(time.time()))
-        await self._post(url, body, headers)
+        proxy = await proxy_for(url)
+        try:
+            await self._post(url, body, headers, proxy)
+        except Unavailable as error:
+            if proxy is None or isinstance(error, TryLater):
+                raise
+            # The variable may be meant for other programs, and earlier releases always connected directly.
+            try:
+                await self._post(url, body, headers, None)
+            except Unavailable:
+                raise error from None
 
-    async def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> None:
+    async def _post(self, url: str, body: bytes, headers: Mapping[str, str], proxy: str | None) -> None:
         host = urlsplit(url).hostname  # the rest of the URL may be a secret
         timeout = aiohttp.ClientTimeout(total=self.settings.timeout)
+        if proxy:
+            host = f"{host} (through the proxy)"
         try:
-            if proxy := await proxy_for(url):
-                host = f"{host} (through the proxy)"
             async with (
                 aiohttp.ClientSession(timeout=timeout, trust_env=False) as session,
                 session.post(
