@@ -99,6 +99,7 @@ class Daemon:
         self.settings = settings
         self.directory = directory
         self._previous = previous
+        self._tokens: dict[Role, TokenFile] = {}
         self.clock: SteadyClock = previous.clock if previous else SteadyClock()
         self.telemetry: Telemetry = (
             previous.telemetry if previous else Telemetry(clock=self.clock, version=__version__)
@@ -159,7 +160,7 @@ class Daemon:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[dict[str, Run]]:
         """Start, and yield the jobs to run. Raises Conflict if an address is in use, and any error from starting HAProxy."""
-        self._tokens = {
+        self._tokens |= {
             Role.OPERATOR: TokenFile(self.directory.token),
             Role.METRICS: TokenFile(self.directory.metrics_token),
         }
