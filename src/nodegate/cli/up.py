@@ -22,6 +22,7 @@ from nodegate.cli.common.plain import note
 from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.error_output import queue_stderr, unblock_output
 from nodegate.common.errors import Conflict, Unavailable
+from nodegate.common.heap import use_one_arena
 from nodegate.common.listener import bind_listener
 from nodegate.common.redaction import shown_url
 from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
@@ -91,6 +92,7 @@ def up(
     from nodegate.gateway.daemon.config_source import ConfigSource
     from nodegate.gateway.wiring import run
 
+    use_one_arena()
     queue_stderr()
     if any(shown_url(text) != text for text in node or []):
         note(

@@ -20,6 +20,17 @@ LIBC = ctypes.CDLL(None)
 IS_GLIBC = hasattr(LIBC, "malloc_trim")
 """It keeps the holes in its heap. Other C libraries return memory by themselves."""
 
+M_ARENA_MAX = -8
+"""A parameter of glibc's `mallopt`."""
+
+
+def use_one_arena() -> None:
+    """Make all threads that start later allocate from the main heap.
+
+    Otherwise each gets a heap of its own, which keeps the size of its largest job. Python's threads take turns anyway."""
+    if IS_GLIBC:
+        LIBC.mallopt(M_ARENA_MAX, 1)
+
 
 def collect() -> None:
     """Free all garbage, and return its memory to the system."""

@@ -44,7 +44,8 @@ async def running(hub: Hub, prefix: str) -> AsyncIterator[ASGIApp]:
     _add(hub, "/keys/{name}", "", key.build)
     app.add_middleware(ScriptNonces)
     app.config.socket_io_js_transports = ["websocket"]
-    nicegui.run.process_pool_start_method = "spawn"
+    # No page uses NiceGUI's process pool. With any other method, creating it starts a helper process of 6 MB.
+    nicegui.run.process_pool_start_method = "fork"
     host = FastAPI(openapi_url=None, docs_url=None, redoc_url=None)
     ui.run_with(
         host,
