@@ -14,7 +14,7 @@ from nodegate.common.errors import Refused
 from nodegate.common.model import Snapshot
 from nodegate.common.model.node_errors import UnmatchedErrors
 from nodegate.common.pace import Pace
-from nodegate.common.ports import Clock, clock_error
+from nodegate.common.ports import Clock, clock_error, system_clock
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
 from nodegate.core.api_keys import KeySettings, PlanSettings
@@ -40,7 +40,7 @@ from nodegate.core.views.registrations import (
 )
 from nodegate.core.views.reload import ReloadDocument
 from nodegate.core.views.scaling import ScalingDocument
-from nodegate.core.views.status import endpoints_of, status_document
+from nodegate.core.views.status import access_log_view, endpoints_of, status_document
 from nodegate.core.views.trust import trust_notes
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.tables import Ban, Tables
@@ -48,6 +48,7 @@ from nodegate.monitoring.alerting.bans import AuditedBans
 from nodegate.monitoring.alerting.condition import Condition, ConditionCache, condition_of, fault_rules
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.history import History
+from nodegate.monitoring.telemetry.access_log import oldest_line
 from nodegate.monitoring.telemetry.audit import audit_event
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.monitoring.telemetry.metrics import Telemetry
@@ -255,6 +256,8 @@ class GatewayContext:
     """Returns advice about clients' addresses."""
     haproxy_notes: Callable[[], tuple[str, ...]] = lambda: ()
     """Returns advice about the running HAProxy."""
+    disk_notes: Callable[[], tuple[str, ...]] = lambda: ()
+    """Returns advice about the state directory."""
     pace: Pace = field(default_factory=Pace)
     conditions: ConditionCache = field(default_factory=ConditionCache)
 
@@ -321,9 +324,14 @@ class GatewayContext:
                 *self.access_notes(),
                 *trust_notes(self.snapshot().nodes, self.settings.cluster),
                 *self.haproxy_notes(),
+                *self.disk_notes(),
                 *kind_file_notes(cluster),
             ),
         )
         endpoints = endpoints_of(self.settings, (pool.name for pool in document.pools))
         memberships = self.api_keys.memberships() if self.api_keys else ()
-        return document.model_copy(update={"endpoints": endpoints, "memberships": memberships})
+        oldest = oldest_line(self.directory) if self.settings.gateway.access_log else None
+        access_log = None if oldest is None else access_log_view(oldest.at, system_clock(self.clock).now())
+        return document.model_copy(
+            update={"endpoints": endpoints, "memberships": memberships, "access_log": access_log}
+        )

@@ -81,6 +81,8 @@ def _show(document: StatusDocument) -> None:
         facts["retried"] = document.rescued.text
     if document.subscriptions is not None:
         facts["subscriptions"] = document.subscriptions.text
+    if document.access_log is not None:
+        facts["access log"] = document.access_log.text
     if document.cluster is not None:
         facts["gateways"] = document.cluster.text
     screen.print(output.facts_table(facts))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 from collections import Counter
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from nodegate.haproxy.runtime import logpipe
 from support import TEST_TIMEOUT, until
 from support.dataplane.dataplane_support import Rig, call, server
+from support.gateway import Gateway, flowing, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -63,3 +65,20 @@ async def test_a_replaced_worker_logs_its_last_requests() -> None:
         assert (await pending).status == 200
         (line,) = await until(rig.lines, what="the request is logged")
         assert line["path"] == "/slow"
+
+
+async def test_status_says_how_far_back_the_log_reaches() -> None:
+    async with quick_lab() as lab, Gateway(await lab.start(1), trusted=True) as gateway:
+        await gateway.until_serving("iri-1")
+        async with gateway.load() as stream:
+            await flowing(stream)
+        status = await gateway.until_status(lambda status: status["access_log"], "knows the log")
+        assert 0 < status["access_log"]["reach_seconds"] <= status["uptime_seconds"] + 1
+
+        line = json.loads((gateway.state / "access.log").read_text().partition("\n")[0])
+        (gateway.state / "access.log.1").write_text(
+            json.dumps({**line, "time": "2020-01-01T00:00:00.000Z"}) + "\n"
+        )
+        reach = (await gateway.cli("status", "--json")).json["access_log"]
+        assert reach["since"].startswith("2020-01-01T00:00:00")
+        assert reach["text"] in (await gateway.cli("status")).out

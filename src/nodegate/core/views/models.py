@@ -461,6 +461,14 @@ class MembershipRow(View):
     status: str | None = Field(None, description="as the pool reports it; only `nodegate status` asks")
 
 
+class AccessLogView(View):
+    """How far back the access log reaches, and so `nodegate why`."""
+
+    since: str | None = Field(description="time of its oldest line")
+    reach_seconds: float = Field(description="age of that line")
+    text: str
+
+
 class StatusDocument(View):
     """The daemon's state: starting, ok or impaired. `faults` lists the problems."""
 
@@ -484,6 +492,7 @@ class StatusDocument(View):
     notes: tuple[str, ...] = Field(
         (), description="advice that does not affect the state, such as a changed file"
     )
+    access_log: AccessLogView | None = Field(None, description="null if it is off or empty")
     rescued: RescuesView | None = None
     failed_attempts: FailedAttempts | None = None
     endpoints: Mapping[str, str] = Field({}, description="each pool's URL, with the host on which it listens")

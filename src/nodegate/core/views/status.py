@@ -14,6 +14,7 @@ from nodegate.core.views.calls import failed_attempts, rescues_view
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.formats import age, iso, milliseconds, plural, readable, span
 from nodegate.core.views.models import (
+    AccessLogView,
     ClusterView,
     HaproxyView,
     PoolRow,
@@ -64,6 +65,12 @@ def status_document(
         panic_threshold=panic_threshold,
         notes=tuple(readable(text) for text in notes),
     )
+
+
+def access_log_view(oldest: Instant, now: Instant) -> AccessLogView:
+    """The reach of an access log whose first line is from `oldest`. Both times are the system's."""
+    reach = age(oldest, now)
+    return AccessLogView(since=iso(oldest), reach_seconds=reach, text=f"reaches back {span(reach)}")
 
 
 def endpoints_of(settings: Settings, pools: Iterable[str]) -> dict[str, str]:

@@ -30,6 +30,8 @@ _HAS_TRIED = re.compile(rb'"tried": ?"[^"]*=')
 _ID = re.compile(rb'"id": ?"([^"]*)"')
 MAX_LINE_BYTES = 262_144
 """Maximum line length; the gateway writes no longer ones."""
+FIRST_LINES = 3
+"""Lines at the start of a file among which its first valid one is expected."""
 MAX_TRACE_LINES = 1000
 """Lines that are read for one trace. All calls of a WebSocket belong to the trace of its handshake."""
 
@@ -53,9 +55,9 @@ def find_lines(directory: Path, wanted: str) -> tuple[AccessLine, ...]:
         traced = (line for lines in _lines_with(files, trace) for line in lines if line.trace == trace)
         if found := tuple(islice(traced, MAX_TRACE_LINES)):
             return found
-    raise NotFound(
-        f"the access log does not know request {wanted!r}; it goes back to {oldest(files) or 'nowhere: it is empty'}"
-    )
+    first = oldest_line(directory)
+    reach = "nowhere: it is empty" if first is None else first.time
+    raise NotFound(f"the access log does not know request {wanted!r}; it goes back to {reach}")
 
 
 def _lines_with(files: tuple[Path, ...], value: str) -> Iterator[Iterator[AccessLine]]:
@@ -121,12 +123,13 @@ def _line_or_none(raw: bytes) -> AccessLine | None:
         return None
 
 
-def oldest(files: tuple[Path, ...]) -> str | None:
-    """The time of the oldest line in `files` (newest first); None if no line has one."""
-    for path in reversed(files):
-        for raw in raw_lines(path):
-            if (line := _line_or_none(raw)) is not None:
-                return line.time
+def oldest_line(directory: Path) -> AccessLine | None:
+    """The log's oldest line, None if it has none. It reads only the start of a file, and skips one whose start is damaged."""
+    for path in reversed(log_files(directory)):
+        with suppress(OSError), path.open("rb") as file:
+            for _ in range(FIRST_LINES):
+                if (line := _line_or_none(file.readline(MAX_LINE_BYTES))) is not None:
+                    return line
     return None
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.monitoring.telemetry import access_log
-from nodegate.monitoring.telemetry.access_log import find_lines, log_files, raw_lines
+from nodegate.monitoring.telemetry.access_log import find_lines, log_files, oldest_line, raw_lines
 from support.dataplane.access_lines import raw
 
 
@@ -34,6 +34,16 @@ def test_an_unknown_request_is_not_found_and_says_how_far_back_the_log_goes(tmp_
     write(tmp_path / "access.log", raw(60, id="b"))
     with pytest.raises(NotFound, match=r"goes back to 2026-01-02T03:03:04\.000Z"):
         find_lines(tmp_path, "nope")
+
+
+def test_the_oldest_line_is_not_searched_for_beyond_the_start_of_a_damaged_file(tmp_path: Path):
+    assert oldest_line(tmp_path) is None
+    write(tmp_path / "access.log.2", bytes(4 * access_log.MAX_LINE_BYTES), raw(0, id="too far"))
+    write(tmp_path / "access.log.1", raw(10, id="first"), raw(11, id="second"))
+    write(tmp_path / "access.log", raw(20, id="third"))
+    oldest = oldest_line(tmp_path)
+    assert oldest is not None
+    assert oldest.id == "first"
 
 
 def test_no_log_is_unavailable_not_not_found(tmp_path: Path):
