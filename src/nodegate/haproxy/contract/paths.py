@@ -61,6 +61,8 @@ class Paths:
     """The installed filters, for the next relay."""
     good_config = _File("haproxy.cfg.good")
     """The last configuration that HAProxy accepted."""
+    stopped_config = _File("stopped.cfg")
+    """The configuration at the last graceful stop, for a start at which no new one can be written."""
     new_config = _File("haproxy.cfg.new")
     """A configuration that is still to be validated."""
     runtime_socket = _File("haproxy.sock")
@@ -115,6 +117,8 @@ class Paths:
     """The last good copy of the listener's certificate and key."""
     log = _File("haproxy.log")
     """HAProxy's standard output and error."""
+    relay_log = _File("subscriptions.log")
+    """The relay's standard output and error."""
     access_log = _File("access.log", beside=True)
     """One JSON line per request, beside this directory."""
     log_pipe = _File("access.pipe")

@@ -1,4 +1,4 @@
-"""The access log's pipe, its writer process, and log rotation.
+"""The access log's pipe, its writer process, and the rotation of all logs.
 
 HAProxy clears the append flag of a file that it is given, so the file could never be truncated. Instead it writes to a
 pipe, and `logwriter` appends. The writer outlives nodegate and exits with the last worker: workers inherit the pipe, as does
@@ -114,12 +114,15 @@ def _lock(lost: Path) -> Iterator[int | None]:
 MAX_ROTATED_LOGS = 3
 """Rotated logs that are kept, as NAME.1 (the newest) to NAME.3."""
 
+MAX_OUTPUT_BYTES = 5_000_000
+"""The size at which HAProxy's and the relay's own logs are rotated. One older file of each is kept."""
+
 LOSS_REPORT_SECONDS = 60.0
 """Seconds for which a lost line is reported."""
 
 
 class AccessLog:
-    """Supervises the log writer, and rotates the log at `limit` bytes. `faults` lists the current problems."""
+    """Supervises the log writer, rotates the log at `limit` bytes, and the other logs too. `faults` lists the current problems."""
 
     def __init__(self, paths: Paths, limit: int) -> None:
         self._paths = paths
@@ -145,6 +148,11 @@ class AccessLog:
             faults.append(str(error))
         except OSError as error:
             faults.append(f"lines of {self._log} are lost: its writer cannot be started: {error.strerror}")
+        for output in (self._paths.log, self._paths.relay_log):
+            try:
+                rotate(output, MAX_OUTPUT_BYTES, keep=1)
+            except Unavailable as error:
+                faults.append(str(error))
         now = time.time()
         if self._lost_lines() and now - self._lost.stat().st_mtime < LOSS_REPORT_SECONDS:
             faults.append(f"lines of {self._log} are lost: writing to the disk fails")
@@ -225,19 +233,19 @@ class AccessLog:
             return 0  # there is no such file before the first HAProxy
 
 
-def rotate(log: Path, limit: int, lost: Path) -> bool:
-    """Rotate `log` if it exceeds `limit` bytes, and return True if so. No line is lost, because the writer reopens the file.
-    A writer from an earlier release does not, and holds no lock on `lost`; then the log is copied and truncated. Raises
-    Unavailable on a disk failure, and leaves all logs unchanged."""
+def rotate(log: Path, limit: int, lost: Path | None = None, *, keep: int = MAX_ROTATED_LOGS) -> bool:
+    """Rotate `log` if it exceeds `limit` bytes, and return True if so. No line is lost if its writer holds the lock on `lost`,
+    because that one reopens the file. Otherwise the log is copied and truncated. Raises Unavailable on a disk failure,
+    and leaves all logs unchanged."""
     draft = log.with_name(f"{log.name}.new")
     try:
         if not log.exists() or log.stat().st_size <= limit:
             return False
-        follows = bool(is_held(lost))
+        follows = lost is not None and bool(is_held(lost))
         if not follows:
             shutil.copyfile(log, draft)
             draft.chmod(0o600)
-        for number in range(MAX_ROTATED_LOGS, 1, -1):
+        for number in range(keep, 1, -1):
             older = _numbered(log, number - 1)
             if older.exists():
                 older.replace(_numbered(log, number))

@@ -36,9 +36,6 @@ TERM_TIMEOUT = 5.0
 IDLE_GRACE = 3.0
 """Seconds that idle connections stay open after the last request, because a client may be about to use one."""
 
-LOG_LIMIT = 5_000_000
-"""Bytes of HAProxy's own log above which it is rotated at the next start."""
-
 SOCKET_PATH_LIMIT = 97
 """Longest path of a UNIX socket that HAProxy can bind: the kernel's 108 bytes less its own suffix."""
 
@@ -125,7 +122,7 @@ class HaproxyProcess:
     async def _launch(self, listen: Iterable[str]) -> int:
         await wait_for_addresses(listen, self.listeners.addresses)
         inherits = bool(self.listeners.addresses)
-        offset = _rotate(self.paths.log)
+        offset = self.paths.log.stat().st_size if self.paths.log.exists() else 0
         await gone(self._children)  # reaps those that died
         pid = self._spawn(inherits=inherits)
 
@@ -223,7 +220,10 @@ class HaproxyProcess:
         return pid
 
     def _failure(self, offset: int) -> Conflict | Unavailable:
-        output = self.paths.log.read_bytes()[offset:].decode(errors="replace")
+        logged = self.paths.log.read_bytes() if self.paths.log.exists() else b""
+        output = logged[offset if offset <= len(logged) else 0 :].decode(
+            errors="replace"
+        )  # it may be rotated
         if (taken := _IN_USE.search(output)) is not None:
             return Conflict(f"{taken['place']} {LISTEN_ERRORS[errno.EADDRINUSE]}")
         errors = summarize_errors(output)
@@ -236,12 +236,3 @@ def summarize_errors(output: str) -> str:
     alerts = [match["text"].strip() for match in _ALERT.finditer(output)]
     errors = [text for text in alerts if not _NOISE.match(text)]
     return "; ".join(errors) or " ".join(output.split()) or "no output"
-
-
-def _rotate(log: Path) -> int:
-    """Rotate the log if it is large. Returns the offset at which new lines will start."""
-    size = log.stat().st_size if log.exists() else 0
-    if size <= LOG_LIMIT:
-        return size
-    log.replace(log.with_suffix(".log.1"))
-    return 0

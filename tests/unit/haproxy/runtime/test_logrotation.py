@@ -68,6 +68,20 @@ def paths(tmp_path: Path) -> Paths:
     return Paths(directory=tmp_path / "haproxy")
 
 
+@pytest.mark.parametrize("name", ["haproxy.log", "subscriptions.log"])
+def test_the_output_of_a_running_process_is_bounded(paths: Paths, name: str) -> None:
+    log = paths.directory / name
+    with log.open("ab", buffering=0) as output:
+        for letter in (b"a", b"b"):
+            output.write(letter * (logpipe.MAX_OUTPUT_BYTES + 1))
+            AccessLog(paths, 1000).look()
+        output.write(b"c")
+    assert [(text[:1], len(text)) for text in older(log, f"{name}*")] == [
+        (b"c", 1),
+        (b"b", logpipe.MAX_OUTPUT_BYTES + 1),
+    ]
+
+
 def test_lost_lines_are_reported_as_a_fault_for_a_limited_time(tmp_path: Path, paths: Paths) -> None:
     log = AccessLog(paths, 1000)
     lost = paths.lost_lines

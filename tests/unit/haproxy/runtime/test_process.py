@@ -147,14 +147,3 @@ async def test_a_query_that_a_busy_master_disconnects_is_retried(
         found = await HaproxyProcess(find_haproxy(), paths).processes()
     assert found is not None
     assert (found.master, found.workers) == (11, (12,))
-
-
-async def test_a_log_that_grew_large_is_put_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process, "LOG_LIMIT", 10)
-    log = tmp_path / "haproxy.log"
-    assert process._rotate(log) == 0
-    log.write_text("0123456789")
-    assert process._rotate(log) == 10
-    log.write_text("0123456789a")
-    assert process._rotate(log) == 0
-    assert (tmp_path / "haproxy.log.1").read_text() == "0123456789a"
