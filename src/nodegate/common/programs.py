@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile.memory import memory_file
+from nodegate.common.systemfile.reserve import NO_SPACE
 
 MAX_OUTPUT_BYTES = 64 * 1024 * 1024
 """Limit per output stream; writes beyond it fail."""
@@ -88,7 +89,7 @@ def spawn_detached(
 ) -> int:
     """Start a program that outlives this process, in a session of its own: neither a signal to nodegate nor a closed
     terminal reaches it. Its output is appended to `log`. Returns its process id, which the caller reaps. Raises OSError."""
-    output = os.open(log or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    output = _open_log(log)
     try:
         # Not os.posix_spawn: Pythons built against an old C library, such as conda-forge's, lack its `setsid`.
         process = subprocess.Popen(
@@ -105,6 +106,16 @@ def spawn_detached(
         os.close(output)
     process.returncode = 0  # or Popen would warn that it still runs, and reap it behind the caller's back
     return process.pid
+
+
+def _open_log(log: Path | None) -> int:
+    """A program must start even if the disk is too full for its log."""
+    try:
+        return os.open(log or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    except OSError as error:
+        if error.errno not in NO_SPACE:
+            raise
+        return os.open(os.devnull, os.O_WRONLY)
 
 
 async def _terminate(process: asyncio.subprocess.Process, signals: Sequence[signal.Signals]) -> None:

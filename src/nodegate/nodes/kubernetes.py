@@ -9,7 +9,6 @@ import io
 import json
 import os
 import ssl
-import tempfile
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, nullcontext, suppress
@@ -24,6 +23,7 @@ import yaml
 from nodegate.common.addresses import bracketed
 from nodegate.common.backoff import Backoff, Throttled, retry_after
 from nodegate.common.errors import Conflict, NodegateError, NotFound, Refused, Unavailable
+from nodegate.common.systemfile.memory import memory_file
 from nodegate.nodes.consul.client import describe_error
 
 SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -135,11 +135,11 @@ def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> s
         tls.check_hostname = False
         tls.verify_mode = ssl.CERT_NONE
     if "client-certificate-data" in user:
-        with tempfile.NamedTemporaryFile() as file:  # ssl loads keys only from files; this one is private
-            for part in ("client-certificate-data", "client-key-data"):
-                file.write(base64.b64decode(user[part]) + b"\n")
-            file.flush()
-            tls.load_cert_chain(file.name)
+        parts = (base64.b64decode(user[part]) for part in ("client-certificate-data", "client-key-data"))
+        with memory_file(
+            b"\n".join(parts)
+        ) as file:  # ssl loads keys only from files, and the disk may be full
+            tls.load_cert_chain(f"/proc/self/fd/{file}")
     elif "client-certificate" in user:
         tls.load_cert_chain(folder / user["client-certificate"], folder / user["client-key"])
     return tls

@@ -63,18 +63,26 @@ def _checked(url: str) -> str:
 def read_state_file(path: Path, directory: StateDir) -> str:
     """Read a one-line file in the state directory. Raises Refused if it is not readable, Unavailable if missing."""
     try:
-        text = path.read_text(encoding="utf-8").strip()
+        text = path.read_text(encoding="utf-8", errors="replace").strip()
     except FileNotFoundError:
         text = ""
     except PermissionError as error:
         raise directory.permission_error() from error
-    except (OSError, UnicodeDecodeError) as error:
+    except OSError as error:
         raise Unavailable(f"{path} cannot be read: {error}") from error
-    if not text and path in (directory.token, directory.metrics_token) and directory.admin.exists():
+    is_damaged = "\0" in text or "\N{REPLACEMENT CHARACTER}" in text
+    if (
+        (is_damaged or not text)
+        and path in (directory.token, directory.metrics_token)
+        and directory.admin.exists()
+    ):
         option = "--new"
         if path == directory.metrics_token:
             option = "--metrics --new"
-        raise Unavailable(f"{path} is gone; `nodegate token {option}` creates a new one")
+        problem = "damaged" if is_damaged else "gone"
+        raise Unavailable(f"{path} is {problem}; `nodegate token {option}` creates a new one")
+    if is_damaged:
+        raise Unavailable(f"{path} cannot be read: it is damaged")
     if not text:
         advice = (
             directory.service_advice()

@@ -5,13 +5,25 @@ from __future__ import annotations
 import fcntl
 import os
 import pwd
+import re
 import secrets
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import DiskFull, Unavailable
+from nodegate.common.systemfile.reserve import NO_SPACE, Purpose, replace_with_spare
+
+DAMAGED = ".damaged-"
+"""In the name of a file that was set aside, between its former name and a number."""
+MAX_DAMAGED_COPIES = 3
+
+DRAFT_LIFETIME = 3600.0
+"""Seconds after which no process is still writing a draft."""
+_DRAFT = re.compile(r"\..+\.[0-9]+-[0-9]+")
+
+Fingerprint = tuple[int, int, int, int]
 
 
 def read_private(path: Path, *, errors: str = "strict") -> str | None:
@@ -26,13 +38,17 @@ def read_private(path: Path, *, errors: str = "strict") -> str | None:
         raise Unavailable(f"{path} cannot be read: {error.strerror}") from error
 
 
-def write_private(path: Path, text: str | bytes, *, owner: tuple[int, int] | None = None) -> None:
-    """Replace `path` atomically, optionally owned by (uid, gid). Raises Unavailable on failure; the old file stays."""
+def write_private(
+    path: Path, text: str | bytes, *, owner: tuple[int, int] | None = None, reserve: Purpose | None = None
+) -> None:
+    """Replace `path` atomically, optionally owned by (uid, gid). On a full disk, use that part of the `reserve`.
+    Raises Unavailable or DiskFull on failure; the old file stays."""
+    content = text.encode() if isinstance(text, str) else text
     draft = path.with_name(f".{path.name}.{os.getpid()}-{threading.get_ident()}")  # two may write at once
     try:
         handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         with os.fdopen(handle, "wb") as file:
-            file.write(text.encode() if isinstance(text, str) else text)
+            file.write(content)
             if owner is not None:
                 os.fchown(handle, *owner)
             file.flush()
@@ -41,7 +57,29 @@ def write_private(path: Path, text: str | bytes, *, owner: tuple[int, int] | Non
     except OSError as error:
         with suppress(OSError):
             draft.unlink()
-        raise Unavailable(f"{path} cannot be written: {error.strerror}") from error
+        message = f"{path} cannot be written: {error.strerror}"
+        if error.errno not in NO_SPACE:
+            raise Unavailable(message) from error
+        if reserve is None or not replace_with_spare(path, content, reserve):
+            raise DiskFull(message) from error
+
+
+def delete_drafts(directory: Path, now: float) -> None:
+    """Delete what `write_private` has left behind in processes that were killed. Raises OSError."""
+    for path in directory.glob(".*"):
+        with suppress(FileNotFoundError):
+            if _DRAFT.fullmatch(path.name) and now - path.stat().st_mtime > DRAFT_LIFETIME:
+                path.unlink()
+
+
+def fingerprint(path: Path) -> Fingerprint | None:
+    """A value that changes when the file is written or replaced; None if it is missing. The file is not opened, because
+    closing it would drop the locks that SQLite holds on it in this process. Raises OSError."""
+    try:
+        found = path.stat()
+    except FileNotFoundError:
+        return None
+    return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns
 
 
 @contextmanager
@@ -67,11 +105,10 @@ def owner_for(path: Path) -> tuple[int, int] | None:
 
 
 def set_aside(path: Path) -> Path:
-    """Rename a corrupt file so that it is not overwritten, and return its new path. Raises OSError."""
-    number = 1
-    while (aside := path.with_name(f"{path.name}.damaged-{number}")).exists():
-        number += 1
-    return path.replace(aside)
+    """Rename a corrupt file so that it is not overwritten, and return its new path. The first copies are kept, because they
+    have the most data; later ones share the last name. Raises OSError."""
+    names = [path.with_name(f"{path.name}{DAMAGED}{number + 1}") for number in range(MAX_DAMAGED_COPIES)]
+    return path.replace(next((name for name in names if not name.exists()), names[-1]))
 
 
 def owner_name(path: Path) -> str:
@@ -89,7 +126,7 @@ def owner_name(path: Path) -> str:
 
 
 class TokenFile:
-    """A token file, created if missing and reloaded as soon as it changes. If it cannot be written, the token is
+    """A token file, created if missing or damaged, and reloaded as soon as it changes. If it cannot be written, the token is
     known to nobody else. Raises Unavailable if the file is unreadable."""
 
     def __init__(self, path: Path) -> None:
@@ -97,9 +134,18 @@ class TokenFile:
         self._seen: object = None
         self._token = read_token(path)
         if not self._token:
+            with suppress(OSError):
+                set_aside(path)
             self._token = secrets.token_urlsafe(32)
             with suppress(Unavailable):
-                write_private(path, self._token + "\n", owner=owner_for(path))
+                write_private(path, self._token + "\n", owner=owner_for(path), reserve=Purpose.CHANGES)
+
+    def fault(self) -> str | None:
+        """Why commands cannot read the token, if its file is damaged."""
+        with suppress(Unavailable):
+            if read_token(self._path) or not self._path.exists():
+                return None
+        return f"{self._path} is damaged, and its last token stays valid; `nodegate token --help` shows how to renew it"
 
     @property
     def token(self) -> str:
@@ -116,12 +162,14 @@ class TokenFile:
 
 
 def read_token(path: Path) -> str:
-    """The token in the file, "" if there is none. Raises Unavailable when it cannot be read."""
-    return (read_private(path) or "").strip()
+    """The token in the file, "" if there is none, or if it has zeros in it, as a crash leaves them. Raises Unavailable
+    when it cannot be read."""
+    token = (read_private(path) or "").strip()
+    return "" if "\0" in token else token
 
 
 def renew_token(path: Path) -> str:
     """Write a new token. Raises Unavailable on failure; the old one stays."""
     token = secrets.token_urlsafe(32)
-    write_private(path, token + "\n", owner=owner_for(path))
+    write_private(path, token + "\n", owner=owner_for(path), reserve=Purpose.CHANGES)
     return token

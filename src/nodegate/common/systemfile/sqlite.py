@@ -14,10 +14,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.pace import until_tick
+from nodegate.common.systemfile import reserve
+from nodegate.common.systemfile.private import locked, owner_for, set_aside
 
 T = TypeVar("T")
 
@@ -26,13 +28,23 @@ _HARMLESS = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL}
 _DISK_FULL = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN}
 """Errors that SQLite reports when it cannot create its files."""
 
+MAX_WAL_BYTES = 4 * 2**20
+"""The size to which a WAL is cut back after a large transaction. SQLite checkpoints it at about this size."""
+RESERVED_JOURNAL_BYTES = 2**19
+"""The size of a journal that persists: enough for a transaction that changes 120 pages."""
+RESERVED_PAGES = 32
+"""The free pages that a database with such a journal has at least, and into which it grows on a full disk."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseSpec:
     """A database's identity and schema. `application` is the header's application id; `tables` are SQL statements.
 
-    `synchronous`: with FULL, commits survive a power cut; NORMAL may lose the last ones, but is as safe against
+    `synchronous`: with FULL, commits survive a power cut; NORMAL may lose the last ones, but with a WAL is as safe against
     corruption. `busy` is the timeout in seconds for another process's lock.
+
+    `journal`: WAL is the fastest, but SQLite before 3.51.3 can corrupt it if several connections write. With PERSIST, a
+    database in a gateway's state directory keeps a reserve, so that it can be changed on a full disk.
     """
 
     name: str
@@ -40,6 +52,7 @@ class DatabaseSpec:
     schema: int
     tables: str
     synchronous: Literal["FULL", "NORMAL"] = "FULL"
+    journal: Literal["WAL", "DELETE", "PERSIST"] = "WAL"
     busy: float = 2.0
 
 
@@ -60,16 +73,16 @@ class SqliteFile:
 
     def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
         """Run `work` in one transaction; an exception rolls back and propagates. Without `write` it also works on a
-        full disk, where SQLite cannot create its auxiliary files."""
+        full disk, where SQLite cannot create the auxiliary files of a WAL."""
         try:
             return self._transact(work, write=write)
         except Unavailable as error:
-            if write or code_of(error.__cause__) not in _DISK_FULL or self._has_wal():
+            if write or code_of(error.__cause__) not in _DISK_FULL:
                 raise
+            options = "mode=rw" if self._has_wal() else "immutable=1"
             try:
-                with closing(
-                    sqlite3.connect(f"{self._path.absolute().as_uri()}?immutable=1", uri=True)
-                ) as db:
+                with closing(sqlite3.connect(f"{self._path.absolute().as_uri()}?{options}", uri=True)) as db:
+                    db.execute("PRAGMA locking_mode = EXCLUSIVE")  # keeps the WAL's index in memory
                     return work(db)
             except sqlite3.Error:
                 raise error from None
@@ -85,8 +98,10 @@ class SqliteFile:
                 with suppress(sqlite3.Error):
                     db.execute("ROLLBACK")
                 raise
-            if write:
-                self._committed(db)
+            if self._keep_reserve(db) or write:
+                self._committed()
+            if self._form.journal != "WAL" and _pragma(db, "journal_mode") == "wal":
+                self.close()  # the file is converted when only one process has it open
         except (sqlite3.Error, UnicodeDecodeError, OSError) as error:
             if code_of(error) not in _HARMLESS:
                 self.close()
@@ -98,6 +113,25 @@ class SqliteFile:
             with suppress(sqlite3.Error):
                 self._db.close()
         self._db = None
+
+    def _keep_reserve(self, db: sqlite3.Connection) -> bool:
+        """Restore the reserve if the disk has room. Returns True if that may have written to the database."""
+        folder = self._path.parent
+        if self._form.journal != "PERSIST" or not (folder / reserve.FOLDER).exists():
+            return False
+        journal = self._path.with_name(f"{self._path.name}-journal")
+        has_journal = journal.exists() and journal.stat().st_size >= RESERVED_JOURNAL_BYTES
+        has_pages = _pragma(db, "freelist_count") >= RESERVED_PAGES
+        if (has_journal and has_pages) or reserve.shortage(folder, 2 * RESERVED_JOURNAL_BYTES):
+            return False
+        with suppress(OSError, sqlite3.OperationalError):  # the next transaction tries again
+            _extend(journal, RESERVED_JOURNAL_BYTES)
+            if not has_pages:
+                # Pages that are freed in the transaction that has added them might never be allocated.
+                size = 2 * RESERVED_PAGES * _pragma(db, "page_size")
+                db.execute(f"CREATE TABLE IF NOT EXISTS reserve AS SELECT zeroblob({size})")
+                db.execute("DROP TABLE IF EXISTS reserve")
+        return True
 
     def _has_wal(self) -> bool:
         """True if the WAL may hold commits that are not in the main file yet."""
@@ -112,10 +146,22 @@ class SqliteFile:
         return self._db
 
     def _connect(self) -> sqlite3.Connection:
-        os.close(os.open(self._path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))
-        return open_database(str(self._path), self._form)
+        if not self._is_missing_or_empty():
+            return open_database(str(self._path), self._form)
+        with locked(self._path.parent):  # another process may be creating it
+            if self._path.exists() and self._is_missing_or_empty():
+                set_aside(self._path)  # it has lost its content, which must not go unnoticed
+            os.close(os.open(self._path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))
+            try:
+                return open_database(str(self._path), self._form)
+            finally:
+                if self._is_missing_or_empty():  # the disk is full
+                    self._path.unlink(missing_ok=True)
 
-    def _committed(self, db: sqlite3.Connection) -> None:
+    def _is_missing_or_empty(self) -> bool:
+        return not self._path.exists() or not self._path.stat().st_size
+
+    def _committed(self) -> None:
         """Called after each write."""
 
     def _error_message(self, error: Exception) -> str:
@@ -181,7 +227,7 @@ def open_database(
             create_schema(db, form)
         else:
             _verify(db, form)
-            db.execute("PRAGMA journal_mode = WAL")
+            _set_journal(db, form)
         db.execute(f"PRAGMA synchronous = {form.synchronous}")
     except BaseException:
         db.close()
@@ -191,9 +237,35 @@ def open_database(
 
 def create_schema(db: sqlite3.Connection, form: DatabaseSpec) -> None:
     """Create the tables in an empty file, atomically."""
-    db.execute("PRAGMA journal_mode = WAL")
+    _set_journal(db, form)
     marks = f"PRAGMA application_id = {form.application}; PRAGMA user_version = {form.schema};"
     db.executescript(f"BEGIN; {marks} {form.tables} COMMIT;")
+
+
+def _set_journal(db: sqlite3.Connection, form: DatabaseSpec) -> None:
+    """An earlier release's file keeps its WAL while another process has it open."""
+    try:
+        db.execute(f"PRAGMA journal_mode = {form.journal}")
+    except sqlite3.OperationalError as error:
+        if form.journal == "WAL" or code_of(error) != sqlite3.SQLITE_BUSY:
+            raise
+    limit = MAX_WAL_BYTES if form.journal == "WAL" else RESERVED_JOURNAL_BYTES
+    db.execute(f"PRAGMA journal_size_limit = {limit}")
+
+
+def _extend(path: Path, size: int) -> None:
+    """Allocate the first `size` bytes of a file without changing them, so that another process may be using it."""
+    handle = os.open(path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    try:
+        if (owner := owner_for(path)) is not None:
+            os.fchown(handle, *owner)
+        os.posix_fallocate(handle, 0, size)
+    finally:
+        os.close(handle)
+
+
+def _pragma(db: sqlite3.Connection, name: str) -> Any:
+    return db.execute(f"PRAGMA {name}").fetchall()[0][0]
 
 
 def code_of(error: BaseException | None) -> int:

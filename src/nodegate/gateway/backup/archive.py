@@ -103,7 +103,8 @@ def create(state: StateDir, file: Path, extra: Mapping[str, bytes], *, created: 
 
 
 def _snapshot(directory: Path, target: Path) -> None:
-    """Copy the state as of one instant. Writers wait only until each database has a read transaction."""
+    """Copy the state as of one instant. Writers wait until each database has a read transaction. Those of a database without
+    a WAL also wait until it is copied, so the small ones come first."""
     names = [name for name in _state_files(directory) if not _DERIVED.fullmatch(name)]
     databases = [name for name in names if name.endswith(".db")]
     with ExitStack() as transactions:
@@ -116,9 +117,10 @@ def _snapshot(directory: Path, target: Path) -> None:
             }
             for name in sorted(set(names) - set(databases)):  # all are replaced atomically
                 _copy_if_present(directory / name, target / name)
-        for name, reader in readers.items():
+        for name in sorted(databases, key=lambda name: (directory / name).stat().st_size):
             with closing(sqlite3.connect(_created(target / name))) as copy:
-                reader.backup(copy)
+                readers[name].backup(copy)
+            readers[name].close()
 
 
 def _copy_if_present(source: Path, target: Path) -> None:

@@ -87,8 +87,11 @@ Report = TypeVar("Report", Mismatch, Dispute)
 def write(directory: Path, report: Mismatch | Dispute) -> None:
     """Reports with one key share a file, which bounds their number. Raises OSError."""
     draft = directory / f"report-{os.getpid()}-{id(report)}.new"
-    draft.write_bytes(msgspec.json.encode(report))
-    draft.replace(directory / f"{type(report).__name__.lower()}-{report.key}.json")
+    try:
+        draft.write_bytes(msgspec.json.encode(report))
+        draft.replace(directory / f"{type(report).__name__.lower()}-{report.key}.json")
+    finally:
+        draft.unlink(missing_ok=True)
 
 
 def take(directory: Path, kind: type[Report]) -> list[Report]:

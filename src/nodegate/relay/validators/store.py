@@ -29,7 +29,7 @@ _SPEC = DatabaseSpec(
             PRIMARY KEY (pool, topic)
         ) WITHOUT ROWID;
     """,
-    synchronous="NORMAL",
+    journal="DELETE",
 )
 
 _IN_SCOPE = "pool = :pool AND topic = :topic"

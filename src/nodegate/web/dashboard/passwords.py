@@ -12,6 +12,7 @@ from argon2.exceptions import Argon2Error, InvalidHashError
 
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.systemfile.private import locked, owner_for, write_private
+from nodegate.common.systemfile.reserve import Purpose
 from nodegate.core.access import Role
 
 FILE = "passwords"
@@ -75,7 +76,8 @@ class Passwords:
 
     def _write(self, hashes: Mapping[Role, str]) -> None:
         document = {role.value: known for role, known in sorted(hashes.items())}
-        write_private(self.path, json.dumps(document, indent=1) + "\n", owner=owner_for(self.path))
+        text = json.dumps(document, indent=1) + "\n"
+        write_private(self.path, text, owner=owner_for(self.path), reserve=Purpose.CHANGES)
 
 
 def _matches(known: str, password: str) -> bool:

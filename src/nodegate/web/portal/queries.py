@@ -405,7 +405,13 @@ _PREDECESSORS_TABLE = """
 """Older releases ignore these three as well."""
 # FULL: a used link or a ban must survive a power cut. "nodp" distinguishes the file from the registry's.
 _FORM = DatabaseSpec(
-    name="the portal's store", application=0x6E6F6470, schema=1, tables=_TABLES, synchronous="FULL", busy=5.0
+    name="the portal's store",
+    application=0x6E6F6470,
+    schema=1,
+    tables=_TABLES,
+    synchronous="FULL",
+    journal="PERSIST",
+    busy=5.0,
 )
 
 

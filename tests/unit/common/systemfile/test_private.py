@@ -9,7 +9,15 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.systemfile.private import TokenFile, owner_for, read_private, renew_token, write_private
+from nodegate.common.systemfile.private import (
+    TokenFile,
+    delete_drafts,
+    owner_for,
+    read_private,
+    renew_token,
+    set_aside,
+    write_private,
+)
 
 
 def test_a_file_is_private_and_replaced_as_a_whole(tmp_path: Path) -> None:
@@ -92,3 +100,18 @@ def test_a_file_written_by_root_belongs_to_the_folders_owner(tmp_path: Path) -> 
     assert owner_for(tmp_path / "token") == (1234, 2345)
     write_private(tmp_path / "token", "x", owner=owner_for(tmp_path / "token"))
     assert (tmp_path / "token").stat().st_uid == 1234
+
+
+def test_damaged_copies_are_bounded_and_the_first_ones_stay(tmp_path: Path) -> None:
+    for text in "abcde":
+        (tmp_path / "bans").write_text(text)
+        set_aside(tmp_path / "bans")
+    assert [path.read_text() for path in sorted(tmp_path.iterdir())] == ["a", "b", "e"]
+
+
+def test_only_old_drafts_are_deleted(tmp_path: Path) -> None:
+    for name, written_at in ((".bans.json.7-1", 0), (".bans.json.8-1", 9000), (".admin", 0)):
+        (tmp_path / name).touch()
+        os.utime(tmp_path / name, (written_at, written_at))
+    delete_drafts(tmp_path, 10_000)
+    assert sorted(os.listdir(tmp_path)) == [".admin", ".bans.json.8-1"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -141,6 +142,16 @@ def test_a_full_disk_refuses_writes_and_allows_reads(file: SqliteFile) -> None:
     assert notes(file) == ["a"]
 
 
+def test_an_emptied_file_is_set_aside_instead_of_passing_for_a_new_one(
+    file: SqliteFile, tmp_path: Path
+) -> None:
+    note(file, "a")
+    file.close()
+    (tmp_path / "notes.db").write_bytes(b"")
+    assert notes(file) == []
+    assert (tmp_path / "notes.db.damaged-1").exists()
+
+
 class OnFullDisk(SqliteFile):
     """A file on a disk that has no space for another one beside it."""
 
@@ -159,9 +170,27 @@ def test_on_a_full_disk_a_checkpointed_file_can_be_read_but_not_written(
     assert notes(full) == ["a"]
     with pytest.raises(Unavailable, match="unable to open"):
         note(full, "b")
-    (tmp_path / "notes.db-wal").write_bytes(b"more")
-    with pytest.raises(Unavailable, match="unable to open"):
-        notes(full)
+
+
+def test_on_a_full_disk_the_commits_that_a_crash_has_left_in_the_wal_are_read(
+    file: SqliteFile, tmp_path: Path
+) -> None:
+    note(file, "a")
+    for ending in ("", "-wal"):
+        (tmp_path / f"crashed.db{ending}").write_bytes((tmp_path / f"notes.db{ending}").read_bytes())
+    assert notes(OnFullDisk(tmp_path / "crashed.db", FORM)) == ["a"]
+
+
+def test_a_file_leaves_its_wal_once_no_earlier_release_has_it_open(file: SqliteFile, tmp_path: Path) -> None:
+    note(file, "a")
+    later = SqliteFile(tmp_path / "notes.db", replace(FORM, journal="DELETE"))
+    note(later, "b")
+    assert (tmp_path / "notes.db-wal").exists()
+    file.close()
+    note(later, "c")
+    assert not (tmp_path / "notes.db-wal").exists()
+    assert notes(later) == ["a", "b", "c"]
+    later.close()
 
 
 async def test_a_waiter_sees_a_change_from_any_connection(file: SqliteFile, tmp_path: Path) -> None:

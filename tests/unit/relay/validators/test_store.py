@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -81,3 +82,10 @@ async def test_a_full_pool_accepts_known_validators_and_new_ones_after_expiry(
     assert await store.has_room(scope, parsed(scope.topic, [fee_recipient(2, BOB)], NOW))
     assert not await store.has_room(scope, newcomer)
     assert await store.has_room(scope._replace(now=NOW + HOUR), newcomer)
+
+
+async def test_the_file_has_no_wal_because_several_processes_write_it(
+    store: RegistrationStore, tmp_path: Path
+) -> None:
+    await store.put(SCOPE, parsed(FEE_RECIPIENTS, [fee_recipient(1)], NOW))
+    assert os.listdir(tmp_path) == ["validators.db"]

@@ -149,7 +149,7 @@ class RecoverableRegistry:
 
     @asynccontextmanager
     async def _opened(self, path: Path) -> AsyncIterator[SqliteRegistry]:
-        file = SqliteRegistry(path, self._clock)
+        file = SqliteRegistry(path, self._clock, is_copy=True)
         try:
             yield file
         finally:

@@ -1,7 +1,7 @@
 """The embedded registry's SQLite file, used on one thread. A damaged file is never mistaken for an empty registry.
 
 The file is created atomically, and only if it is missing on first use: an empty file, or one that disappears, counts
-as damage. Every commit is checkpointed at once, so that a copy of this one file is a backup, and external damage shows
+as damage. It has no WAL, so that a copy of this one file is a backup, and external damage shows
 on the next use instead of being hidden by a cache. If something else has changed, replaced or removed the file, it is
 reopened and rechecked, so that a repaired file works without a restart. nodegate never deletes or recreates it."""
 
@@ -19,6 +19,7 @@ from nodegate.common.errors import Conflict, NotFound, Unavailable
 from nodegate.common.memo import Memo
 from nodegate.common.model import Inventory, Node
 from nodegate.common.ports import Clock, Registry
+from nodegate.common.systemfile.private import Fingerprint, fingerprint
 from nodegate.common.systemfile.sqlite import (
     DatabaseSpec,
     NewerSchema,
@@ -46,10 +47,15 @@ _TABLES = """
 """
 # "nodg". FULL: an acknowledged intent ("drained") must survive a power cut. Our writes hold the lock for milliseconds.
 _FORM = DatabaseSpec(
-    name="registry", application=0x6E6F6467, schema=SCHEMA, tables=_TABLES, synchronous="FULL", busy=2.0
+    name="registry",
+    application=0x6E6F6467,
+    schema=SCHEMA,
+    tables=_TABLES,
+    synchronous="FULL",
+    journal="PERSIST",
 )
+_COPY_FORM = replace(_FORM, journal="DELETE")
 
-_Fingerprint = tuple[int, int, int, int]
 _Contents = tuple[int, tuple[Node, ...], tuple[str, ...]]
 """The index, the nodes and the faults."""
 
@@ -60,9 +66,13 @@ class DatabaseFile(SqliteFile):
     def __init__(self, path: Path, form: DatabaseSpec | None = None, tables: str = "state, nodes") -> None:
         super().__init__(path, form or _FORM)
         self._tables = tables
-        self._last_fingerprint: _Fingerprint | None = None  # the file as we left it
+        self._last_fingerprint: Fingerprint | None = None  # the file as we left it
         self._commits = 0  # SQLite increments this when another connection commits
         self._seen = False
+        has_backup = self._form.application == _FORM.application
+        self._cost_of_new_file = (
+            "its nodes are kept until you confirm" if has_backup else "what only it holds is then lost"
+        )
 
     def copy(self, target: Path) -> None:
         """Atomically replace `target` with a complete copy, mode 0600."""
@@ -79,32 +89,23 @@ class DatabaseFile(SqliteFile):
             raise Unavailable(f"registry {self._path} could not be copied to {target}: {error}") from error
 
     def _ready(self) -> sqlite3.Connection:
-        fingerprint = self._fingerprint()
-        unchanged = fingerprint is not None and fingerprint == self._last_fingerprint
+        found = fingerprint(self._path)
+        unchanged = found is not None and found == self._last_fingerprint
         if self._db is not None and unchanged and _commits(self._db) == self._commits:
             return self._db
         self.close()
-        if fingerprint is None:
+        if found is None:
             if self._seen:
                 raise Unavailable(
                     f"registry {self._path} is gone; put it back{_backup_hint(self._path)}, or restart nodegate to begin "
-                    "with an empty one: its nodes are kept until you confirm"
+                    f"with an empty one: {self._cost_of_new_file}"
                 )
             self._create()
         self._db = self._connect()
         self._commits = _commits(self._db)
         self._seen = True
-        self._last_fingerprint = self._fingerprint()
+        self._last_fingerprint = fingerprint(self._path)
         return self._db
-
-    def _fingerprint(self) -> _Fingerprint | None:
-        """A fingerprint that changes when another process writes, replaces or removes the file. It must not open the
-        file: closing it would drop the locks that SQLite holds on it in this process."""
-        try:
-            found = self._path.stat()
-        except FileNotFoundError:
-            return None
-        return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns
 
     def _create(self) -> None:
         """Create the file atomically, mode 0600; if another process was faster, its file is used."""
@@ -134,20 +135,15 @@ class DatabaseFile(SqliteFile):
             raise
         return db
 
-    def _committed(self, db: sqlite3.Connection) -> None:
-        """Checkpoint the WAL. The commit is durable, so another process's reader or a full disk only delays this."""
-        with suppress(sqlite3.Error):
-            db.execute("PRAGMA busy_timeout = 0")
-            db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        db.execute(f"PRAGMA busy_timeout = {int(self._form.busy * 1000)}")
-        self._last_fingerprint = self._fingerprint()
+    def _committed(self) -> None:
+        self._last_fingerprint = fingerprint(self._path)
 
     def _error_message(self, error: Exception) -> str:
         path = self._path
         if isinstance(error, OSError):
             return f"registry {path}: {error.strerror}; check its directory"
         if isinstance(error, UnicodeDecodeError):  # SQLite quotes a damaged schema, and Python expects text
-            return _damage_message(path, "its schema is not text")
+            return _damage_message(path, "its schema is not text", self._cost_of_new_file)
         if isinstance(error, NewerSchema):
             return (
                 f"registry {path} was written by a newer nodegate ({error}); run that version, or point --state to "
@@ -155,7 +151,7 @@ class DatabaseFile(SqliteFile):
             )
         if advice := _ADVICE.get(code_of(error)):
             return f"registry {path} {advice.replace('FILE', str(path))} ({error})"
-        return _damage_message(path, str(error))
+        return _damage_message(path, str(error), self._cost_of_new_file)
 
 
 def backup_of(path: Path) -> Path:
@@ -176,11 +172,11 @@ def _commits(db: sqlite3.Connection) -> int:
     return version
 
 
-def _damage_message(path: Path, problem: str) -> str:
+def _damage_message(path: Path, problem: str, cost_of_new_file: str) -> str:
     detail = " ".join(problem.removeprefix("*** in database main ***").split())
     return (
         f"registry {path} is damaged ({detail}); nodegate leaves it as it is. Put a backup in its place{_backup_hint(path)}, "
-        f"or rescue it with `sqlite3 {path} .recover`; to begin with an empty one, move it away and restart: its nodes are kept until you confirm"
+        f"or rescue it with `sqlite3 {path} .recover`; to begin with an empty one, move it away and restart: {cost_of_new_file}"
     )
 
 
@@ -200,13 +196,14 @@ POLL_INTERVAL = 1.0
 
 
 class SqliteRegistry(SqliteStore, Registry):
-    """`ports.Registry` in the file at `path`, which is created on first use. Several processes may share it."""
+    """`ports.Registry` in the file at `path`, which is created on first use. Several processes may share it.
+    A copy needs no reserve for a full disk."""
 
     _file: DatabaseFile
 
-    def __init__(self, path: Path, clock: Clock) -> None:
+    def __init__(self, path: Path, clock: Clock, *, is_copy: bool = False) -> None:
         self._path = path.absolute()
-        super().__init__(DatabaseFile(self._path), "registry")
+        super().__init__(DatabaseFile(self._path, _COPY_FORM if is_copy else _FORM), "registry")
         self._clock = clock
         self._parsed = Memo[str, Node | str]()
         self._last_read: tuple[sqlite3.Connection, _Contents] | None = None

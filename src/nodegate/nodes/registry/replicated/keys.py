@@ -68,7 +68,7 @@ _LATER_TABLES = (
 OUTDATED_FOR = Seconds(7 * 86_400.0)
 """Seconds after which an outdated copy counts as current, if it has met no newer one."""
 # "nodk"
-_FORM = DatabaseSpec(name="registry", application=0x6E6F646B, schema=1, tables=_TABLES)
+_FORM = DatabaseSpec(name="registry", application=0x6E6F646B, schema=1, tables=_TABLES, journal="PERSIST")
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +105,11 @@ class ReplicatedKeys(SqliteStore):
     async def get(self, key: str) -> Entry | None:
         """Read a key; None if it does not exist."""
         return await self.transact(lambda db: _get(db, key), write=False)
+
+    async def check(self) -> None:
+        """Raise Unavailable if the file is damaged, and otherwise restore its reserve. A missing one is not created."""
+        if self._path.exists():
+            await self.get("")
 
     async def below(
         self, prefix: str, *, index: int | None = None, wait: Seconds = MAX_BLOCKING_WAIT

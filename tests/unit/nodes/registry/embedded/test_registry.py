@@ -103,7 +103,7 @@ async def test_the_file_and_its_companions_are_for_the_owner_alone(
 ) -> None:
     await registry.put(a_node())
     modes = {file.name: stat.S_IMODE(file.stat().st_mode) for file in path.parent.iterdir()}
-    assert modes == dict.fromkeys(("registry.db", "registry.db-wal", "registry.db-shm"), 0o600)
+    assert modes == dict.fromkeys(("registry.db", "registry.db-journal"), 0o600)
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
 
 
@@ -112,7 +112,7 @@ async def test_committed_writes_survive_a_restart(opener: Opener, path: Path) ->
     put = await first.put(a_node(weight=3))
     before = await first.read()
     await first.close()
-    assert [file.name for file in path.parent.iterdir()] == ["registry.db"]
+    assert sorted(file.name for file in path.parent.iterdir()) == ["registry.db", "registry.db-journal"]
     second = opener()
     assert (await second.read()) == before
     assert (await second.put(replace(put, weight=4))).version > put.version
@@ -262,15 +262,13 @@ async def test_a_file_that_another_holds_for_itself_is_unavailable_until_it_is_f
     assert [node.id for node in (await registry.read()).nodes] == ["n1"]
 
 
-async def test_a_reader_in_another_program_does_not_hold_up_writes(
-    registry: SqliteRegistry, path: Path
-) -> None:
+async def test_a_write_waits_for_a_reader_in_another_program(registry: SqliteRegistry, path: Path) -> None:
     node = await registry.put(a_node())
     with closing(sqlite3.connect(path, isolation_level=None)) as reader:
         reader.execute("BEGIN")
         reader.execute("SELECT * FROM nodes").fetchall()
-        for weight in range(5):
-            node = await registry.put(replace(node, weight=weight))
+        asyncio.get_running_loop().call_later(0.1, reader.rollback)
+        node = await registry.put(replace(node, weight=5))
     assert (await registry.read()).nodes == (node,)
 
 

@@ -1,0 +1,68 @@
+"""Private files whose content this process knows, and which it restores if they are damaged or deleted. All functions block.
+
+That suits files that are derived from other data, and those that only save what is in memory."""
+
+from __future__ import annotations
+
+import threading
+import zlib
+from pathlib import Path
+from typing import NamedTuple
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.systemfile.private import Fingerprint, fingerprint, write_private
+from nodegate.common.systemfile.reserve import Purpose
+
+
+class _Kept(NamedTuple):
+    compressed: bytes
+    fingerprint: Fingerprint | None
+    reserve: Purpose | None
+
+
+_files: dict[Path, _Kept] = {}
+"""One for the process, because the files outlast the parts that a reload replaces."""
+_lock = threading.Lock()
+
+
+def keep(path: Path, text: str | bytes, *, reserve: Purpose | None = None) -> bool:
+    """Give `path` this content from now on. Returns False if it had it already. Raises as `write_private`."""
+    content = text.encode() if isinstance(text, str) else text
+    with _lock:
+        is_written = _write_unless_equal(path, content, reserve)
+        known = _files.get(path)
+        if is_written or known is None or known.fingerprint != fingerprint(path):
+            _files[path] = _Kept(zlib.compress(content, 1), fingerprint(path), reserve)
+    return is_written
+
+
+def release(path: Path) -> None:
+    """Stop keeping `path`, before it is deleted or renamed."""
+    with _lock:
+        _files.pop(path, None)
+
+
+def restore(directory: Path) -> dict[Path, Unavailable | None]:
+    """Rewrite the altered files below `directory`. Returns each of them, with the error if it stays damaged."""
+    altered: dict[Path, Unavailable | None] = {}
+    with _lock:
+        for path, kept in _files.items():
+            if kept.fingerprint == fingerprint(path) or not path.is_relative_to(directory):
+                continue
+            try:
+                if _write_unless_equal(path, zlib.decompress(kept.compressed), kept.reserve):
+                    altered[path] = None
+                _files[path] = kept._replace(fingerprint=fingerprint(path))
+            except Unavailable as error:
+                altered[path] = error
+    return altered
+
+
+def _write_unless_equal(path: Path, content: bytes, reserve: Purpose | None) -> bool:
+    try:
+        is_equal = path.stat().st_size == len(content) and path.read_bytes() == content
+    except OSError:
+        is_equal = False
+    if not is_equal:
+        write_private(path, content, reserve=reserve)
+    return not is_equal
