@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import date, timedelta
 from pathlib import Path
 
-from nodegate.common.errors import NodegateError
+from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.model.api_keys import CallTotals
 from nodegate.common.ports import Clock, KeyValues, retention_time
 from nodegate.core.api_keys import day_of, first_retained_day
@@ -59,23 +59,27 @@ class UsageMeter:
         """Copy the counter files to the database, and update `others`."""
         async with self._collecting:
             today = self._today
-            current = ""
-            for day, file in self._files.counter_files().items():
-                try:
+            current: str | None = None
+            try:
+                for day, file in sorted(self._files.counter_files().items(), reverse=True):
                     source, parts = await asyncio.to_thread(self._files.read_counters, day, file)
+                    current = source if day == today else current or ""
                     await self._usage.merge(parts)
-                except BaseException:
-                    self._files.forget_reads()
-                    raise
-                if day == today:
-                    current = source
-                elif day < day_of(retention_time(self._clock)) - timedelta(1):
-                    file.unlink(missing_ok=True)
-                    self._files.forget_reads()
-            others = today, await self._usage.totals(today, without=current)
-            if others != self.others:
-                self.others = others
-                self._changed()
+                    if day < day_of(retention_time(self._clock)) - timedelta(1):
+                        file.unlink(missing_ok=True)
+                        self._files.forget_reads()
+            except BaseException as error:
+                self._files.forget_reads()
+                if isinstance(error, Unavailable) and current is not None:
+                    await self._update_others(today, current)  # a full disk must not reset the quotas
+                raise
+            await self._update_others(today, current or "")
+
+    async def _update_others(self, today: date, current: str) -> None:
+        others = today, await self._usage.totals(today, without=current)
+        if others != self.others:
+            self.others = others
+            self._changed()
 
     async def totals(self) -> Mapping[str, CallTotals]:
         """What counts against each key's quotas now."""

@@ -97,6 +97,10 @@ class RecordStore(ABC, Generic[R]):
             self.records = self._copied | self.records
         self.loaded = True
 
+    async def check_file(self) -> None:
+        """Raise Unavailable if the file is damaged, which would otherwise show only at the next change or start."""
+        await self._local.check()
+
     async def change(self, name: str, action: str, update: Callable[[R | None], R]) -> R:
         """Replace a record with `update(record)`, and emit an event. Every operator's change is made here. Raises what
         `update` raises, Conflict after a concurrent change, and Unavailable."""

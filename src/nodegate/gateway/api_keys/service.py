@@ -350,6 +350,7 @@ class ApiKeyService:
         while True:
             await self._context.pace.sleep(UPDATE_INTERVAL)
             await self._attempt("the usage of API keys cannot be stored", self._collect)
+            await self._attempt("API keys cannot be stored", self._store.check_file)
             await self._attempt("old usage of API keys cannot be deleted", self._clean_up)
             with suppress(NodegateError):  # it is reported above, or by the reconciler
                 await self._close_exhausted_tunnels()

@@ -31,7 +31,9 @@ from nodegate.common.model.api_keys import (
     UsagePart,
     next_month,
 )
-from nodegate.common.systemfile.private import write_private
+from nodegate.common.systemfile.kept import keep
+from nodegate.common.systemfile.private import set_aside
+from nodegate.common.systemfile.reserve import Purpose
 from nodegate.haproxy.config.firewall.counters import TUNNELS
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol import wire
@@ -75,11 +77,10 @@ class KeyFiles:
         text = "".join(lines).encode()
         digest = sha256(text).hexdigest()[:16].encode()
         file = self._paths.api_keys
-        if (not keys and not file.exists()) or _start_of(file, len(digest)) == digest:
+        if not keys and not file.exists():
             return False
         make_private(file.parent)
-        write_private(file, digest + text)
-        return True
+        return keep(file, digest + text, reserve=Purpose.CHANGES)
 
     def counter_files(self) -> dict[date, Path]:
         found = (
@@ -88,14 +89,16 @@ class KeyFiles:
         return {_EPOCH + timedelta(int(name[1])): path for name, path in found if name}
 
     def read_counters(self, day: date, file: Path) -> tuple[str, list[UsagePart]]:
-        """The file's id, and its parts that have changed since they were last read. Blocks."""
+        """The file's id, and its parts that have changed since they were last read. A damaged file is set aside. Blocks."""
         try:
             data = file.read_bytes()
+            if _is_damaged(data):
+                set_aside(file)
+                data = b""
         except OSError as error:
             raise Unavailable(f"{file} cannot be read: {error.strerror}") from error
         number, count = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (0, 0)
-        records = memoryview(data)[_HEADER.size :]
-        records = records[: min(count, len(records) // _RECORD.size) * _RECORD.size]
+        records = memoryview(data)[_HEADER.size :][: count * _RECORD.size]
         parts: list[UsagePart] = []
         size = PART_RECORDS * _RECORD.size
         for start in range(0, len(records), size):
@@ -159,10 +162,12 @@ def _first_columns(key: EnforcedKey) -> str:
     return "\t".join(" ".join(field) if isinstance(field, tuple) else str(field) for field in fields)
 
 
-def _start_of(file: Path, size: int) -> bytes:
-    with suppress(OSError), file.open("rb") as opened:
-        return opened.read(size)
-    return b""
+def _is_damaged(data: bytes) -> bool:
+    """Whether a counter file has what the guard never writes. It allocates a record's space before it counts it."""
+    if len(data) < _HEADER.size:
+        return False
+    count: int = _HEADER.unpack_from(data)[1]
+    return _HEADER.size + count * _RECORD.size > len(data)
 
 
 def _parts(day: date, source: str, chunk: memoryview, records: memoryview) -> list[UsagePart]:

@@ -8,6 +8,7 @@ const credentials = @import("credentials.zig");
 const keys = @import("key.zig");
 const policies = @import("../validation/policy.zig");
 const allocator = std.heap.c_allocator;
+const Sha256 = std.crypto.hash.sha2.Sha256;
 
 extern "c" fn open(path: [*:0]const u8, flags: std.c.O, ...) c_int;
 extern "c" fn close(file: c_int) c_int;
@@ -147,8 +148,16 @@ fn load(table: *Table, file: c_int) !void {
     const size = std.math.cast(usize, std.c.lseek(file, 0, std.c.SEEK.END)) orelse return error.Invalid;
     const text = try table.arena.allocator().alloc(u8, size);
     if (pread(file, text.ptr, size, 0) != size) return error.Invalid;
-    if (!std.mem.endsWith(u8, text, "\n")) return error.Invalid; // truncated
+    if (!isIntact(text)) return error.Invalid;
     try table.parse(text);
+}
+
+/// A damaged file must not be loaded, or its repaired successor with the same stamp would be ignored.
+fn isIntact(text: []const u8) bool {
+    if (text.len < stamp_length) return false;
+    var digest: [Sha256.digest_length]u8 = undefined;
+    Sha256.hash(text[stamp_length..], &digest, .{});
+    return std.mem.eql(u8, text[0..stamp_length], &std.fmt.bytesToHex(digest[0 .. stamp_length / 2].*, .lower));
 }
 
 /// The key with this secret: a stored one, or one of the policy's. A stored key is valid as long as `current()`.
