@@ -41,7 +41,8 @@ async def test_a_gateway_warns_and_still_reloads_and_restarts(files: int, effect
             await gateway.kill()
             gateway.kill_haproxy()
             for path in gateway.state.glob("haproxy/haproxy.cfg*"):  # as an earlier release has left them
-                path.write_text(path.read_text().replace(LENIENT_LIMITS, ""))
+                text = path.read_text()
+                path.write_text(text[text.index("global\n") :].replace(LENIENT_LIMITS, ""))
             options = ("--config", gateway.config, "--state", gateway.state)
             service = await asyncio.create_subprocess_exec(*gateway.prefix, *NODEGATE, "haproxy", *options)
 

@@ -4,39 +4,20 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import shutil
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from pathlib import Path
 
 import aiohttp
 import pytest
 
+from nodegate.common.systemfile import reserve
 from support import until
+from support.disks import Furnished, fill, furnished, kept_full, needs_root, small_disk, use_up_inodes
 from support.gateway import QUICK, TRUSTING, Gateway, flowing, quick_lab, unharmed
 
-pytestmark = [
-    pytest.mark.scenario,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk"),
-]
-
-
-@contextmanager
-def small_disk(place: Path) -> Iterator[None]:
-    """16 MB at `place`, which are gone with all that they hold."""
-    place.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=16m,mode=700", "none", place], check=True)
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "--lazy", place], check=True)
-
-
-def fill(file: Path) -> None:
-    """Use up all remaining space."""
-    with suppress(OSError), file.open("ab", buffering=0) as stuffing:
-        while True:
-            stuffing.write(b"\0" * 4096)
+pytestmark = [pytest.mark.scenario, needs_root]
 
 
 async def metric(gateway: Gateway, name: str) -> float:
@@ -95,3 +76,67 @@ async def test_a_full_disk_loses_only_whole_log_lines_causes_no_restart_and_is_r
                     return any(event["kind"] == "storage-fault" for event in events)
 
                 await until(happened, what="an event reports it")
+
+
+@pytest.mark.parametrize(
+    ("disk", "lacking", "as_service"),
+    [
+        ("tmpfs", "space", False),
+        ("tmpfs", "space", True),
+        ("tmpfs", "inodes", False),
+        ("tmpfs", "inodes", True),
+        ("ext4", "space", False),
+        ("ext4", "inodes", True),
+    ],
+)
+async def test_on_a_full_disk_a_gateway_restarts_and_keeps_revocations_drains_and_bans(
+    disk: str, lacking: str, *, as_service: bool
+) -> None:
+    async with furnished(disk=disk, as_service=as_service, nodes=5, keys=4) as rig:
+        gateway = rig.gateway
+        node = gateway.state / "node"
+        node.mkdir()
+
+        def take_inodes() -> None:
+            if lacking == "inodes":
+                use_up_inodes(node)
+
+        with kept_full(node / "chain") if lacking == "space" else nullcontext():
+            for number, end in ((2, rig.crash), (3, rig.stop), (4, rig.crash)):
+                take_inodes()
+                await gateway.api("DELETE", f"/api/v1/keys/key-{number}")
+                await gateway.intend(f"evm-{number}", "drain")
+                await gateway.api("POST", "/api/v1/bans", {"client": f"192.0.2.{number}", "seconds": 3600})
+                assert await rig.outcome(rig.urls[f"key-{number}"]) == "key-revoked"
+                await end()
+                take_inodes()
+                await rig.start()
+
+                await rig.until_served("key-1")
+                await gateway.until_fault("is full", f"out of {lacking}")
+                changed = range(2, number + 1)
+                nodes = await gateway.nodes()
+                assert {await rig.outcome(rig.urls[f"key-{each}"]) for each in changed} == {"key-revoked"}
+                assert {nodes[f"evm-{each}"]["intent"] for each in changed} == {"drain"}
+                assert await rig.banned() == {rig.BANNED, *(f"192.0.2.{each}" for each in changed)}
+            await gateway.api("DELETE", "/api/v1/nodes/evm-2?wait=60")
+            await gateway.restart()
+            assert "evm-2" not in await gateway.nodes()
+
+        shutil.rmtree(node)
+        spares = gateway.state / reserve.FOLDER / "inodes"
+        await until(lambda: len(os.listdir(spares)) == reserve.SPARE_INODES, what="the reserve is restored")
+        await gateway.until_status(lambda status: "is full" not in str(status["faults"]), "has room again")
+
+
+@pytest.mark.parametrize("end", [Furnished.crash, Furnished.stop])
+async def test_a_gateway_whose_reserve_is_used_up_starts_with_its_previous_files(
+    end: Callable[[Furnished], Awaitable[None]],
+) -> None:
+    async with furnished(disk="tmpfs") as rig:
+        await end(rig)
+        shutil.rmtree(rig.gateway.state / reserve.FOLDER)
+        with kept_full(rig.gateway.state / "chain"):
+            await rig.start()
+            await rig.until_served("key-1")
+            await rig.gateway.until_fault("is full")

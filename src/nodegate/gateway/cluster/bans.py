@@ -19,7 +19,9 @@ from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound,
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.model.actor import peer
 from nodegate.common.ports import Clock, Entry, KeyValues, retention_time
-from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.common.systemfile.kept import keep
+from nodegate.common.systemfile.private import read_private, set_aside
+from nodegate.common.systemfile.reserve import Purpose
 from nodegate.context import Firewall
 from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, record_json
 from nodegate.gateway.cluster.shared_probes import owner
@@ -76,12 +78,16 @@ class SharedBans:
     _read_error: str | None = None
 
     def __post_init__(self) -> None:
+        if self.file is None:
+            return
         try:
-            if self.file is not None and (text := read_private(self.file)):
+            if (text := read_private(self.file)) is not None:
                 self._pending = _PENDING.validate_json(text)
                 self._saved = dict(self._pending)
         except (Unavailable, ValueError) as error:
             log.error("%s cannot be read, its bans are lost: %s", self.file, error)
+            with suppress(OSError):
+                set_aside(self.file)
 
     @property
     def warning(self) -> str | None:
@@ -197,7 +203,9 @@ class SharedBans:
         if self.file is not None and self._saved != before:
             try:
                 async with self._lock:
-                    await asyncio.to_thread(write_private, self.file, _PENDING.dump_json(self._saved))
+                    await asyncio.to_thread(
+                        keep, self.file, _PENDING.dump_json(self._saved), reserve=Purpose.CHANGES
+                    )
             except Unavailable as error:
                 log.error("%s", error)
 

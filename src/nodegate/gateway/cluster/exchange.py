@@ -18,7 +18,7 @@ import aiohttp
 
 from nodegate.common.errors import Conflict, NodegateError, Unavailable
 from nodegate.common.ports import Clock, KeyValues
-from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.common.systemfile.private import read_token, write_private
 from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.gateway.cluster.link import Link, is_cancelled, sync_peer_tasks
 from nodegate.gateway.cluster.records import SECRET
@@ -115,7 +115,9 @@ async def shared_secret(file: Path | None, keys: KeyValues, cache: Path) -> byte
         if not text:
             raise Unavailable(f"cluster.secret_file: {file} is empty")
         return text.encode()
-    cached = (await asyncio.to_thread(read_private, cache) or "").strip().encode()
+    cached = b""
+    with suppress(Unavailable):  # a damaged file is written again below
+        cached = (await asyncio.to_thread(read_token, cache)).encode()
     try:
         while (entry := await keys.get(SECRET)) is None:
             with suppress(Conflict):  # another gateway was quicker

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.common.systemfile.reserve import Purpose
 
 RETRY_INTERVAL = 1.0
 CHECK_INTERVAL = 10.0
@@ -82,5 +83,5 @@ def _write(file: Path, pem: str) -> None:
         file.parent.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise Unavailable(f"{file.parent}: {error.strerror}") from error
-    if read_private(file) != pem:
-        write_private(file, pem)
+    if read_private(file, errors="replace") != pem:
+        write_private(file, pem, reserve=Purpose.SERVING)

@@ -13,7 +13,8 @@ from typing import Literal
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.systemfile.private import read_private, set_aside, write_private
+from nodegate.common.systemfile.kept import keep
+from nodegate.common.systemfile.private import read_private, set_aside
 from nodegate.core.facts import ReconcileFacts
 
 log = logging.getLogger("nodegate.daemon")
@@ -124,7 +125,7 @@ class ChainMemory:
         if records == self._saved or (document := self.document()) is None:
             return
         try:
-            await asyncio.to_thread(write_private, self._file, document)
+            await asyncio.to_thread(keep, self._file, document)
         except Unavailable as error:
             self.faults = (str(error),)
         else:

@@ -14,6 +14,7 @@ from nodegate.common.documents import Document, load
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.common.systemfile.reserve import Purpose
 from nodegate.core.policy import active
 from nodegate.core.policy.active import ActivePolicy, PolicyApplied
 from nodegate.core.policy.check import require_valid
@@ -249,4 +250,4 @@ def _write(file: Path, text: str | None) -> None:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise Unavailable(f"{file} cannot be written: {error.strerror}") from error
-    write_private(file, text)
+    write_private(file, text, reserve=Purpose.CHANGES)

@@ -19,7 +19,8 @@ from nodegate.common.errors import BadDocument, Conflict, NodegateError
 from nodegate.common.model import Instant, Intent, Node, NodeHealth, Snapshot, Source, Status
 from nodegate.common.redaction import subprocess_environ
 from nodegate.common.settings import ScalingSettings
-from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.common.systemfile.kept import keep
+from nodegate.common.systemfile.private import read_private
 from nodegate.context import GatewayContext
 from nodegate.core import scaling
 from nodegate.core.scaling import (
@@ -74,7 +75,7 @@ class LedgerFile:
         if ledger == self.ledger(pool):
             return
         ledgers = {**(self._ledgers or {}), pool: ledger}
-        await asyncio.to_thread(write_private, self._file, write_ledgers(ledgers))
+        await asyncio.to_thread(keep, self._file, write_ledgers(ledgers))
         self._ledgers = ledgers
 
     async def save_own(self, pool: str, own: ManagedNode) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import os
 from collections.abc import Iterator, Mapping
@@ -10,7 +9,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from nodegate.common.errors import Conflict, Refused, Unavailable
-from nodegate.common.systemfile.private import owner_name, write_private
+from nodegate.common.systemfile import kept
+from nodegate.common.systemfile.private import owner_name
+from nodegate.common.systemfile.reserve import NO_SPACE
 
 SERVICE_STATE = Path("/var/lib/nodegate")
 """The state directory of the gateway that `nodegate install` or `provision` sets up."""
@@ -26,6 +27,10 @@ def default_state_dir(environ: Mapping[str, str]) -> Path:
 
 PID_DIGITS = 10
 """Fixed width that fits any process id, so that overwriting the previous one needs no new disk space."""
+
+
+def _own_pid() -> bytes:
+    return f"{os.getpid():<{PID_DIGITS}}\n".encode()
 
 
 class StateDir:
@@ -74,7 +79,7 @@ class StateDir:
             try:
                 fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 # Overwrite in place, which works on a full disk.
-                os.pwrite(handle, f"{os.getpid():<{PID_DIGITS}}\n".encode(), 0)
+                os.pwrite(handle, _own_pid(), 0)
             except BlockingIOError as error:
                 owner = os.read(handle, 32).decode("ascii", "replace").strip() or "unknown"
                 raise Conflict(
@@ -82,11 +87,19 @@ class StateDir:
                     "stop it with `nodegate down`, or give this one its own --state"
                 ) from error
             except OSError as error:
-                if error.errno not in {errno.ENOSPC, errno.EDQUOT}:  # the process id is optional
+                if error.errno not in NO_SPACE:  # the process id is optional
                     raise self._lock_error(error) from error
             yield
         finally:
             os.close(handle)
+
+    def repair_lock(self) -> None:
+        """Rewrite the process id in the lock file, which this process holds, if it is damaged. `nodegate down` needs it."""
+        with suppress(OSError), self.lock.open("r+b") as file:
+            if file.read(2 * PID_DIGITS) != _own_pid():
+                file.seek(0)
+                file.write(_own_pid())
+                file.truncate()
 
     def _lock_error(self, error: OSError) -> Unavailable:
         advice = "fix that, or choose another directory with --state"
@@ -98,7 +111,7 @@ class StateDir:
         """Write the admin API's address for the CLI. On a full disk, overwrite the previous file, which is kept for this
         purpose; raises Unavailable if there is none."""
         try:
-            write_private(self.admin, f"{url}\n")
+            kept.keep(self.admin, f"{url}\n")
         except Unavailable as error:
             former = self.admin if self.admin.exists() else self._former_admin
             try:
@@ -110,6 +123,7 @@ class StateDir:
                 raise error from None
 
     def withdraw_admin(self) -> None:
+        kept.release(self.admin)
         with suppress(FileNotFoundError):
             self.admin.replace(self._former_admin)
 

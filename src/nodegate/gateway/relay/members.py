@@ -13,7 +13,8 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.memo import memoised
 from nodegate.common.model import Node, PoolView, Routing, Server
 from nodegate.common.model.lanes import backend_name
-from nodegate.common.systemfile.private import write_private
+from nodegate.common.systemfile.kept import keep
+from nodegate.common.systemfile.reserve import Purpose
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.holdings import PoolHoldings
 from nodegate.core.planner.plan import Key
@@ -121,7 +122,7 @@ class MembersPublisher:
         if pools == self._published:
             return
         try:
-            await asyncio.to_thread(write_private, self._path, msgspec.json.encode(pools))
+            await asyncio.to_thread(keep, self._path, msgspec.json.encode(pools), reserve=Purpose.SERVING)
         except Unavailable as error:
             self.faults = (str(error),)
         else:

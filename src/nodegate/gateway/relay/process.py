@@ -17,6 +17,7 @@ from nodegate import __version__
 from nodegate.common.errors import Unavailable
 from nodegate.common.pace import until_tick
 from nodegate.common.programs import spawn_detached
+from nodegate.common.systemfile.reserve import release_inodes
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.alive import alive, end_processes, find_processes, until
 from nodegate.haproxy.runtime.watchdog import HangDetector
@@ -57,7 +58,7 @@ class RelayProcess:
         self._paths = paths
         self._needed = needed
         self._socket_path = paths.subscriptions_socket
-        self._log = paths.directory / "subscriptions.log"
+        self._log = paths.relay_log
         self._is_deferred = False  # for the first client
         self._child: int | None = None
 
@@ -149,6 +150,7 @@ class RelayProcess:
             alive(self._child)  # reaps it, or a killed one would stay a zombie
         new = self._paths.new_subscriptions_socket
         new.unlink(missing_ok=True)
+        release_inodes(new)
         replaces = self._is_listening()
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(new))
@@ -192,6 +194,7 @@ class RelayProcess:
     def _spawn(self, listener: socket.socket) -> int:
         with suppress(OSError):
             self._log.replace(self._log.with_suffix(".log.1"))  # it may show why the last relay ended
+        release_inodes(self._log)  # a deferred start may be much later
         command = [sys.executable, "-m", MODULE, str(self._paths.directory)]
         return spawn_detached(command, stdin=listener.fileno(), log=self._log)
 

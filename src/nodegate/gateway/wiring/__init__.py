@@ -13,7 +13,8 @@ from pathlib import Path
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.event_loop import EventLoop
 from nodegate.common.settings import Settings
-from nodegate.common.systemfile.private import write_private
+from nodegate.common.systemfile.kept import keep
+from nodegate.common.systemfile.reserve import Purpose, release_inodes
 from nodegate.gateway.daemon.config_source import ConfigSource
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.relay.process import RelayProcess
@@ -42,12 +43,13 @@ def run(
     Raises NodegateError when it cannot start; nothing is left half-started then."""
     directory = StateDir(state)
     directory.prepare()
+    release_inodes(directory.lock)
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     with directory.locked(), asyncio.Runner(loop_factory=EventLoop) as runner:
         config_path = "" if source is None else f"{source.path.absolute()}\n"
         with suppress(Unavailable):  # a full disk must not prevent a start
-            write_private(directory.config, config_path)
+            keep(directory.config, config_path, reserve=Purpose.SERVING)
         runner.run(_serve(settings, directory, announce, source, restart_command))
 
 

@@ -31,6 +31,7 @@ from nodegate.gateway.daemon import suspensions
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.connections import ConnectionWatch
+from nodegate.gateway.daemon.disk import DiskWatch
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
 from nodegate.gateway.daemon.histories import HistoryMemory
@@ -143,6 +144,9 @@ class Daemon:
             self.context, self.cluster.keys if self.cluster else self._suspensions_file
         )
         self.context.suspensions = self.suspensions
+        self.disk = DiskWatch(
+            directory, self.driver.paths, self._tokens.values, (self._revisions, self._suspensions_file)
+        )
         self.audits = Audits(self.context, self.suspensions.report)
         self.api_keys = ApiKeyService(
             self.context, self.driver.paths, self.cluster.keys if self.cluster else None, self.cluster
@@ -152,9 +156,7 @@ class Daemon:
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
         if self.cluster is not None:
             self.scaler.isolation = self.cluster.isolation
-        log = self.driver.paths.access_log if settings.gateway.access_log else None
-        dominant = None if log is None else DominantClient(self.context, self.driver)
-        self.watch = Watch(self.context, self.policies, log, dominant)
+        self.watch = self._make_watch()
         self.haproxy_state = ""
 
     @asynccontextmanager
@@ -241,6 +243,11 @@ class Daemon:
             storage_faults=self._storage_faults,
         )
 
+    def _make_watch(self) -> Watch:
+        log = self.driver.paths.access_log if self.settings.gateway.access_log else None
+        dominant = None if log is None else DominantClient(self.context, self.driver)
+        return Watch(self.context, self.policies, log, dominant)
+
     def _make_context(self) -> GatewayContext:
         return GatewayContext(
             settings=self.settings,
@@ -258,6 +265,7 @@ class Daemon:
             answers=self.driver.cache,
             haproxy_metrics=self.driver.metrics,
             haproxy_notes=self.driver.notes,
+            disk_notes=lambda: self.disk.notes,
             subscriptions=self.relay_monitor,
             persistent_cache=self.cache,
             lost_lines=self.driver.access_log.lost_lines,
@@ -340,7 +348,12 @@ class Daemon:
         return result.outcome if isinstance(result.outcome, Answer) else None
 
     def _storage_faults(self) -> tuple[str, ...]:
-        faults = [*self.driver.storage_faults(), *self.quotas.faults, *self.api_keys.faults]
+        faults = [
+            *self.disk.faults,
+            *self.driver.storage_faults(),
+            *self.quotas.faults,
+            *self.api_keys.faults,
+        ]
         faults += (*self.chains.faults, *self.histories.faults, *self.replay.faults)
         if self.shared_registrations:
             faults += self.shared_registrations.faults
@@ -494,6 +507,7 @@ class Daemon:
             "audits": partial(self.audits.run, self.driver.paths.subscriptions_socket),
             "suspensions": self.suspensions.run,
             "open subscriptions": partial(self.relay_monitor.run, sleep),
+            "disk": partial(self.disk.run, sleep),
             "access log": lambda: watch_access_log(self.driver.access_log, sleep),
             **self.api_keys.jobs(),
         }

@@ -16,7 +16,9 @@ from nodegate.common.errors import Malformed, Refused, Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.model.clients import is_key_client
 from nodegate.common.offload import offload
-from nodegate.common.systemfile.private import read_private, set_aside, write_private
+from nodegate.common.systemfile.kept import keep
+from nodegate.common.systemfile.private import read_private, set_aside
+from nodegate.common.systemfile.reserve import Purpose
 from nodegate.haproxy.config.firewall.counters import BANS, BY_NODE, CLIENTS_1M, KEY_BANS, METHODS, RULES
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.protocol import wire
@@ -51,7 +53,10 @@ class BanFile:
             return
         try:
             text = await asyncio.to_thread(read_private, self._file)
-            bans = _BANS.validate_json(text or '{"bans": []}')["bans"]
+            bans: tuple[Ban, ...] = ()
+            if text is not None:
+                bans = _BANS.validate_json(text)["bans"]
+                await asyncio.to_thread(keep, self._file, text)
         except (Unavailable, ValueError, KeyError) as error:
             log.error("%s cannot be parsed, its bans are lost: %s", self._file, error)
             with suppress(OSError):
@@ -87,7 +92,9 @@ class BanFile:
             self.drop(client)
 
     async def save(self, now: Instant, *, at_once: bool = False) -> None:
-        """Write any changes, unless backing off after the last write. A disk failure sets `fault`."""
+        """Write any changes, unless backing off after the last write. A disk failure sets `fault`. Only changes that are
+        written `at_once` use the reserve, so that an attack's automatic bans cannot use it up."""
+        reserve = Purpose.CHANGES if at_once else None
         loop = asyncio.get_running_loop()
         began = loop.time()
         if not self._stale or (began < self._next_write and not at_once):
@@ -97,7 +104,7 @@ class BanFile:
         self._bans = {ban.client: ban for ban in bans}
         try:
             await asyncio.to_thread(
-                lambda: write_private(self._file, _BANS.dump_json({"bans": bans}, indent=1) + b"\n")
+                lambda: keep(self._file, _BANS.dump_json({"bans": bans}, indent=1) + b"\n", reserve=reserve)
             )
         except Unavailable as error:
             self._stale = True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from nodegate.common.errors import BadDocument, Refused
+from nodegate.common.errors import BadDocument, DiskFull, Refused
 from nodegate.common.settings import GatewaySettings
 from nodegate.common.systemfile.text import is_missing
 from nodegate.haproxy.contract.paths import Paths, certificate_name
@@ -30,7 +30,7 @@ class ServedCertificate:
         """Copy it to where HAProxy reads it at startup. Blocks. If the files are invalid, the last good copy stays in use.
         Raises BadDocument if there is none, and Unavailable as `make_placeholder`."""
         if self._awaits_acme():
-            if read_text(self._copy) is None:
+            if self._last_good() is None:
                 write_text(self._copy, make_placeholder())
             log.warning(
                 "%s does not exist yet: clients will not trust the gateway until `nodegate certificate get` has obtained it",
@@ -39,8 +39,8 @@ class ServedCertificate:
             return
         try:
             write_text(self._copy, self._read())
-        except BadDocument as error:
-            if read_text(self._copy) is None:
+        except (BadDocument, DiskFull) as error:
+            if self._last_good() is None:
                 raise
             log.error("%s; the last good certificate stays in use", error)
 
@@ -67,9 +67,14 @@ class ServedCertificate:
     def _read(self) -> str:
         return read_certificate(*self._files, setting=self._setting)
 
+    def _last_good(self) -> str | None:
+        """The copy, unless it is missing, or lacks a whole certificate and key."""
+        pem = read_text(self._copy) or ""
+        return pem if pem.count("-----BEGIN ") == pem.count("-----END ") > 1 else None
+
     def _awaits_acme(self) -> bool:
         """Whether the first certificate has yet to be issued by an ACME server."""
         if not self._from_acme or not is_missing(self._files[0]):
             return False
-        served = read_text(self._copy)
+        served = self._last_good()
         return served is None or served.startswith(PLACEHOLDER_HEADER)

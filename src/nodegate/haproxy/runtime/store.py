@@ -2,24 +2,42 @@
 
 from __future__ import annotations
 
+import logging
+import re
 import secrets
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import DiskFull, Unavailable, Unsafe
 from nodegate.common.model.runtime_maps import SECRETS
-from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.common.systemfile import kept
+from nodegate.common.systemfile.private import read_private, set_aside, write_private
+from nodegate.common.systemfile.reserve import Purpose, release_inodes
 from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.firewall import program
 from nodegate.haproxy.config.frontend import log_format
 from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
 from nodegate.haproxy.config.providers import key_mask
-from nodegate.haproxy.config.rendering import parse_node_map
+from nodegate.haproxy.config.rendering import parse_config_hash, parse_node_map
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import Users
+from nodegate.haproxy.config.sizing import with_lenient_limits
 from nodegate.haproxy.contract.paths import HUNG_SERVERS, MAPS, NODES, Paths
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.protocol import wire
+
+log = logging.getLogger("nodegate.dataplane")
+
+SEAL = "# sha256 "
+"""Starts a configuration's first line, which has the digest of the rest. HAProxy would accept some truncated ones."""
+
+UNUSED_FILE_LIFETIME = 3600.0
+"""Seconds for which a program or certificate stays although no configuration names it: the next one may be about to."""
+_REPLACED_FILES = re.compile(r".+-[0-9a-f]{12}\.(?:lua|so|so\.shm|pem)|certificate-[0-9]+\.pem")
+_ALIAS_KEY = re.compile(r"(?:[0-9a-f]{32}){1,2}\n?")
 
 Lines = Mapping[str, Sequence[str]]
 """Server lines by backend."""
@@ -36,28 +54,37 @@ class Store:
         self._users = users
 
     def prepare(self) -> None:
-        """Create the directories, and write the Lua files and the guard's library."""
+        """Create the directories, and write the Lua files and the guard's library. If the disk is too full for
+        those, a configuration that needs them is rejected, but the previous one can still start."""
+        release_inodes(self.paths.directory)
         make_private(self.paths.directory)
         make_private(self.paths.map_file(MAPS[0]).parent)
+        try:
+            self._put_programs()
+        except DiskFull as error:
+            log.error("%s", error)
+
+    def _put_programs(self) -> None:
         write_text(self.paths.map_file(HUNG_SERVERS), "")
         # Keep the previous servers' entries, but update their quotas.
-        self._put_map(SECRETS, _entries(read_text(self.paths.map_file(SECRETS))))
+        self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})
         write_text(self.paths.directory / program.file_name(), program.source())
         write_text(self.paths.directory / key_mask.file_name(), key_mask.source())
         write_text(self.paths.directory / screening.file_name(), screening.source())
         write_text(self.paths.directory / log_format.file_name(), log_format.source())
-        copy = self.paths.directory / program.library_name()
-        if not _has_content(copy, library.content()):
-            write_private(copy, library.content())
+        write_text(self.paths.directory / program.library_name(), library.content())
         if access.has_program(self._users):
             write_text(self.paths.directory / access.program_name(self._users), access.program(self._users))
 
     def alias_key(self) -> str | None:
         """The secret for node aliases, None if they are off. It is persisted, so that aliases never change."""
         if self.aliases and self._alias_key is None:
-            self._alias_key = read_text(self.paths.alias_key)
-            if self._alias_key is None:
-                self.put_alias_key(secrets.token_hex(16))
+            key = read_text(self.paths.alias_key)
+            if key is not None and not _ALIAS_KEY.fullmatch(key):
+                with suppress(OSError):
+                    set_aside(self.paths.alias_key)
+                key = None
+            self.put_alias_key(key or secrets.token_hex(16))
         return self._alias_key
 
     def put_alias_key(self, key: str) -> None:
@@ -65,8 +92,8 @@ class Store:
         self._alias_key = key
 
     def config(self) -> str | None:
-        """The configuration that the next start reads, None when there is none."""
-        return read_text(self.paths.config)
+        """The configuration that the next start reads, None when there is none, or it is damaged."""
+        return _read_config(self.paths.config)
 
     def certificates(self) -> dict[Path, str]:
         """The copies of the listeners' certificates."""
@@ -76,37 +103,78 @@ class Store:
         self, text: str, maps: Mapping[str, Mapping[str, str]], *, unchanged: bool
     ) -> Iterable[str]:
         """The configurations to try at a start, best first: the current one (unless `unchanged`, its servers merged into
-        `text`, with `maps`), `text` without servers, and the last one that HAProxy accepted."""
+        `text`, with `maps`), `text` without servers, and the last one that HAProxy accepted. If the disk is too full
+        for the first of them, the only candidate is the one that the disk has."""
         last = self.config()
-        if not unchanged or last is None:
-            self.put_maps(maps)
-            servers = {} if last is None else split_servers(last)[1]
-            last = insert_servers(text, servers)
-        return dict.fromkeys(filter(None, (last, text, read_text(self.paths.good_config))))
+        try:
+            if self._drop_damaged_maps():
+                last = None  # without its maps it would serve by the wrong rules
+            if not unchanged or last is None:
+                self.put_maps(maps)
+                servers = {} if last is None else split_servers(last)[1]
+                last = insert_servers(text, servers)
+            self.put(with_lenient_limits(last))
+        except DiskFull as error:
+            if self.config() is None:
+                with suppress(FileNotFoundError):
+                    self.paths.stopped_config.replace(self.paths.config)
+            if (stored := self.config()) is None:
+                raise
+            log.error("%s; starting HAProxy with its previous configuration", error)
+            return (stored,)
+        return dict.fromkeys(filter(None, (last, text, _read_config(self.paths.good_config))))
+
+    def _drop_damaged_maps(self) -> bool:
+        """Empty the maps that HAProxy could not use, and return True if there were any. The daemon fills them again."""
+        damaged = [
+            path for path in self.paths.map_file(NODES).parent.glob("*.map") if _read_map(path) is None
+        ]
+        for path in damaged:
+            log.warning("%s is damaged, and is rebuilt", path)
+            write_text(path, "")
+        return bool(damaged)
 
     def draft(self, text: str) -> Path:
         """Write a configuration that is still to be validated; returns its file."""
         self._put_nodes(split_servers(text)[1])
-        write_text(self.paths.new_config, text)
+        write_private(self.paths.new_config, text, reserve=Purpose.SERVING)
         return self.paths.new_config
 
     def put(self, text: str, servers: Lines | None = None) -> None:
         """Make `text` the configuration that the next start reads; `servers` are those in it, if they are known."""
         if servers is None:
             servers = split_servers(text)[1]
-        self._put_nodes(servers)
-        write_text(self.paths.config, text)
+        try:
+            self._put_nodes(servers)
+            write_text(self.paths.config, _sealed(text))
+        except DiskFull:
+            if text != with_lenient_limits(self.config() or ""):  # an earlier release's will do as it is
+                raise
         self.paths.new_config.unlink(missing_ok=True)
 
     def approve(self) -> None:
-        text = self.config()
-        if text is not None:
-            write_text(self.paths.good_config, text)
+        """Copy the configuration, which HAProxy has accepted, and delete the files that only earlier ones needed."""
+        if (text := self.config()) is None:
+            return
+        with suppress(DiskFull):  # it is only a spare copy
+            kept.keep(self.paths.good_config, text)
+            _delete(self.paths.stopped_config)
+            self._delete_unused(text)
+
+    def _delete_unused(self, config: str) -> None:
+        for path in self.paths.directory.iterdir():
+            if _REPLACED_FILES.fullmatch(path.name) and path.name.removesuffix(".shm") not in config:
+                with suppress(OSError):
+                    if time.time() - path.stat().st_mtime > UNUSED_FILE_LIFETIME:
+                        _delete(path)
 
     def forget(self) -> None:
-        """Delete the configuration after a graceful stop, because its servers will be stale."""
+        """Retire the configuration after a graceful stop, because its servers will be stale."""
+        kept.release(self.paths.config)
+        with suppress(OSError):
+            self.paths.config.replace(self.paths.stopped_config)
         for file in (self.paths.config, self.paths.good_config, self.paths.new_config):
-            file.unlink(missing_ok=True)
+            _delete(file)
 
     def put_servers(self, lines: Lines, render_static: Callable[[], str]) -> None:
         """Replace the servers in the current configuration. If there is none, `render_static` supplies the rest."""
@@ -126,28 +194,54 @@ class Store:
         if name == SECRETS:
             # The running process's quotas include the calls that it has counted. A new one counts from 0, and would spend
             # that much again until nodegate corrects it.
-            left = _entries(read_text(self.paths.quotas))
-            capped = {key: min(value, left[key], key=int) for key, value in entries.items() if key in left}
+            left = _read_map(self.paths.quotas) or {}
+            capped = {
+                key: min(value, left[key], key=int)
+                for key, value in entries.items()
+                if left.get(key, "").isdecimal()
+            }
             entries = {**entries, **capped}
         write_text(self.paths.map_file(name), "".join(f"{line}\n" for line in wire.map_lines(entries)))
 
 
-def _has_content(path: Path, content: bytes) -> bool:
+def _sealed(config: str) -> str:
+    return f"{SEAL}{sha256(config.encode()).hexdigest()}\n{config}"
+
+
+def _read_config(path: Path) -> str | None:
+    """The configuration without its seal; None if it is missing or damaged. The spare copy has no seal, and
+    earlier releases wrote none."""
+    if (text := read_text(path)) is None:
+        return None
+    if text.startswith(SEAL):
+        config = text.partition("\n")[2]
+        if _sealed(config) == text:
+            return config
+    elif parse_config_hash(text) and "\0" not in text:
+        return text
+    log.warning("%s is damaged or was edited, and is rebuilt", path)
+    return None
+
+
+def _read_map(path: Path) -> dict[str, str] | None:
+    """The entries of a map file, which may be missing; None if it is damaged."""
+    *lines, rest = (read_text(path) or "").split("\n")
+    entries = {key: value for key, _, value in (line.partition(" ") for line in lines)}
     try:
-        return path.read_bytes() == content
-    except OSError:
-        return False
+        wire.map_lines(entries)
+    except Unsafe:
+        return None
+    return None if rest else entries
 
 
-def _entries(text: str | None) -> dict[str, str]:
-    cells = (line.partition(" ") for line in (text or "").splitlines())
-    return {key: value for key, _, value in cells if key and value}
+def _delete(path: Path) -> None:
+    kept.release(path)
+    path.unlink(missing_ok=True)
 
 
-def write_text(path: Path, text: str) -> None:
-    """Replace `path` with `text`, unless it is unchanged. Raises as `write_private`."""
-    if read_text(path) != text:
-        write_private(path, text)
+def write_text(path: Path, text: str | bytes) -> None:
+    """Give `path` this content, also on a full disk, and have it restored if it is damaged. Raises as `write_private`."""
+    kept.keep(path, text, reserve=Purpose.SERVING)
 
 
 def read_text(path: Path) -> str | None:

@@ -103,7 +103,7 @@ def _faults(
     for text in snapshot.refused:
         yield Fault(f"HAProxy refused: {text}", "HAProxy refused a change")
     for text in snapshot.storage_faults:
-        yield Fault(text, "the disk cannot be written to", "storage-fault")
+        yield Fault(text, "the disk is full, or a file is damaged", "storage-fault")
     for text in () if snapshot.inventory is None else snapshot.inventory.faults:
         yield Fault(text, "a record of the registry cannot be read")
     for text in cluster:

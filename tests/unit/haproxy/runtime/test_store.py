@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -119,3 +120,30 @@ def test_a_start_tries_the_present_servers_then_none_then_what_haproxy_took_last
     assert store.paths.map_file("routes").read_text() == ""
     assert list(store.candidates(SKELETON, maps, unchanged=False)) == [SKELETON + server, SKELETON, old]
     assert store.paths.map_file("routes").read_text() == "/ main/0\n"
+
+
+def test_no_truncated_configuration_is_used(store: Store) -> None:
+    store.put(SKELETON)
+    whole = store.paths.config.read_bytes()
+    assert store.config() == SKELETON
+    for size in range(len(whole)):
+        store.paths.config.write_bytes(whole[:size])
+        assert store.config() is None
+
+
+def test_old_programs_and_certificates_go_once_no_accepted_configuration_names_them(store: Store) -> None:
+    used = ("guard-aaaaaaaaaaaa.so", "guard-aaaaaaaaaaaa.so.shm", "alias-secret")
+    unused = (
+        "guard-bbbbbbbbbbbb.so",
+        "guard-bbbbbbbbbbbb.so.shm",
+        "peers-bbbbbbbbbbbb.pem",
+        "certificate-2.pem",
+    )
+    new = "peers-cccccccccccc.pem"
+    for name in (*used, *unused, new):
+        (store.paths.directory / name).touch()
+        if name != new:
+            os.utime(store.paths.directory / name, (0, 0))
+    store.put(f"global\n    lua-load program {used[0]}\n")
+    store.approve()
+    assert {*used, *unused, new} - {path.name for path in store.paths.directory.iterdir()} == {*unused}

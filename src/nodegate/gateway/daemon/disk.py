@@ -1,0 +1,129 @@
+"""Upkeep of the state directory: the reserve for a full disk, damaged files, and what crashes leave behind."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.pace import Sleep
+from nodegate.common.systemfile import kept, reserve
+from nodegate.common.systemfile.private import DAMAGED, TokenFile, delete_drafts
+from nodegate.common.systemfile.reserve import Purpose
+from nodegate.gateway.daemon.state import StateDir
+from nodegate.haproxy.contract.paths import GUARD, NODES, Paths
+from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+
+log = logging.getLogger("nodegate.daemon")
+
+CHECK_INTERVAL = 1.0
+UPKEEP_INTERVAL = 5.0
+"""Seconds between the costlier steps, which list directories."""
+
+COPIES = 4
+"""Spare files for each file that can be large. Each is good for at least one write."""
+SMALL_SPARES = 12
+SMALL_BYTES = 3_000
+"""The spares for all other files. With its slack, each takes one block."""
+MIN_LARGE_BYTES = 32_768
+
+_REBUILT = re.compile(r"(?:consensus\.json|histories\.json|shared-registry\.db)\..*")
+"""Damaged files that the gateway replaces without a loss. Any other held data that only an operator can bring back."""
+
+
+class DiskWatch:
+    """Looks after one state directory. `faults` and `notes` are what it has found. `databases` are those that
+    nothing else reads regularly."""
+
+    def __init__(
+        self,
+        state: StateDir,
+        paths: Paths,
+        tokens: Callable[[], Iterable[TokenFile]],
+        databases: Sequence[ReplicatedKeys],
+    ) -> None:
+        self._databases = databases
+        self._state = state
+        self._paths = paths
+        self._tokens = tokens
+        self._upkeep_at = 0.0
+        self._set_aside: list[Path] = []
+        self.faults: tuple[str, ...] = ()
+        self.notes: tuple[str, ...] = ()
+
+    async def run(self, sleep: Sleep) -> None:
+        while True:
+            faults = await asyncio.to_thread(self._look, time.monotonic())
+            for database in self._databases:
+                try:
+                    await database.check()
+                except Unavailable as error:
+                    faults.append(str(error))
+            self.faults = tuple(faults)
+            await sleep(CHECK_INTERVAL)
+
+    def _look(self, now: float) -> list[str]:
+        """Repair what can be repaired, update `notes`, and return the faults. Blocks."""
+        faults = list(self._restore())
+        if now >= self._upkeep_at:
+            self._upkeep_at = now + UPKEEP_INTERVAL
+            self._keep_up()
+        with suppress(OSError):
+            if lacking := reserve.shortage(self._state.path):
+                faults.append(
+                    f"the disk of {self._state.path} is full: it is out of {lacking}. "
+                    "Revocations, drains and bans use a small reserve"
+                )
+        faults += filter(None, (token.fault() for token in self._tokens()))
+        notes = []
+        for path in self._set_aside:
+            original = path.name.rpartition(DAMAGED)[0]
+            text = f"{original} was damaged, and was moved to {path}"
+            if _REBUILT.fullmatch(path.name):
+                notes.append(f"{text}, which you can delete")
+            else:
+                faults.append(
+                    f"{text}: its content is not in use; delete it once you have restored what you need"
+                )
+        self.notes = tuple(notes)
+        return faults
+
+    def _restore(self) -> Iterator[str]:
+        self._state.repair_lock()
+        for path, error in kept.restore(self._state.path).items():
+            if error is None:
+                log.warning("%s was damaged or changed by another program, and has been rewritten", path)
+            else:
+                yield f"a damaged file cannot be rebuilt: {error}"
+
+    def _keep_up(self) -> None:
+        folders = (self._state.path, self._paths.directory, self._paths.map_file(NODES).parent)
+        with suppress(OSError):  # the disk is full, which is reported
+            self._set_aside = sorted(path for folder in folders for path in folder.glob(f"*{DAMAGED}*"))
+            for folder in folders:
+                delete_drafts(folder, time.time())
+            reserve.refill(self._state.path, self._spare_sizes())
+
+    def _spare_sizes(self) -> dict[Purpose, dict[str, int]]:
+        paths = self._paths
+        serving = (paths.config, paths.members, paths.map_file(GUARD), paths.map_file(NODES))
+        return {
+            Purpose.SERVING: _spares_for(serving),
+            Purpose.CHANGES: _spares_for((paths.api_keys, paths.bans)),
+        }
+
+
+def _spares_for(large_files: Iterable[Path]) -> dict[str, int]:
+    """The sizes of a pool's spare files, by name. A file may grow by a quarter while the disk is full."""
+    sizes = {f"small-{number}": SMALL_BYTES for number in range(SMALL_SPARES)}
+    for path in large_files:
+        size = MIN_LARGE_BYTES
+        with suppress(FileNotFoundError):
+            size = max(size, path.stat().st_size * 5 // 4)
+        sizes |= {f"{path.stem}-{number}": size for number in range(COPIES)}
+    return sizes
