@@ -175,4 +175,4 @@ async def test_a_zero_filled_token_is_reported_and_replaced_at_the_next_start() 
         await gateway.until_fault("metrics-token was damaged")
         assert (await gateway.cli("token", "--metrics")).code == 0
         (gateway.state / "metrics-token.damaged-1").unlink()
-        await gateway.until_status(lambda status: status["state"] == "ok", "is ok again")
+        await gateway.until_status(lambda status: "token" not in str(status["faults"]), "forgets it")

@@ -148,7 +148,7 @@ class SqliteFile:
     def _connect(self) -> sqlite3.Connection:
         if not self._is_missing_or_empty():
             return open_database(str(self._path), self._form)
-        with locked(self._path.parent):  # another process may be creating it
+        with locked(self._path.parent.resolve(strict=True)):  # another process may be creating it
             if self._path.exists() and self._is_missing_or_empty():
                 set_aside(self._path)  # it has lost its content, which must not go unnoticed
             os.close(os.open(self._path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))

@@ -56,7 +56,8 @@ class BanFile:
             bans: tuple[Ban, ...] = ()
             if text is not None:
                 bans = _BANS.validate_json(text)["bans"]
-                await asyncio.to_thread(keep, self._file, text)
+                with suppress(Unavailable):  # its bans were read, so it must not be set aside
+                    await asyncio.to_thread(keep, self._file, text)
         except (Unavailable, ValueError, KeyError) as error:
             log.error("%s cannot be parsed, its bans are lost: %s", self._file, error)
             with suppress(OSError):

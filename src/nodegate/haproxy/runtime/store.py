@@ -122,7 +122,7 @@ class Store:
                 raise
             log.error("%s; starting HAProxy with its previous configuration", error)
             return (stored,)
-        return dict.fromkeys(filter(None, (last, text, _read_config(self.paths.good_config))))
+        return dict.fromkeys(filter(None, (last, text, read_text(self.paths.good_config))))
 
     def _drop_damaged_maps(self) -> bool:
         """Empty the maps that HAProxy could not use, and return True if there were any. The daemon fills them again."""
@@ -209,8 +209,7 @@ def _sealed(config: str) -> str:
 
 
 def _read_config(path: Path) -> str | None:
-    """The configuration without its seal; None if it is missing or damaged. The spare copy has no seal, and
-    earlier releases wrote none."""
+    """The configuration without its seal; None if it is missing or damaged. Earlier releases wrote no seal."""
     if (text := read_text(path)) is None:
         return None
     if text.startswith(SEAL):
