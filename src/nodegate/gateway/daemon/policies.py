@@ -210,6 +210,8 @@ class Policies(active.Policies):
         path = named or self._file(kind)
         try:
             operator = load(path) if path.exists() else None
+            if named is None and operator is not None and not operator.text:
+                raise BadDocument.at(str(path), "the file has lost its content; apply the policy again")
             loaded = load_policy(kind, operator)
             require_valid(loaded)
             for exposure in exposures(loaded.policy):
@@ -250,4 +252,4 @@ def _write(file: Path, text: str | None) -> None:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise Unavailable(f"{file} cannot be written: {error.strerror}") from error
-    write_private(file, text, reserve=Purpose.CHANGES)
+    write_private(file, text or "\n", reserve=Purpose.CHANGES)  # an empty file counts as damaged
