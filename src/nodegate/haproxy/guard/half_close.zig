@@ -24,11 +24,16 @@ const Layout = struct {
     endpoint_flags_offset: usize = 64,
     /// `SE_FL_RCV_MORE`
     has_unparsed_input: u32 = 0x40000,
+    descriptor_offset: usize = 104,
+    /// Whether `rcv_buf` has parameters for control messages.
+    receives_control: bool = false,
 };
 const layouts = [_]Layout{
     .{ .version = "2.8.", .mux_name_offset = 180, .endpoint_flags_offset = 24, .has_unparsed_input = 0x80000 },
     .{ .version = "3.0." },
     .{ .version = "3.2." },
+    .{ .version = "3.3.", .mux_name_offset = 180, .descriptor_offset = 120, .receives_control = true },
+    .{ .version = "3.4.", .mux_name_offset = 180, .descriptor_offset = 120, .receives_control = true },
 };
 const input_has_ended: u32 = 0x40000; // CO_FL_SOCK_RD_SH
 const has_failed = 0x100000; // CO_FL_ERROR
@@ -38,7 +43,18 @@ const input_event = 1; // SUB_RETRY_RECV
 
 /// `struct xprt_ops`
 const Transport = extern struct {
-    receive: *const fn (*Connection, ?*anyopaque, *anyopaque, usize, c_int) callconv(.c) usize,
+    receive: extern union {
+        plain: *const fn (*Connection, ?*anyopaque, *anyopaque, usize, c_int) callconv(.c) usize,
+        with_control: *const fn (
+            *Connection,
+            ?*anyopaque,
+            *anyopaque,
+            usize,
+            ?*anyopaque,
+            ?*usize,
+            c_int,
+        ) callconv(.c) usize,
+    },
     unused: [16]usize,
     name: [8]u8,
     subscribe: *const fn (*Connection, ?*anyopaque, c_int, *anyopaque) callconv(.c) c_int,
@@ -55,8 +71,11 @@ const Connection = extern struct {
     http1: ?*const Http1Connection,
     owner: usize,
     target_type: ?*const u8,
-    also_unused: [5]usize,
-    descriptor: c_int,
+
+    fn descriptor(self: *const Connection) c_int {
+        const fields: [*]const c_int = @ptrCast(self);
+        return fields[layout.descriptor_offset / @sizeOf(c_int)];
+    }
 };
 
 /// `struct h1c`
@@ -65,7 +84,6 @@ const Http1Connection = extern struct { connection: ?*const Connection, stream: 
 /// `struct h1s`
 const Http1Stream = extern struct { parent: ?*const Http1Connection, endpoint: ?[*]const u32 };
 
-const haproxy_version = api.symbol([*:0]const u8, "haproxy_version");
 const registered_xprt = api.symbol(*const [transport_names.len]?*Transport, "registered_xprt");
 const transport_names = [_][]const u8{ "RAW", "SSL" };
 var layout: Layout = undefined;
@@ -86,8 +104,9 @@ fn inputOf(connection: *const Connection, transport: ?*const Transport) ?*Input 
     if (target_type.* != listener_type) return null;
     const mux = connection.mux orelse return null;
     if (!std.mem.eql(u8, mux[layout.mux_name_offset..][0..3], "H1\x00")) return null;
-    if (connection.descriptor < 0 or connection.descriptor >= inputs.len) return null;
-    return &inputs[@intCast(connection.descriptor)];
+    const descriptor = connection.descriptor();
+    if (descriptor < 0 or descriptor >= inputs.len) return null;
+    return &inputs[@intCast(descriptor)];
 }
 
 /// False for an idle connection, a truncated request and a WebSocket, once HAProxy has parsed what it has read.
@@ -114,11 +133,11 @@ fn classify(descriptor: c_int, ms_since_read: i64, is_tls: bool) End {
 
 fn hideHalfClose(connection: *Connection, input: *Input) void {
     const is_tls = connection.transport_context != 0;
-    if (input.end == .unseen) input.end = classify(connection.descriptor, clock.monotonic() - input.read_at_ms, is_tls);
+    if (input.end == .unseen) input.end = classify(connection.descriptor(), clock.monotonic() - input.read_at_ms, is_tls);
     if (input.end == .departure) return;
     connection.flags &= ~input_has_ended;
     // TLS can end without a FIN, and then nothing would make HAProxy read the end again.
-    _ = std.c.shutdown(connection.descriptor, std.c.SHUT.RD);
+    _ = std.c.shutdown(connection.descriptor(), std.c.SHUT.RD);
 }
 
 fn Wrapper(comptime index: usize) type {
@@ -132,7 +151,23 @@ fn Wrapper(comptime index: usize) type {
             max_bytes: usize,
             flags: c_int,
         ) callconv(.c) usize {
-            const bytes = original.receive(connection, context, buffer, max_bytes, flags);
+            return received(connection, original.receive.plain(connection, context, buffer, max_bytes, flags));
+        }
+
+        fn receiveWithControl(
+            connection: *Connection,
+            context: ?*anyopaque,
+            buffer: *anyopaque,
+            max_bytes: usize,
+            control: ?*anyopaque,
+            control_bytes: ?*usize,
+            flags: c_int,
+        ) callconv(.c) usize {
+            const read = original.receive.with_control;
+            return received(connection, read(connection, context, buffer, max_bytes, control, control_bytes, flags));
+        }
+
+        fn received(connection: *Connection, bytes: usize) usize {
             const input = inputOf(connection, registered_xprt.?[index]) orelse return bytes;
             if (bytes > 0) input.* = .{ .read_at_ms = clock.monotonic() };
             if (connection.flags & input_has_ended == 0) return bytes;
@@ -170,15 +205,17 @@ pub fn install() void {
     inline for (0..transport_names.len) |index| {
         const transport = transports[index].?;
         Wrapper(index).original = transport.*;
-        transport.receive = Wrapper(index).receive;
+        transport.receive = if (layout.receives_control)
+            .{ .with_control = Wrapper(index).receiveWithControl }
+        else
+            .{ .plain = Wrapper(index).receive };
         transport.subscribe = Wrapper(index).subscribe;
     }
 }
 
 fn knownLayout() ?Layout {
-    const version = std.mem.span(haproxy_version orelse return null);
     for (layouts) |each| {
-        if (std.mem.startsWith(u8, version, each.version)) return each;
+        if (api.isHaproxy(each.version)) return each;
     }
     return null;
 }

@@ -11,6 +11,7 @@ const block_routing = @import("routing/block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
 const half_close = @import("half_close.zig");
+const host_header = @import("host_header.zig");
 const latency = @import("latency/binding.zig");
 const lookups = @import("failover/lookup_binding.zig");
 const monotonic = @import("routing/monotonic.zig");
@@ -111,6 +112,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 export fn luaopen_guard(lua: *Lua) c_int {
     ack_timeout.allowAtRunTime();
     half_close.install();
+    host_header.allow();
     api.createTable(lua);
     const own = .{
         .{ "cut", luaCut },

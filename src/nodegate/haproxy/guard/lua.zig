@@ -1,10 +1,19 @@
 //! Bindings to the Lua C API that HAProxy exports.
 
+const std = @import("std");
+
 pub const Lua = opaque {};
 pub const Function = *const fn (*Lua) callconv(.c) c_int;
 
 pub fn symbol(comptime T: type, comptime name: []const u8) ?T {
     return @extern(T, .{ .name = name, .linkage = .weak });
+}
+
+const haproxy_version = symbol([*:0]const u8, "haproxy_version");
+
+/// Whether this process is an HAProxy whose version begins with `prefix`.
+pub fn isHaproxy(prefix: []const u8) bool {
+    return std.mem.startsWith(u8, std.mem.span(haproxy_version orelse return false), prefix);
 }
 
 const lua_tolstring = symbol(*const fn (*Lua, c_int, ?*usize) callconv(.c) ?[*]const u8, "lua_tolstring");

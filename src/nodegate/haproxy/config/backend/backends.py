@@ -63,6 +63,9 @@ RETRY_ON = ("conn-failure", "empty-response", "junk-response", "502", "503")
 timeout, including a node's own 504: a call that is too heavy must not hit one node after another. Never 500, which nodes
 return for bad parameters. A slow plain read fails over once, see `hedging`."""
 
+_LATE_RULES = {"http-response": 1, "use-server": 2}
+"""The order in which these end a backend. HAProxy warns about a rule that follows one of a later phase."""
+
 _JSON_FIELD = re.compile(r"[A-Za-z0-9_]+")
 
 
@@ -78,8 +81,7 @@ def pool_ca_bundle(settings: Settings, pool: str, paths: Paths) -> CaBundle | No
 def pool_backend(gateway: GatewaySpec, name: str, lane: str, *, is_trusted: bool = False) -> Backend:
     """The backend of one lane of the pool `name`. One that `is_trusted` has no third parties, and passes credentials on."""
     lane_rules = _LaneRules(gateway, name, lane, is_trusted=is_trusted)
-    # HAProxy warns about rules that follow a `use-server`.
-    lines = sorted(lane_rules.lines(), key=lambda line: line[0] == "use-server")
+    lines = sorted(lane_rules.lines(), key=lambda line: _LATE_RULES.get(line[0], 0))
     suffix = TRUSTED_SUFFIX if is_trusted else ""
     return Backend(name=backend_name(name, lane) + suffix, lines=tuple(lines))
 
@@ -466,9 +468,10 @@ def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
 
 
 def _host_header_lines() -> tuple[Words, ...]:
-    """Send each node its server name as Host, on retries too. HAProxy 3.3+ refuses to, and sends the client's."""
+    """Send each node its server name as Host, on retries too. HAProxy 3.3 and newer need `guard/host_header.zig` for
+    that, and otherwise send the client's."""
     return (
-        words(".if", "!version_atleast(3.3)"),
+        words(".if", "!version_atleast(3.3)", "||", "defined(NODEGATE_HOST_HEADER)"),
         # A host in the request target would take precedence.
         words("http-request", "set-uri", "%[pathq]", "if", *cond("url_beg", "-i", "http")),
         words("http-send-name-header", "Host"),

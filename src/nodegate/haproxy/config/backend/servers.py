@@ -14,6 +14,7 @@ from nodegate.common.model import Server, ServerState
 from nodegate.haproxy.config.backend.connections import Connections
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract.variables import Var
 
 CHECK_INTERVAL = "30s"
 """Interval of HAProxy's own TCP check of a healthy server. It is long because nodegate probes, and traffic reveals failures
@@ -31,6 +32,10 @@ while nodegate is dead."""
 REWRITTEN_CHECK = (*_FAST_RECHECK, "observe", "layer7", "error-limit", "1", "on-error", "fastinter")
 """The check for servers with rewritten requests. There a refused connection looks like any other failure, so it only
 triggers an immediate check."""
+
+NO_SNI = ("sni", f"var({Var.TLS_NAME})")
+"""Sends no name, because only the rewriting frontend sets that variable. Without `sni`, HAProxy 3.3 and newer would send the
+client's Host header, and expect it in the certificate. Older ones do not know `no-sni-auto`."""
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
 _ADDRESS = re.compile(r"[0-9A-Fa-f:.]+")
@@ -154,7 +159,7 @@ def _tls(server: Server, ca: CaBundle | None) -> Words:
         return ()
     if server.sni is not None and _HOST_NAME.fullmatch(server.sni) is None:
         raise Unsafe(f"node {server.name}: {server.sni!r} is not a host name")
-    name = () if server.sni is None else ("sni", f"str({server.sni})", "check-sni", server.sni)
+    name = NO_SNI if server.sni is None else ("sni", f"str({server.sni})", "check-sni", server.sni)
     if not server.verify:
         return words("ssl", "verify", "none", *name)
     if ca is None:

@@ -14,6 +14,7 @@ from http import HTTPStatus
 from nodegate.common.model.lanes import MAIN_LANE, SUBSCRIPTIONS_LANE, backend_name
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.affinity import has_affinity
+from nodegate.haproxy.config.backend.servers import NO_SNI
 from nodegate.haproxy.config.cluster import standings
 from nodegate.haproxy.config.cluster.peers_port import ALPN, IDLE_TIMEOUT
 from nodegate.haproxy.config.firewall import bans
@@ -193,7 +194,7 @@ def _backend_name(policy: EnforcedPolicy, *, is_repeatable: bool) -> str:
 
 def _peer_server(gateway: GatewaySpec, peer: PeerGateway) -> Words:
     """`server-template`, because `server` lines are reserved for nodes."""
-    tls = gateway.guarded.sharing.tls
+    tls = (*gateway.guarded.sharing.tls, *NO_SNI)
     number = gateway_number(peer.name)
     return words("server-template", _PEER_SERVER, f"{number}-{number}", peer.address, *tls, "alpn", ALPN)
 
