@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import platform
-from contextlib import suppress
 from datetime import UTC, datetime
 
 from nodegate import __version__
 from nodegate.cli.common import output
 from nodegate.cli.common.options import AsJson
-from nodegate.common.errors import Unsafe
-from nodegate.haproxy.runtime.binary import find_haproxy
+from nodegate.haproxy.runtime.binary import NoHaproxy, find_haproxy
 
 
 def version(as_json: AsJson = False) -> None:
-    """Print the versions of nodegate, Python, and the HAProxy that would be started."""
-    haproxy = None
-    with suppress(Unsafe):  # no suitable HAProxy
+    """Print the versions of nodegate, Python, and the HAProxy that would be started.
+
+    Each HAProxy on the system that was passed over is listed with the reason.
+    """
+    try:
         haproxy = find_haproxy()
+        passed_over = haproxy.passed_over
+    except NoHaproxy as error:
+        haproxy = None
+        passed_over = error.passed_over
     versions = {
         "nodegate": __version__,
         "python": platform.python_version(),
@@ -25,7 +29,9 @@ def version(as_json: AsJson = False) -> None:
     }
     if as_json:
         fault = haproxy and haproxy.age_warning(datetime.now(UTC).date())
-        output.print_json({**versions, "haproxy_fault": fault})
+        output.print_json({**versions, "haproxy_fault": fault, "haproxy_passed_over": list(passed_over)})
         return
     for name, text in versions.items():
         print(f"{name} {text or 'not found'}")
+    for reason in passed_over:
+        print(f"passed over: {reason}")

@@ -222,7 +222,7 @@ class GatewaySettings(Section):
     Above three quarters of the limit, connections are closed after each response, to make room for other clients."""
     haproxy: Path | None = None
     """HAProxy binary to run, version 2.8 or newer. If unset, nodegate uses the system's HAProxy if its version is
-    2.8 to 3.2, and otherwise the bundled one."""
+    2.8 to 3.4, and otherwise the bundled one."""
     guard_binding: Literal["auto", "lua"] = "auto"
     """How HAProxy calls the [guard](decisions/guard.md), which validates requests. `auto` calls it directly if a
     self-test passes, and through Lua otherwise. `lua` relies only on HAProxy's documented interface, but costs more

@@ -39,6 +39,7 @@ class DesiredConfigBuilder:
 
     def learn(self, nodes: Sequence[Node]) -> None:
         """Record the upstream paths, headers, metering and audits that the current `nodes` need."""
+        self._driver.set_nodes(nodes)
         self._paths = upstream_paths(nodes, self._paths)
         self._headers = custom_header_names(nodes, self._paths, self._settings)
         self._metered = frozenset(node.pool for node in nodes if node.provider is not None)

@@ -45,6 +45,7 @@ from nodegate.haproxy.contract.paths import GUARD, MAPS, Paths
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.latency import SHOW_LATENCY, parse_votes
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
+from nodegate.haproxy.runtime.bundled_tls import BundledTls
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.certificate import system_ca_bundle
 from nodegate.haproxy.runtime.changes import (
@@ -118,6 +119,8 @@ class HaproxyDriver:
             self._process.runtime, lambda: self._static.guarded, BanFile(self.paths.bans)
         )
         self._lifecycle = Lifecycle(self._process, self._store, self.firewall, settings.gateway)
+        self._bundled_tls = BundledTls(self._process.runtime, settings.gateway)
+        self.set_nodes = self._bundled_tls.set_nodes
         self.pid: int | None = None
         self._known: Mapping[Key, Server] = {}
         self._report: reports.ServerReport | None = None
@@ -174,7 +177,7 @@ class HaproxyDriver:
         info_reply, state, stat, latency, *map_replies = await self._process.runtime.send(commands)
         info = read_info(info_reply)
         await self._lifecycle.init_process(info)
-        await self._lifecycle.check_tls(info.pid)
+        await self._bundled_tls.check(info.pid, self._static.guarded.sharing)
         self.access_log.dropped(info.pid, info.dropped_logs)
         try:
             # Parsing 10,000 servers takes 0.1 s, which must not delay probes.
@@ -407,7 +410,7 @@ class HaproxyDriver:
 
     def notes(self) -> tuple[str, ...]:
         """Advice about the running HAProxy, for `nodegate status`."""
-        return tuple(filter(None, (self._lifecycle.tls_warning, self._file_warning)))
+        return tuple(filter(None, (*self._bundled_tls.warnings, self._file_warning)))
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:
         """Persist the running state. Blocks. A disk failure is reported, but does not stop the service."""

@@ -24,7 +24,7 @@ from nodegate.haproxy.config.rendering import parse_binds
 from nodegate.haproxy.config.sizing import with_lenient_limits
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import reports, wire
-from nodegate.haproxy.runtime.binary import bundled_tls_warning, is_bundled
+from nodegate.haproxy.runtime.binary import PREFERRED_VERSIONS
 from nodegate.haproxy.runtime.firewall import HaproxyFirewall
 from nodegate.haproxy.runtime.listeners import offered_addresses, wait_for_addresses
 from nodegate.haproxy.runtime.process import HaproxyProcess
@@ -56,8 +56,6 @@ class Lifecycle:
         self._adopted = False
         self._initialized_pid: int | None = None
         self._lost_at: float | None = None
-        self._tls_checked_pid: int | None = None
-        self.tls_warning: str | None = None
 
     async def adopt(self, static: StaticConfig) -> str | None:
         """Adopt the responding HAProxy. Returns a message the first time."""
@@ -226,26 +224,19 @@ class Lifecycle:
         except (Refused, Malformed) as error:
             log.debug("no bans are active: %s", error)
 
-    async def check_tls(self, pid: int) -> None:
-        """Update `tls_warning` for a new process. HAProxy itself is queried, because an adopted one may be another
-        binary than nodegate would choose now, and the service's sandbox hides it in /proc. Raises Unavailable."""
-        if pid == self._tls_checked_pid:
-            return
-        if warning := bundled_tls_warning(self._gateway.https_addresses):
-            (libraries,) = await self._process.runtime.send([wire.SHOW_LIBRARY_PATH])
-            self.tls_warning = warning if is_bundled(libraries) else None
-        self._tls_checked_pid = pid
-
     def _warn(self, static: StaticConfig) -> None:
-        """Warn if this HAProxy is outdated, or cannot send per-node Host headers."""
+        """Warn if the system's HAProxy was passed over, and if this one is outdated or cannot send per-node Host headers."""
         binary = self._process.binary
+        for reason in binary.passed_over:
+            log.warning("passed over: %s", reason)
         if (warning := binary.age_warning(datetime.now(UTC).date())) is not None:
             log.warning("%s", warning)
         if static.named and not binary.names_nodes:
             log.warning(
-                "HAProxy %s cannot give each node its own name as Host header (versions before 3.3 can), so nodes get the "
+                "HAProxy %s cannot give each node its own name as Host header (versions %s can), so nodes get the "
                 "client's. If they refuse it, set upstream_host of the pool, or leave gateway.haproxy unset",
                 binary.version,
+                PREFERRED_VERSIONS,
             )
 
     async def _stop_orphaned_master(self) -> None:

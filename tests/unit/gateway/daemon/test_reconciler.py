@@ -109,6 +109,9 @@ class Data:
         self.asked = asked
         return replace(self.bare, config_hash=" ".join([self.bare.config_hash, *self.crowded]))
 
+    def set_nodes(self, nodes: object) -> None:
+        pass
+
     def names_nodes(self, pool: str) -> bool:
         return True
 

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import json
+import os
 import subprocess
 import sys
 from dataclasses import replace
@@ -8,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from nodegate.cli.version import version as print_version
 from nodegate.common.errors import Unsafe
 from nodegate.haproxy.runtime import binary as binaries
-from nodegate.haproxy.runtime.binary import Binary, find_haproxy
+from nodegate.haproxy.runtime.binary import find_haproxy
 
 GOOD = "HAProxy version 2.8.1-dev 2023/01/01 - https://haproxy.org/\nFeature list : +LUA +OPENSSL +PROMEX -QUIC\n"
 
@@ -75,35 +78,85 @@ def test_a_binary_that_is_not_haproxy_is_refused(tmp_path: Path) -> None:
         find_haproxy(tmp_path / "plain")
 
 
-@pytest.mark.parametrize(
-    ("version", "can"),
-    [("2.8.25-5cf5d0683", True), ("3.2.19-1+b1", True), ("3.3-dev8", False), ("3.10.0", False)],
-)
-def test_whether_it_gives_nodes_their_names_is_known_from_its_version(version: str, can: bool) -> None:
-    assert Binary(path=Path("haproxy"), version=version).names_nodes is can
+def on_the_system(folder: Path, monkeypatch: pytest.MonkeyPatch, *reports: str) -> list[Path]:
+    """The system's only HAProxies, in the order of PATH."""
+    folders = [folder / str(number) for number in range(len(reports))]
+    for each in folders:
+        each.mkdir()
+    monkeypatch.setenv("PATH", os.pathsep.join(map(str, folders)))
+    monkeypatch.setattr(binaries, "SYSTEM_PATH", ())
+    return [script(each / "haproxy", report) for each, report in zip(folders, reports, strict=True)]
 
 
-@pytest.mark.parametrize(
-    ("systems", "preferred"),
-    [
-        ("2.6.99", False),
-        ("2.8.5-1ubuntu3.4", True),
-        ("3.0.11-1+deb13u4", True),
-        ("3.2.19", True),
-        ("3.3.0", False),
-    ],
-)
+def report_of(version: str, *, accepts_host: bool = True) -> str:
+    return GOOD.replace("2.8.1-dev", version) + ("Configuration file is valid" if accepts_host else "")
+
+
+@pytest.mark.parametrize("version", ["2.8.5-1ubuntu3.4", "3.0.11-1+deb13u4", "3.2.19", "3.3.0", "3.4.12-1"])
 @pytest.mark.parametrize("in_path", [True, False], ids=["in PATH", "in sbin"])
-def test_the_systems_haproxy_comes_first_if_it_is_2_8_to_3_2(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, systems: str, preferred: bool, in_path: bool
+def test_the_systems_haproxy_comes_first_if_it_is_2_8_to_3_4(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, in_path: bool
 ) -> None:
-    other = script(tmp_path / "haproxy", GOOD.replace("2.8.1-dev", systems))
+    other = script(tmp_path / "haproxy", report_of(version))
     monkeypatch.setenv("PATH", str(tmp_path) if in_path else "")
     monkeypatch.setattr(binaries, "SYSTEM_PATH", () if in_path else (str(tmp_path),))
-    assert find_haproxy().path == (other if preferred else binaries.bundled_path())
+    found = find_haproxy()
+    assert (found.path, found.passed_over, found.names_nodes) == (other, (), True)
+
+
+@pytest.mark.parametrize(
+    ("report", "reason"),
+    [
+        (report_of("2.6.99"), "is HAProxy 2.6.99, too old: 2.8 or newer is needed"),
+        (report_of("3.5.0"), "is HAProxy 3.5.0, too new: nodegate is tested with 2.8 to 3.4"),
+        (report_of("3.10.0"), "is HAProxy 3.10.0, too new: nodegate is tested with 2.8 to 3.4"),
+        (
+            report_of("3.2.1").replace("+LUA", "-LUA"),
+            "is HAProxy 3.2.1, built without Lua, which nodegate needs",
+        ),
+        (
+            report_of("3.4.0", accepts_host=False),
+            "is HAProxy 3.4.0, in a build that cannot send each node its own Host header",
+        ),
+        ("nginx version: nginx/1.22", "does not report an HAProxy version"),
+    ],
+    ids=["old", "new", "far newer", "no Lua", "no Host header", "no HAProxy"],
+)
+def test_version_says_why_the_systems_haproxy_was_passed_over(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    report: str,
+    reason: str,
+) -> None:
+    (other,) = on_the_system(tmp_path, monkeypatch, report)
+    (tmp_path / "link").symlink_to(other.parent)
+    monkeypatch.setattr(binaries, "SYSTEM_PATH", (str(tmp_path / "link"),))
+    assert find_haproxy().path == binaries.bundled_path()
+    print_version()
+    assert capsys.readouterr().out.splitlines()[3:] == [f"passed over: {other} {reason}"]
+    print_version(as_json=True)
+    assert json.loads(capsys.readouterr().out)["haproxy_passed_over"] == [f"{other} {reason}"]
+
+
+def test_without_the_bundled_haproxy_an_untested_one_is_the_last_resort(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(binaries, "bundled_path", lambda: None)
-    if systems != "2.6.99":
-        assert find_haproxy().path == other
+    reports = (report_of("2.6.0"), report_of("3.5.0", accepts_host=False), report_of("3.0.1"))
+    old, new, tested = on_the_system(tmp_path, monkeypatch, *reports)
+    too_old = f"{old} is HAProxy 2.6.0, too old: 2.8 or newer is needed"
+    assert (find_haproxy().path, len(find_haproxy().passed_over)) == (tested, 2)
+
+    tested.unlink()
+    found = find_haproxy()
+    assert (found.path, found.passed_over, found.names_nodes) == (new, (too_old,), False)
+
+    new.unlink()
+    with pytest.raises(Unsafe, match=r"no HAProxy found: .* too old"):
+        find_haproxy()
+    print_version()
+    assert capsys.readouterr().out.splitlines()[2:] == ["haproxy not found", f"passed over: {too_old}"]
 
 
 def test_a_service_that_may_not_compile_keeps_the_bundled_haproxy(tmp_path: Path) -> None:

@@ -73,12 +73,18 @@ class Process(HaproxyProcess):
 class Rig:
     """A HAProxy that had a server `old`."""
 
-    def __init__(self, haproxy: HaproxyDouble, *, version: str = "2.8.25", **gateway: object) -> None:
+    def __init__(self, haproxy: HaproxyDouble, *, names_nodes: bool = True, **gateway: object) -> None:
         self.haproxy = haproxy
         paths = haproxy.paths
         self.place = f"127.0.0.1:{free_port()}"
         self.settings = Settings.model_validate({"gateway": {"listen": [self.place]} | gateway})
-        binary = Binary(path=Path("/none"), version=version, released=date(2020, 1, 1))
+        binary = Binary(
+            path=Path("/none"),
+            version="2.8.25",
+            released=date(2020, 1, 1),
+            names_nodes=names_nodes,
+            passed_over=("/other is too old",),
+        )
         self.process = Process(binary, paths)
         self.process.listeners = self.listeners = HeldListeners(paths.runtime_socket, paths.listeners_socket)
         self.store = Store(paths)
@@ -186,14 +192,15 @@ async def test_a_haproxy_without_tables_is_met_all_the_same(
     await rig.start()
 
 
-@pytest.mark.parametrize(("version", "names_nodes"), [("2.8.25", True), ("3.3.0", False)])
+@pytest.mark.parametrize("names_nodes", [True, False])
 async def test_haproxys_missing_features_are_logged_once(
-    haproxy: HaproxyDouble, caplog: pytest.LogCaptureFixture, version: str, *, names_nodes: bool
+    haproxy: HaproxyDouble, caplog: pytest.LogCaptureFixture, *, names_nodes: bool
 ) -> None:
-    rig = Rig(haproxy, version=version)
+    rig = Rig(haproxy, names_nodes=names_nodes)
     for _ in range(2):
         await rig.start()
         await rig.life.adopt(rig.shape)
+    assert caplog.text.count("passed over: /other is too old") == 1
     assert caplog.text.count("lacks all fixes since") == 1
     assert caplog.text.count("cannot give each node its own name") == (0 if names_nodes else 1)
 

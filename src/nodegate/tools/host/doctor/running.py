@@ -7,7 +7,8 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Any
 
-from nodegate.haproxy.runtime.binary import bundled_tls_warning, is_bundled
+from nodegate.haproxy.runtime.binary import is_bundled
+from nodegate.haproxy.runtime.bundled_tls import listeners_warning, nodes_warning
 from nodegate.tools.host.doctor.facts import (
     CheckResult,
     Expect,
@@ -285,11 +286,22 @@ def haproxy_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     if not servers:
         return None
     for server in servers:
-        if is_bundled(server["program"]) and (warning := bundled_tls_warning(server["addresses"])):
+        if is_bundled(server["program"]) and (warning := listeners_warning(server["addresses"])):
             return bad(warning)
     return good(
         format_list(f"{server['program']} on {format_list(server['addresses'])}" for server in servers)
     )
+
+
+def haproxy_node_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
+    """Does not apply if the fact is unknown, which `haproxy_tls` reports."""
+    servers = [server for server in facts.maybe("tls_servers") or () if server.get("node_hosts")]
+    if not servers:
+        return None
+    for server in servers:
+        if is_bundled(server["program"]) and (warning := nodes_warning(server["node_hosts"])):
+            return bad(warning)
+    return good(format_list(server["program"] for server in servers))
 
 
 def nodegate_version(facts: HostFacts, expect: Expect) -> CheckResult | None:

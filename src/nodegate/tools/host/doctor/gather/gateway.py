@@ -29,6 +29,8 @@ _SECRET_KEYWORDS = re.compile(
 )
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
 _TLS_BIND = re.compile(r"^ +bind (\S+:\d+) .*\balpn h2", re.MULTILINE)
+_TLS_NODE = re.compile(r"^ +server \S+ \[?([\da-fA-F.:]+)\]?:\d+ .* cookie (?:no)?verify\b", re.MULTILINE)
+_TLS_PROVIDER = re.compile(r"^\S+ ([\da-fA-F.:]+)\|\d+\|(?:un)?verified\b", re.MULTILINE)
 _TLS_CERTIFICATE = re.compile(r'^\s*(?:tls_)?certificate\s*=\s*"([^"]+)"', re.MULTILINE)
 
 
@@ -108,7 +110,8 @@ def dominant_client(params: Mapping[str, Any]) -> list[str] | None:
 
 
 def tls_servers(params: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """The `program` of each gateway's running HAProxy, and the `addresses` on which it serves TLS to clients."""
+    """The `program` of each gateway's running HAProxy, the `addresses` on which it serves TLS to clients, and the
+    `node_hosts` to which it connects with TLS."""
     configs = {os.path.join(state, "haproxy/haproxy.cfg") for state in (*_STATES, *params.get("states", ()))}
     running: set[tuple[str, str]] = set()
     for pid in filter(str.isdigit, os.listdir("/proc")):
@@ -117,10 +120,20 @@ def tls_servers(params: Mapping[str, Any]) -> list[dict[str, Any]]:
             if "-W" in arguments:  # HAProxy's master-worker mode; an editor may name the file too
                 running.update((program, config) for config in configs.intersection(arguments))
     return [
-        {"program": program, "addresses": _TLS_BIND.findall(read(config))}
+        {"program": program, "addresses": _TLS_BIND.findall(read(config)), "node_hosts": _tls_nodes(config)}
         for program, config in sorted(running)
         if not _is_missing(config)
     ]
+
+
+def _tls_nodes(config: str) -> list[str]:
+    """The IP addresses of the nodes with TLS. Those with their own path or key are in a map beside the configuration."""
+    hosts = _TLS_NODE.findall(read(config))
+    with suppress(OSError):
+        hosts += _TLS_PROVIDER.findall(
+            read(os.path.join(os.path.dirname(config), "maps/provider_secrets.map"))
+        )
+    return sorted(set(hosts))
 
 
 def _is_missing(path: str) -> bool:

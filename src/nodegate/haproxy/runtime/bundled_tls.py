@@ -1,0 +1,66 @@
+"""Warns of TLS that leaves this host through the bundled HAProxy, whose OpenSSL is out of date."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from urllib.parse import urlsplit
+
+from nodegate.common.addresses import is_loopback, split_host_port
+from nodegate.common.model import Node
+from nodegate.common.settings import GatewaySettings
+from nodegate.haproxy.config.firewall.sharing import Sharing
+from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.runtime.binary import PREFERRED_VERSIONS, is_bundled
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+
+log = logging.getLogger("nodegate.dataplane")
+
+_CONSEQUENCE = (
+    "uses the bundled HAProxy, whose OpenSSL gets no system updates; switch to a distribution's package "
+    f"({PREFERRED_VERSIONS}) or the container image: see docs/guides/install.md#which-haproxy"
+)
+
+
+def listeners_warning(addresses: Iterable[str]) -> str | None:
+    """The warning for a bundled HAProxy that serves TLS on these addresses; None if all are loopback."""
+    public = [address for address in addresses if not is_loopback(split_host_port(address)[0])]
+    return f"TLS on {', '.join(public)} {_CONSEQUENCE}" if public else None
+
+
+def nodes_warning(hosts: Iterable[str]) -> str | None:
+    """The warning for a bundled HAProxy that connects to nodes on these hosts with TLS; None if all are loopback."""
+    has_remote = not all(map(is_loopback, hosts))
+    return f"TLS to nodes and providers {_CONSEQUENCE}" if has_remote else None
+
+
+class BundledTls:
+    """The `warnings` that apply to the running HAProxy. Each is logged when it begins to apply."""
+
+    def __init__(self, runtime: RuntimeSocket, gateway: GatewaySettings) -> None:
+        self._runtime = runtime
+        self._gateway = gateway
+        self._nodes_warning: str | None = None
+        self._checked_pid: int | None = None
+        self._is_bundled = False
+        self.warnings: tuple[str, ...] = ()
+
+    def set_nodes(self, nodes: Iterable[Node]) -> None:
+        urls = (urlsplit(node.url) for node in nodes)
+        self._nodes_warning = nodes_warning(url.hostname or "" for url in urls if url.scheme == "https")
+
+    async def check(self, pid: int, sharing: Sharing) -> None:
+        """Update `warnings` for the worker `pid`. HAProxy itself is queried, because an adopted one may be another binary
+        than nodegate would choose now, and the service's sandbox hides it in /proc. Raises Unavailable."""
+        for_gateways = (sharing.listen,) if sharing.listen and sharing.tls else ()
+        on_listeners = listeners_warning((*self._gateway.https_addresses, *for_gateways))
+        if_bundled = tuple(filter(None, (on_listeners, self._nodes_warning)))
+        if if_bundled and pid != self._checked_pid:
+            (libraries,) = await self._runtime.send([wire.SHOW_LIBRARY_PATH])
+            self._is_bundled = is_bundled(libraries)
+            self._checked_pid = pid
+        warnings = if_bundled if self._is_bundled else ()
+        for warning in warnings:
+            if warning not in self.warnings:
+                log.warning("%s", warning)
+        self.warnings = warnings
