@@ -12,7 +12,7 @@ SOURCES := scripts/build_guard.py $(wildcard $(GUARD)/*.zig $(GUARD)/*/*.zig $(G
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo setup setup-core test test-core test-changed test-extended test-consistency test-system test-released test-all explore check docs bench dist fuzz image clean format
+.PHONY: help demo setup setup-core test test-core test-changed test-extended test-consistency test-haproxy test-system test-released test-all explore check docs bench dist fuzz image clean format
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -73,6 +73,11 @@ test-extended: setup ## all scenarios of the gateway, and the properties with al
 
 test-consistency: setup ## the consistency checker, and an upgrade under load; needs an idle machine
 	@$(PYTEST) $(CONSISTENCY) $(ARGS)
+
+HAPROXY := debian-experimental
+test-haproxy: setup ## the core and the data plane's scenarios on HAPROXY=NAME; by default, the newest
+	@$(PYTEST) --haproxy $(HAPROXY) --core --suite extended $(ARGS)
+	@$(PYTEST) --haproxy $(HAPROXY) --suite extended tests/scenarios/dataplane tests/scenarios/distance/test_{connections,half_close}.py $(ARGS)
 
 test-system: .venv/.ready-system $(LIBRARY) ## whole systems: hosts, OpenStack, images, long outages, geth and CometBFT
 	@$(PYTEST) --suite system --strict-skips --durations=15 $(ARGS)

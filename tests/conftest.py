@@ -11,7 +11,7 @@ import pytest
 from hypothesis.configuration import set_hypothesis_home_dir
 
 from nodegate.haproxy.guard import library
-from support.dataplane.haproxies import ON_BOTH, VERSIONS, haproxy
+from support.dataplane.haproxies import ALL_VERSIONS, ON_BOTH, VERSIONS, haproxy
 from support.hosts.hostimage import CACHE
 from support.plugins.order import long_first
 
@@ -34,7 +34,7 @@ set_hypothesis_home_dir(CACHE / "hypothesis")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
-        "--haproxy", choices=VERSIONS, help="the HAProxy of all tests that do not choose their own"
+        "--haproxy", choices=ALL_VERSIONS, help="the HAProxy of all tests that do not choose their own"
     )
     parser.addoption(
         "--soak", type=float, default=20.0, help="seconds that scenarios/health/test_soak.py runs"

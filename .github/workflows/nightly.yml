@@ -12,4 +12,6 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
     with:
-      commands: '[".ci/run", "make test-extended", "make test-consistency", "make test-system"]'
+      commands: >-
+        [".ci/run", "make test-extended", "make test-consistency", "make test-system",
+        "make test-haproxy HAPROXY=debian-testing", "make test-haproxy HAPROXY=debian-experimental"]

@@ -1,4 +1,4 @@
-"""The HAProxies that people have, the oldest that nodegate takes and that of Debian 13: all that matters works on each."""
+"""The HAProxies that people have, from the oldest that nodegate takes to the newest: all that matters works on each."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nodegate.haproxy.runtime.binary import Binary, find_haproxy
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until
 from support.dataplane.dataplane_support import WEBSOCKET, Rig, call, drained, resting, server
-from support.dataplane.haproxies import VERSIONS, haproxy
+from support.dataplane.haproxies import ALL_VERSIONS, haproxy
 from support.gateway import QUICK, Gateway, flowing, quick_lab, served_by, unharmed
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]
@@ -34,7 +34,9 @@ def words_on(config: Path, binary: Binary) -> str:
     return done.stdout.strip()
 
 
-@pytest.mark.parametrize(("name", "binding"), [*((name, "auto") for name in VERSIONS), ("debian-13", "lua")])
+@pytest.mark.parametrize(
+    ("name", "binding"), [*((name, "auto") for name in ALL_VERSIONS), ("debian-13", "lua")]
+)
 async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str, binding: str) -> None:
     program = haproxy(name)
     chosen = f'[gateway]\nhaproxy = "{program}"\nguard_binding = "{binding}"\n'
@@ -43,7 +45,7 @@ async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str, bi
         async with Gateway(lab.nodes[:1], toml=chosen + QUICK) as gateway:
             await gateway.until_serving("iri-1")
             binary = find_haproxy(program)
-            assert binary.version.startswith(VERSIONS[name])
+            assert binary.version.startswith(ALL_VERSIONS[name])
             assert f"started HAProxy {binary.version}" in gateway.log
             (sample,) = await RuntimeSocket(gateway.state / "haproxy/haproxy.sock").send(
                 ["show env NODEGATE_GUARD"]
@@ -80,7 +82,7 @@ async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str, bi
             assert "config :" not in (gateway.state / "haproxy" / "haproxy.log").read_text()
 
 
-@pytest.mark.parametrize("name", VERSIONS)
+@pytest.mark.parametrize("name", ALL_VERSIONS)
 async def test_clients_of_a_node_that_hangs_go_to_another_one_and_none_gets_an_error(name: str) -> None:
     program = haproxy(name)
     async with Rig({"gateway": {"haproxy": program}}) as rig:
@@ -122,11 +124,13 @@ async def test_clients_of_a_node_that_hangs_go_to_another_one_and_none_gets_an_e
             assert await subscriber.reader.read() == b""
 
 
+@pytest.mark.parametrize("name", ["debian-13", "debian-experimental"])
 async def test_a_running_haproxy_serves_on_when_nodegate_comes_to_prefer_another(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    """As after an upgrade on Debian 13: 3.0 checks the configuration, and the running 2.8 loads it."""
-    debians = haproxy("debian-13")
+    """As after an upgrade: Debian's HAProxy checks the configuration, and the running 2.8 loads it."""
+    debians = haproxy(name)
+    version = ALL_VERSIONS[name]
     monkeypatch.setenv("PATH", str(haproxy("wheel").parent), prepend=os.pathsep)
     async with quick_lab() as lab:
         first, second = await lab.start(2)
@@ -144,10 +148,12 @@ async def test_a_running_haproxy_serves_on_when_nodegate_comes_to_prefer_another
             unharmed(stream.report())
             assert "reloading HAProxy: " in gateway.log
             assert gateway.haproxy_pids[0] == master
-            assert "Restart it at a quiet time to switch to 3.0" in gateway.log
+            assert f"Restart it at a quiet time to switch to {version}" in gateway.log
 
             gateway.kill_haproxy()
-            await until(lambda: "started HAProxy 3.0" in gateway.log, what="the next HAProxy is Debian's")
+            await until(
+                lambda: f"started HAProxy {version}" in gateway.log, what="the next HAProxy is Debian's"
+            )
             async with gateway.load() as stream:
                 await served_by(stream, first.id)
 

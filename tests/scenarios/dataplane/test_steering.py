@@ -15,7 +15,7 @@ from nodegate.haproxy.config.backend.server_names import MAX_SERVER_ID
 from nodegate.haproxy.contract.variables import Var
 from nodegate.haproxy.runtime.binary import find_haproxy
 from support import free_port, until
-from support.dataplane.haproxies import VERSIONS, haproxy
+from support.dataplane.haproxies import ALL_VERSIONS, haproxy
 
 pytestmark = pytest.mark.scenario
 
@@ -93,7 +93,7 @@ def write_config(directory: Path, port: int, ids: list[int]) -> Path:
     return config
 
 
-@pytest.mark.parametrize("name", VERSIONS)
+@pytest.mark.parametrize("name", ALL_VERSIONS)
 async def test_a_steered_retry_reaches_every_server_of_a_large_lane(
     name: str, seed: int, tmp_path: Path
 ) -> None:

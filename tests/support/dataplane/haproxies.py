@@ -1,4 +1,4 @@
-"""The HAProxies that people have: the one that comes with nodegate, and that of Debian 13."""
+"""The HAProxies that people have: the one that comes with nodegate, and Debian's."""
 
 from __future__ import annotations
 
@@ -13,6 +13,12 @@ from support.packages.debianpackages import unpacked
 
 VERSIONS = {"wheel": "2.8", "debian-13": "3.0"}
 
+NEWER_VERSIONS = {"debian-testing": "3.2", "debian-experimental": "3.4"}
+"""These suites move on, so CI's core does not depend on them. The nightly run has a job for each."""
+
+ALL_VERSIONS = VERSIONS | NEWER_VERSIONS
+
+_SUITES = {"debian-13": "trixie", "debian-testing": "forky", "debian-experimental": "experimental"}
 
 ON_BOTH = frozenset(
     {
@@ -28,15 +34,15 @@ ON_BOTH = frozenset(
         "test_tls.py",
     }
 )
-"""Scenario files that run on each of `VERSIONS`. `pytest --haproxy NAME` runs any test on one of them."""
+"""Scenario files that run on each of `VERSIONS`. `pytest --haproxy NAME` runs any test on one of `ALL_VERSIONS`."""
 
 
 def haproxy(name: str) -> Path:
-    """The program of this one of `VERSIONS`, for `gateway.haproxy` or for PATH. Skips the test, with the reason, where it
+    """The program of this one of `ALL_VERSIONS`, for `gateway.haproxy` or for PATH. Skips the test, with the reason, where it
     cannot be had."""
     if name == "wheel":
         return bundled_path() or pytest.skip("there is no HAProxy on PyPI for this machine")
-    root = unpacked("haproxy", "trixie")
+    root = unpacked("haproxy", _SUITES[name])
     # Its libraries are newer than the system's, the C library and the loader too. HAProxy re-executes itself under
     # the name that it was called by, so that has to be this script's.
     (loader,) = (root / "usr/lib").glob("*/ld-linux-*.so.?")

@@ -37,7 +37,10 @@ def _fetch(folder: Path, package: str, release: str) -> str:
     shutil.rmtree(work, ignore_errors=True)
     for part in ("lists/partial", "cache/archives/partial"):
         (work / part).mkdir(parents=True)
-    (work / "sources.list").write_text(f"deb [signed-by={KEYRING}] {uri} {release} main\n")
+    suites = (release, "sid") if release == "experimental" else (release,)  # it is not a whole release
+    (work / "sources.list").write_text(
+        "".join(f"deb [signed-by={KEYRING}] {uri} {suite} main\n" for suite in suites)
+    )
     (work / "status").touch()  # nothing is installed there: apt has to name all libraries
     options = [
         f"Dir::Etc::sourcelist={work}/sources.list",
@@ -45,6 +48,7 @@ def _fetch(folder: Path, package: str, release: str) -> str:
         f"Dir::State::lists={work}/lists",
         f"Dir::State::status={work}/status",
         f"Dir::Cache={work}/cache",
+        f"APT::Default-Release={release}",
         "APT::Sandbox::User=root",
     ]
     apt = ["apt-get", "-qq", *(word for option in options for word in ("-o", option))]

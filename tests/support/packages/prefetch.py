@@ -16,7 +16,7 @@ from cloud import install
 from released.sources import last_release, sources_of
 from support.cluster.consulpackage import consul_binary
 from support.cluster.kubernetes import api_server_binary
-from support.dataplane.haproxies import haproxy
+from support.dataplane.haproxies import NEWER_VERSIONS, haproxy
 from support.hosts import hostimage, provisionbed
 from support.packages.conda import actionlint
 from support.packages.debianpackages import unpacked
@@ -28,6 +28,7 @@ CORE = (
 )
 PROGRAMS = (
     *CORE,
+    *(partial(haproxy, name) for name in NEWER_VERSIONS),
     api_server_binary,
     partial(unpacked, "etcd-server", "trixie"),
     partial(unpacked, "etcd-client", "trixie"),
