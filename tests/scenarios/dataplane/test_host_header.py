@@ -270,7 +270,7 @@ async def test_a_tls_node_without_a_name_is_not_verified_against_the_clients_hos
             assert (await client.send()).status == 200
 
 
-@pytest.mark.parametrize("headers", [{}, {"X-Api-Key": "its-own"}], ids=["direct", "rewritten"])
+@pytest.mark.parametrize("headers", [{}, {"X-Region": "far"}], ids=["direct", "rewritten"])
 async def test_the_log_status_and_doctor_see_a_tls_node_that_joins_the_bundled_haproxy(
     tmp_path: Path, headers: dict[str, str]
 ) -> None:

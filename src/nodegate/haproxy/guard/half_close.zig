@@ -133,7 +133,8 @@ fn classify(descriptor: c_int, ms_since_read: i64, is_tls: bool) End {
 
 fn hideHalfClose(connection: *Connection, input: *Input) void {
     const is_tls = connection.transport_context != 0;
-    if (input.end == .unseen) input.end = classify(connection.descriptor(), clock.monotonic() - input.read_at_ms, is_tls);
+    if (input.end == .unseen)
+        input.end = classify(connection.descriptor(), clock.monotonic() - input.read_at_ms, is_tls);
     if (input.end == .departure) return;
     connection.flags &= ~input_has_ended;
     // TLS can end without a FIN, and then nothing would make HAProxy read the end again.

@@ -1,7 +1,7 @@
 //! Lets HAProxy 3.3 and 3.4 send each node its own Host header. See docs/decisions/providers.md.
 //!
-//! They send the header of `http-send-name-header` just as earlier versions do. Only their parser refuses the name Host,
-//! which it recognises with `strcasecmp`. This file replaces that function with one that does not recognise it.
+//! They send the header of `http-send-name-header` just as earlier versions do. Only their parser refuses the name
+//! Host, which it recognises with `strcasecmp`. This file replaces that function with one that does not recognise it.
 
 const std = @import("std");
 const api = @import("lua.zig");
