@@ -76,6 +76,14 @@ def is_loopback(host: str) -> bool:
     return host == "localhost" or (is_address(host) and ip_address(host).is_loopback)
 
 
+def is_ipv6(host: str) -> bool:
+    return ":" in host
+
+
+def has_both_families(addresses: Iterable[str]) -> bool:
+    return len(set(map(is_ipv6, addresses))) == 2
+
+
 def within(address: str, networks: Iterable[str]) -> bool:
     return any(ip_address(address) in ip_network(text) for text in networks)
 

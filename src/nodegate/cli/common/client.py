@@ -23,6 +23,7 @@ from nodegate.common.errors import (
     Unavailable,
     Unsafe,
 )
+from nodegate.common.http_transport import DualStackTransport
 from nodegate.common.model.actor import USER_HEADER
 from nodegate.core.views.cluster import WARNING_HEADER
 from nodegate.core.views.models import NodeDetail, NodesDocument, StatusDocument
@@ -51,6 +52,7 @@ class AdminClient:
         """The last warning about a change, which has been printed to stderr."""
         self._http = httpx.Client(
             base_url=target.url,
+            transport=DualStackTransport(),
             headers={
                 "Authorization": f"Bearer {target.token}",
                 USER_HEADER: quote(user_name(), errors="replace"),

@@ -14,12 +14,12 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from nodegate.common.addresses import host_port, split_host_port
+from nodegate.common.dialing import resolve
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.ports import Clock
 from nodegate.gateway.cluster.lease_membership import LeaseMembership
 from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.cluster.replication import MAX_CHANGES, Replication
-from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.registry.kubernetes.contents import Change, Contents
 from nodegate.nodes.registry.kubernetes.layout import GROUPS, KEY_USAGE, NODES, OTHER, shard_of
 from nodegate.nodes.registry.replicated.keys import KeyChange

@@ -15,7 +15,8 @@ from email.utils import formataddr, make_msgid
 
 import aiosmtplib
 
-from nodegate.common.addresses import split_host_port
+from nodegate.common.addresses import is_ipv6, split_host_port
+from nodegate.common.dialing import connect, resolve
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.settings.mail import MailSettings
 from nodegate.common.systemfile.pem import client_context
@@ -77,18 +78,21 @@ async def send(
         tls_context = None
         if settings.security != "none":
             tls_context = _tls(settings)
-        await aiosmtplib.send(
-            message,
-            hostname=host,
-            port=port,
-            local_hostname=await asyncio.to_thread(helo_name, host, port),
-            username=settings.username,
-            password=password if settings.username is not None else None,
-            use_tls=settings.security == "tls",
-            start_tls=settings.security == "starttls",
-            tls_context=tls_context,
-            timeout=settings.timeout,
-        )
+        async with asyncio.timeout(settings.timeout):
+            connection = await connect(await resolve(host), port)
+        with connection:
+            await aiosmtplib.send(
+                message,
+                hostname=host,
+                sock=connection,
+                local_hostname=await asyncio.to_thread(helo_name, connection.getsockname()[0]),
+                username=settings.username,
+                password=password if settings.username is not None else None,
+                use_tls=settings.security == "tls",
+                start_tls=settings.security == "starttls",
+                tls_context=tls_context,
+                timeout=settings.timeout,
+            )
     except aiosmtplib.SMTPRecipientsRefused as error:
         refusal = error.recipients[0]
         is_final = is_permanent(refusal.code, refusal.message)
@@ -102,22 +106,18 @@ async def send(
         raise failure(
             f"mail server {settings.server} accepts no addresses with characters beyond ASCII (SMTPUTF8)"
         ) from error
-    except (aiosmtplib.SMTPException, OSError) as error:
+    except (aiosmtplib.SMTPException, OSError, UnicodeError) as error:
         detail = on_one_line(str(error)) or type(error).__name__
         raise Unavailable(f"mail server {settings.server}: {detail[:300]}") from error
 
 
-def helo_name(host: str, port: int) -> str:
-    """This machine's name in the SMTP greeting (HELO) to `host`: its full name, or else the address that it connects
-    from (RFC 5321, 4.1.4). Many servers refuse a bare host name. Blocks; raises OSError."""
+def helo_name(address: str) -> str:
+    """This machine's name in the SMTP greeting (HELO): its full name, or else the `address` that it connects from
+    (RFC 5321, 4.1.4). Many servers refuse a bare host name. Blocks."""
     name = socket.getfqdn()
     if "." in name and not name.startswith("localhost"):
         return name
-    family, kind, protocol, _, sockaddr = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
-    with socket.socket(family, kind, protocol) as sock:
-        sock.connect(sockaddr)  # sends nothing: it only asks the kernel for the route
-        address = str(sock.getsockname()[0])
-    if family == socket.AF_INET6:
+    if is_ipv6(address):
         return f"[IPv6:{address}]"
     return f"[{address}]"
 

@@ -1,16 +1,17 @@
 """DNS resolution for probes: names are resolved regularly and after a failure, but the chosen address is sticky.
 
 An address that has responded is kept while its name resolves to it, so that probes, health state and HAProxy's server
-refer to the same machine. A failed lookup keeps the last known addresses: a broken name server must not empty the pool."""
+refer to the same machine. An address of the other family is taken for the same machine, and may replace it after one
+failure. A failed lookup keeps the last known addresses: a broken name server must not empty the pool."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
-import threading
-from concurrent.futures import Future
 from dataclasses import dataclass, field
 
+from nodegate.common.addresses import is_ipv6
+from nodegate.common.dialing import resolve
 from nodegate.common.model import Failure, FailureKind
 
 # Seconds for which a lookup is cached: records that are meant to change usually have a TTL of 30 to 60.
@@ -19,7 +20,7 @@ LOOKUP_TTL = 30.0
 RETRY_TTL = 1.0
 # Seconds for which a probe waits for that lookup. A slow name server must leave it time for the known address.
 RETRY_WAIT = 0.25
-# Consecutive failures before another address of the name is tried. By then the node is down (after three by
+# Consecutive failures before another address of the same family is tried. By then the node is down (after three by
 # default), so the switch takes nothing out of service.
 MAX_FAILURES = 5
 
@@ -55,7 +56,7 @@ class Addresses:
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(16))
 
     async def candidates(self, host: str, port: int) -> tuple[str, ...] | Failure:
-        """The addresses of the name `host` to try, in order: only the one in use if there is one, else all."""
+        """The addresses of the name `host` to try, in order: only the one in use while it responds, else several."""
         name = self._names.setdefault(host, _Name())
         ttl = RETRY_TTL if name.has_failed or not name.addresses else LOOKUP_TTL
         if asyncio.get_running_loop().time() - name.looked_up > min(ttl, LOOKUP_TTL):
@@ -64,8 +65,11 @@ class Addresses:
             return Failure(kind=FailureKind.NAME, text=name.failure or f"the name {host} has no address")
         choice = self._choices.get((host, port))
         if choice is not None and choice.address in name.addresses:
-            if choice.failures < MAX_FAILURES:
+            if not choice.failures:
                 return (choice.address,)
+            if choice.failures < MAX_FAILURES:
+                others = (each for each in name.addresses if is_ipv6(each) != is_ipv6(choice.address))
+                return (choice.address, *others)
             after = name.addresses.index(choice.address) + 1
             return name.addresses[after:] + name.addresses[:after]
         return name.addresses
@@ -83,7 +87,7 @@ class Addresses:
         if choice is not None and choice.failures < MAX_FAILURES:
             choice.failures += choice.address == address
         elif host != address:
-            # No working address is in use: start with the next one, since a silent address uses up a whole probe.
+            # No working address is in use: start with the next one, since this one may accept connections but not respond.
             self._choices[host, port] = _Choice(address, failures=MAX_FAILURES)
 
     def keep(self, hosts: set[str]) -> None:
@@ -120,20 +124,3 @@ class Addresses:
             name.looked_up = asyncio.get_running_loop().time()
             name.has_failed = False
             name.lookup = None
-
-
-async def resolve(host: str) -> tuple[str, ...]:
-    """All addresses of `host` in the system's order of preference. Raises OSError or UnicodeError. Uses a daemon
-    thread: the default pool is joined at exit, so a dead name server would block `nodegate check` for half a minute."""
-    result: Future[tuple[str, ...]] = Future()
-    result.set_running_or_notify_cancel()  # a lookup cannot be cancelled
-
-    def work() -> None:
-        try:
-            found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-            result.set_result(tuple(dict.fromkeys(str(entry[4][0]) for entry in found)))
-        except (OSError, UnicodeError) as error:
-            result.set_exception(error)
-
-    threading.Thread(target=work, name=f"lookup {host}", daemon=True).start()
-    return await asyncio.wrap_future(result)

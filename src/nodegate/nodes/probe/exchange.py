@@ -11,6 +11,7 @@ import os
 import ssl
 import zlib
 from collections.abc import Awaitable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from time import perf_counter
@@ -21,6 +22,7 @@ import aiohttp
 from yarl import URL
 
 from nodegate.common.addresses import host_port, with_query
+from nodegate.common.dialing import first_reachable
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model import Answer, Failure, FailureKind, Question, Seconds
 from nodegate.common.settings.nodes import KEY
@@ -131,6 +133,10 @@ class Exchanger:
         candidates = await self._candidates(target, deadline)
         if isinstance(candidates, Failure):
             return ExchangeResult(outcome=candidates, address=None)
+        if len(candidates) > 1:  # a silent one must not use up the deadline
+            with suppress(TimeoutError):
+                if reachable := await _until(deadline, first_reachable(candidates, target.port)):
+                    candidates = (reachable,)
         for address in candidates:
             result = await self.send_to(address, target, request, deadline)
             if isinstance(result.outcome, Answer):
@@ -376,6 +382,7 @@ _CONNECT_ERRORS: dict[int, tuple[FailureKind, str]] = {
     errno.EHOSTUNREACH: (FailureKind.REFUSED, "no route to the host"),
     errno.ENETUNREACH: (FailureKind.REFUSED, "network unreachable"),
     errno.EADDRNOTAVAIL: (FailureKind.REFUSED, "no local address to connect from"),
+    errno.EAFNOSUPPORT: (FailureKind.REFUSED, "this machine does not have that address family"),
     errno.EACCES: (FailureKind.REFUSED, "connection not permitted on this machine"),
     errno.EPERM: (FailureKind.REFUSED, "connection not permitted on this machine"),
     errno.ECONNRESET: (FailureKind.CLOSED, "connection reset"),

@@ -8,11 +8,11 @@ from contextlib import suppress
 from typing import Any
 
 from nodegate.common.addresses import host_port, is_address, split_host_port
+from nodegate.common.dialing import resolve
 from nodegate.common.errors import Unavailable
 from nodegate.common.redaction import without_login
 from nodegate.common.settings import SourceSettings
 from nodegate.common.settings.checks import split_url
-from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.sources.workload import make_node_id
 
 LOOKUP_INTERVAL = 5.0

@@ -24,6 +24,7 @@ import httpx
 
 from nodegate import __version__
 from nodegate.common.errors import Unavailable
+from nodegate.common.http_transport import DualStackTransport
 from nodegate.common.model import Instant
 from nodegate.common.redaction import Redactor
 from nodegate.common.systemfile.text import UnusableFile, decoded
@@ -123,7 +124,11 @@ def state_files(state: Path) -> Iterator[Item]:
 def daemon(url: str, token: str) -> Iterator[Item]:
     """Yield the responses of a running nodegate's admin API."""
     with httpx.Client(
-        base_url=url, headers={"Authorization": f"Bearer {token}"}, timeout=15.0, trust_env=False
+        base_url=url,
+        headers={"Authorization": f"Bearer {token}"},
+        timeout=15.0,
+        trust_env=False,
+        transport=DualStackTransport(),
     ) as client:
         for name, path in DAEMON.items():
             file = f"daemon/{name}.{'txt' if name == 'metrics' else 'json'}"

@@ -5,10 +5,20 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
 
-from nodegate.common.addresses import is_address, split_host_port, url_host_port, within
+from nodegate.common.addresses import (
+    has_both_families,
+    host_port,
+    is_address,
+    is_ipv6,
+    split_host_port,
+    url_host_port,
+    within,
+)
+from nodegate.common.dialing import first_reachable, resolve
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Answer, Failure, FailureKind, Node, Observation, PoolView, Reading, Status
 from nodegate.common.ports import Adapter
@@ -17,7 +27,6 @@ from nodegate.core.health import Finding, assess, criteria_of
 from nodegate.core.health.formats import format_heights
 from nodegate.core.health.rules import SYNCING, down
 from nodegate.nodes.kinds import adapter_of, conventions_of
-from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.probe.target import Target, upstreams_of
 from nodegate.web.portal.address_rules import forbidden
@@ -37,6 +46,8 @@ MAX_CONCURRENT_CHECKS = 8
 """Further checks wait up to `QUEUE_TIMEOUT` seconds; then the page asks the user to try again."""
 QUEUE_TIMEOUT = 10.0
 LOOKUP_TIMEOUT = 5.0
+CONNECT_TIMEOUT = 2.0
+"""Seconds to find out which address family works."""
 
 
 _NOT_PUBLIC = "Enter your node's public address: that of your router, if it forwards the port."
@@ -90,10 +101,10 @@ class NodeChecker:
             if isinstance(addresses, Advice):
                 return CheckResult(advice=(addresses,))
             check_result = CheckResult(advice=())
-            probed = addresses[:MAX_ADDRESSES]
+            probed = _sample(addresses)
             if before is not None:
                 await before(probed)
-            for address in probed:
+            for address in await reachable_first(probed, url):
                 node = Node(id="check", url=url, kind=kind, pool=pool, address=address)
                 check_result = await (
                     self._probe(node) if grant is None else self._probe_gateway(node, grant)
@@ -159,7 +170,9 @@ class NodeChecker:
                 return Advice(text=f"{why}.", remedy=_NOT_PUBLIC, blocking=True)
             if self._is_gateway(address, port):
                 return Advice(
-                    text=f"{address}:{port} is this gateway itself.", remedy=_NOT_YOUR_NODE, blocking=True
+                    text=f"{host_port(address, port)} is this gateway itself.",
+                    remedy=_NOT_YOUR_NODE,
+                    blocking=True,
                 )
         return found
 
@@ -221,6 +234,29 @@ class NodeChecker:
         if behind > allowed and not lagging:
             findings += (down("lag", f"{format_heights(behind, criteria.unit)} behind the other nodes"),)
         return findings
+
+
+def _sample(addresses: Sequence[str]) -> tuple[str, ...]:
+    """The first `MAX_ADDRESSES`, with one of each family that the name has."""
+    other_family = [each for each in addresses if is_ipv6(each) != is_ipv6(addresses[0])]
+    return tuple(dict.fromkeys((addresses[0], *other_family[:1], *addresses)))[:MAX_ADDRESSES]
+
+
+async def reachable_first(addresses: Sequence[str], url: str) -> Sequence[str]:
+    """Allowed `addresses` of the URL's host. If they are of both families, the first to accept a connection leads."""
+    if has_both_families(addresses):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                first = await first_reachable(addresses, url_host_port(url)[1])
+            return sorted(addresses, key=lambda each: each != first)
+    return addresses
+
+
+async def needs_other_address(address: str, addresses: Sequence[str], url: str) -> bool:
+    """Whether a node's `address` is not among its name's any more, or fails while the other family works."""
+    if address not in addresses:
+        return True
+    return (await reachable_first(_sample((address, *addresses)), url))[0] != address
 
 
 def node_of(registration: Registration) -> Node:

@@ -31,6 +31,7 @@ from nodegate.web.api.bodies import read_form
 from nodegate.web.portal import queries, succession
 from nodegate.web.portal.address_rules import gateway_url_of
 from nodegate.web.portal.advice import Advice
+from nodegate.web.portal.check import needs_other_address
 from nodegate.web.portal.gateways import refusing_rule, why_unconfirmed
 from nodegate.web.portal.nodes import with_key
 from nodegate.web.portal.owners import owned_node
@@ -113,15 +114,22 @@ class Members:
         return problem if current.address == registration.address else await self.refresh(current)
 
     async def follow_name(self, registration: Registration) -> None:
-        """Use the new address of the node's name, if it passes the check. Raises Conflict if it is banned or taken."""
+        """Use another address of the node's name, if it passes the check. Raises Conflict if it is banned or taken."""
         addresses = await self._parts.checker.addresses(registration.url)
-        if isinstance(addresses, Advice) or registration.address in addresses:
+        if isinstance(addresses, Advice):
+            return
+        if not await needs_other_address(registration.address, addresses, registration.url):
             return
         check_result = await self._parts.checker.check(
             registration.url, registration.kind, registration.pool, grant=registration.grant
         )
         address = check_result.address
-        if not check_result.passed or address is None or registration.node_id is None:
+        if (
+            not check_result.passed
+            or address is None
+            or address == registration.address
+            or registration.node_id is None
+        ):
             return
         changes: dict[str, Any] = {"address": address, "counted_as": limit_key_of(address)}
         moved = replace(registration, **changes)

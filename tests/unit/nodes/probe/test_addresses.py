@@ -148,6 +148,14 @@ async def test_a_dead_address_is_given_up_after_a_while(names: Names, addresses:
     assert await settled(addresses) == ("192.0.2.3", "192.0.2.1", "192.0.2.2")
 
 
+async def test_the_other_family_is_tried_after_one_failure(names: Names, addresses: Addresses) -> None:
+    names.answer = ["2001:db8::1", "2001:db8::2", "192.0.2.1"]
+    addresses.record_success(HOST, 80, "2001:db8::1")
+    assert await settled(addresses) == ("2001:db8::1",)
+    addresses.record_failure(HOST, 80, "2001:db8::1")
+    assert await settled(addresses) == ("2001:db8::1", "192.0.2.1")
+
+
 async def test_unresponsive_addresses_rotate_until_one_responds(names: Names, addresses: Addresses) -> None:
     names.answer = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
     first = []
@@ -217,6 +225,21 @@ async def test_a_refused_address_is_followed_by_the_next_within_one_probe(
             assert isinstance(exchanged.outcome, Answer)
             assert exchanged.address == "127.0.0.1"
     assert f"Host: {HOST}:{server.port}".encode() in server.requests[0]
+
+
+async def test_a_silent_address_is_followed_by_the_next_within_one_probe(
+    names: Names, serve: Any, sending: Any
+) -> None:
+    server = await serve(sending(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"))
+    silent = ("127.0.0.2", server.port)
+    names.answer = [silent[0], "127.0.0.1"]
+    target = Target.of(Node(id="n", url=f"http://{HOST}:{server.port}", kind="http"))
+    with socket.create_server(silent, backlog=0), socket.socket() as waiting:
+        waiting.connect(silent)  # with a full queue, the kernel ignores further connections
+        async with Exchanger(max_bytes=100) as exchanger:
+            exchanged = await exchanger.send(target, Question(), Deadline.within(5))
+    assert isinstance(exchanged.outcome, Answer)
+    assert exchanged.address == "127.0.0.1"
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from urllib.parse import quote, urlsplit
 import httpx
 
 from nodegate.common.addresses import bracketed, host_port
+from nodegate.common.dialing import resolve
 from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
-from nodegate.nodes.probe.addresses import resolve
 from nodegate.tools.host.neighbours.values import Counters, Neighbour, NodeKind, peer_identity
 
 TIMEOUT = 10.0

@@ -27,6 +27,8 @@ CACHE = "downloads"
 """The folder beside the fleet file that keeps each download under its checksum."""
 MAX_FILE_BYTES = 8 << 30
 """The limit for a download, and for a file in an archive."""
+CONNECT_TIMEOUT = 10.0
+"""Seconds for each of a name's addresses, which are tried in turn."""
 IDLE_TIMEOUT = 60.0
 
 Report = Callable[[str], None]
@@ -115,7 +117,7 @@ def _receive(download: Download, stream: IO[bytes]) -> None:
 
     client = httpx.Client(
         follow_redirects=True,
-        timeout=IDLE_TIMEOUT,
+        timeout=httpx.Timeout(IDLE_TIMEOUT, connect=CONNECT_TIMEOUT),
         verify=ssl.create_default_context(),
         headers={"Accept-Encoding": "identity"},
         event_hooks={"request": [require_authentic]},

@@ -11,6 +11,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from nodegate.common.dialing import ATTEMPT_DELAY
 from nodegate.tools.host.doctor.hosts import PENALTY_HINT
 from nodegate.tools.host.provision.document import Fleet, Host
 from nodegate.tools.host.provision.inputs import own_key
@@ -118,7 +119,7 @@ async def _probe_ssh(address: str, port: int) -> str | None:
     """Return an error message, or None if SSH responds."""
     try:
         async with asyncio.timeout(BANNER_TIMEOUT):
-            reader, writer = await asyncio.open_connection(address, port)
+            reader, writer = await asyncio.open_connection(address, port, happy_eyeballs_delay=ATTEMPT_DELAY)
             with closing(writer):
                 banner = await reader.readline()
     except TimeoutError:

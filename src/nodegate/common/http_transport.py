@@ -1,0 +1,58 @@
+"""A transport for httpx's synchronous client, whose own waits a whole timeout for each silent address of a name."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import httpx
+
+from nodegate.common.addresses import has_both_families, is_address
+from nodegate.common.dialing import first_reachable, resolve
+
+_DEFAULT_PORTS = {"http": 80, "https": 443}
+
+
+class DualStackTransport(httpx.HTTPTransport):
+    """Sends the requests for a name with both address families to the address that accepts a connection first. It keeps
+    that address until a request fails."""
+
+    def __init__(self) -> None:
+        super().__init__(trust_env=False)
+        self._chosen: dict[tuple[str, int], str] = {}
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        host = request.url.raw_host.decode()
+        if is_address(host):
+            return super().handle_request(request)
+        port = request.url.port or _DEFAULT_PORTS[request.url.scheme]
+        address = self._chosen.pop((host, port), None)
+        if address is None:
+            with ThreadPoolExecutor(1) as thread:  # the caller may be in an event loop
+                choosing = _choose(host, port, request.extensions["timeout"]["connect"])
+                address = thread.submit(asyncio.run, choosing).result()
+        response = super().handle_request(
+            httpx.Request(
+                request.method,
+                request.url.copy_with(host=address),
+                headers=request.headers,
+                stream=request.stream,
+                extensions={**request.extensions, "sni_hostname": host},
+            )
+        )
+        self._chosen[host, port] = address
+        return response
+
+
+async def _choose(host: str, port: int, seconds: float | None) -> str:
+    """An address of `host`, or else `host` itself: httpx then reports why it cannot connect. Raises ConnectTimeout."""
+    try:
+        addresses = await resolve(host)
+    except (OSError, UnicodeError):
+        return host
+    if not has_both_families(addresses):
+        return host
+    try:
+        return await asyncio.wait_for(first_reachable(addresses, port), seconds) or host
+    except TimeoutError as error:
+        raise httpx.ConnectTimeout("timed out") from error
