@@ -21,6 +21,7 @@ from typing import Any
 import aiohttp
 
 from nodegate.common.addresses import host_port, split_host_port
+from nodegate.common.dialing import resolve
 from nodegate.common.errors import Malformed, NodegateError, Refused, Unavailable
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock
@@ -29,7 +30,6 @@ from nodegate.gateway.cluster.link import Link, is_cancelled, sync_peer_tasks
 from nodegate.gateway.cluster.members import Member, member_of, meta_of
 from nodegate.gateway.cluster.membership import KnownGateways
 from nodegate.gateway.cluster.standing import Standing, standing_among
-from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.registry.replicated.keys import MAX_CHANGE_BYTES, KeyChange, ReplicatedKeys
 
 log = logging.getLogger("nodegate.cluster")
@@ -100,7 +100,9 @@ class Replication:
     _empty: set[str] = field(default_factory=set)
     """Addresses that have nothing to offer: this gateway's own, and those of gateways that wait for the state too."""
     _run: str = field(default_factory=partial(secrets.token_hex, 8))
-    _own_host: str = ""
+    _own_endpoint: str = ""
+    _responding: set[str] = field(default_factory=set)
+    """Addresses whose last poll has succeeded."""
     _listed: dict[str, tuple[str, ...]] = field(default_factory=dict)
     _inbound: dict[str, Instant] = field(default_factory=dict)
     """Addresses of peers that polled this gateway; DNS may not list them yet."""
@@ -114,8 +116,12 @@ class Replication:
         self.link.handlers[PATH] = self._respond
 
     @property
+    def _own_host(self) -> str:
+        return self._own_endpoint and split_host_port(self._own_endpoint)[0]
+
+    @property
     def faults(self) -> tuple[str, ...]:
-        known = {peer.endpoint for peer in self._peers.values()}
+        known = {peer.endpoint for peer in self._peers.values()} | self._duplicates()
         latest = self.clock.now() - 10 * PEER_TIMEOUT
         faults = [
             f"a gateway is unreachable: {why}"
@@ -129,7 +135,7 @@ class Replication:
         """Why a change made now could be lost."""
         known = {endpoint for peer in self._peers.values() for endpoint in (peer.endpoint, *peer.listed)}
         silent = sorted(self._expected() - self._heard()) or sorted(
-            (self._unreachable.keys() & self._seed_addresses()) - known
+            (self._unreachable.keys() & self._seed_addresses()) - known - self._duplicates()
         )
         if not silent:
             return None
@@ -150,7 +156,7 @@ class Replication:
 
     def require_state(self) -> None:
         """Raises Unavailable unless this copy has the cluster's state, or all gateways are known to be new."""
-        unknown = sorted(self._seed_addresses() - self._empty)
+        unknown = sorted(self._seed_addresses() - self._empty - self._duplicates())
         if not self._is_complete and (unknown or self._lookup_error or not self._listed):
             why = self._lookup_error or f"no copy from {', '.join(unknown)}"
             raise Unavailable(
@@ -193,6 +199,7 @@ class Replication:
                     self._endpoints(), others, tasks, partial(self._poll_forever, session)
                 ):
                     self._unreachable.pop(endpoint, None)
+                    self._responding.discard(endpoint)
                 await self.gateways.update(self._members())
                 self._wake.clear()
                 with suppress(TimeoutError):
@@ -213,6 +220,24 @@ class Replication:
 
     def _seed_addresses(self) -> set[str]:
         return {endpoint for endpoints in self._listed.values() for endpoint in endpoints}
+
+    def _duplicates(self) -> set[str]:
+        """The seeds' addresses that need not respond: their name has as many of the other family, and those all do."""
+        duplicates: set[str] = set()
+        for endpoints in self._listed.values():
+            ipv6 = set(filter(_is_ipv6_endpoint, endpoints))
+            ipv4 = set(endpoints) - ipv6
+            if len(ipv4) == len(ipv6):
+                if ipv4 <= self._responding:
+                    duplicates |= ipv6
+                elif ipv6 <= self._responding:
+                    duplicates |= ipv4
+        return duplicates
+
+    def _prefers(self, current: str, endpoint: str) -> bool:
+        """Whether a gateway that has responded at `endpoint` keeps its `current` one. Alternating between its two address
+        families would reload HAProxy each time. IPv4 wins, because `*` listens only there."""
+        return current in self._responding and _is_ipv6_endpoint(endpoint) and not _is_ipv6_endpoint(current)
 
     def _is_scaled_away(self, peer: _Peer) -> bool:
         return bool(peer.listed) and peer.listed.isdisjoint(self._seed_addresses())
@@ -283,9 +308,12 @@ class Replication:
                 log.warning("cannot replicate from gateway %s: %s", endpoint, error)
             self._unreachable[endpoint] = since, str(error)
             self._empty.discard(endpoint)
+            self._responding.discard(endpoint)
             return None
+        self._responding.add(endpoint)
         if response.run == self._run:
-            self._own_host = split_host_port(endpoint)[0]
+            if not self._prefers(self._own_endpoint, endpoint):
+                self._own_endpoint = endpoint
             self._empty.add(endpoint)
             return response
         if response.has_state:
@@ -296,12 +324,13 @@ class Replication:
         if member.id == self.describe().id:
             self._same_name = f"two gateways are named {member.id}: give each its own cluster.name"
             return response
-        if member.id in self._peers:
-            before = self._peers[member.id].listed
-        else:
-            before = frozenset()
+        known = self._peers.get(member.id)
+        if known is None:
             self._wake.set()
+        before = known.listed if known else frozenset()
         listed = (before | {endpoint}) & self._seed_addresses() or before
+        if known and self._prefers(known.endpoint, endpoint):
+            member, endpoint = known.member, known.endpoint
         self._peers[member.id] = _Peer(member=member, endpoint=endpoint, at=self.clock.now(), listed=listed)
         return response
 
@@ -367,6 +396,10 @@ class Replication:
                 member=replace(self.describe(), why=self.health()),
             )
         ), ""
+
+
+def _is_ipv6_endpoint(endpoint: str) -> bool:
+    return endpoint.startswith("[")
 
 
 # Wire format between gateways of different versions: the keys must not change.
