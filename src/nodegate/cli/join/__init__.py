@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Annotated
@@ -12,14 +12,17 @@ from typer import Argument, Option
 from nodegate.cli.common.options import DaemonOptions, parse_span, pools
 from nodegate.cli.common.output import note
 from nodegate.cli.join.choices import matching_pool, public_url
-from nodegate.cli.join.membership import Application, withdraw
-from nodegate.common.addresses import url_host_port
+from nodegate.cli.join.membership import Application, NotAccepted, withdraw
+from nodegate.common.addresses import is_ipv6, url_host_port
 from nodegate.common.errors import BadDocument, NotFound, Unavailable
 from nodegate.common.settings import checked_url
 from nodegate.common.settings.mail import checked_mailbox
 from nodegate.core.joining import DEFAULT_CAPACITY, MAX_CAPACITY, MIN_CAPACITY, Offer
 from nodegate.core.views.state_index import state_index_advice
 from nodegate.nodes.pool_page import PoolPage
+
+IPV4_TIMEOUT = 5.0
+"""Seconds to learn this machine's IPv4 address from a pool that has already responded over IPv6."""
 
 LocalPool = Annotated[
     str | None,
@@ -81,19 +84,15 @@ def join(
         earlier = [
             each for each in status.memberships if each.page == remote.url and local.name in each.pools
         ]
-        application = Application(
-            daemon=daemon,
-            page=remote,
-            pool=local,
-            url=url or _own_url(status.endpoints.get(local.name, ""), remote, offer),
-            email=email,
-            capacity=capacity or next((each.capacity for each in earlier), DEFAULT_CAPACITY),
-        )
-        note(
-            f'Offering {application.url} to "{offer.title}", for up to {application.capacity:,} calls per second.'
-        )
-        kept = next((each.key for each in earlier if application.resume(each.key)), None)
-        key = kept or application.submit(seconds)
+        capacity = capacity or next((each.capacity for each in earlier), DEFAULT_CAPACITY)
+        urls = [url] if url else _own_urls(status.endpoints.get(local.name, ""), remote, offer)
+        applications = [
+            Application(daemon=daemon, page=remote, pool=local, url=each, email=email, capacity=capacity)
+            for each in urls
+        ]
+        keys = [each.key for each in earlier]
+        application, key = _apply(applications, keys, offer.title, seconds)
+        kept = key in keys
         for each in earlier:
             if each.key != key and (problem := withdraw(daemon, remote, each.key)):
                 note(f"The pool still lists your earlier registration: {problem}")
@@ -137,11 +136,40 @@ def _how_to_remove(page: str) -> str:
     return f"If it stays, remove it on your page; {page}/link sends you a link."
 
 
-def _own_url(endpoint: str, page: PoolPage, offer: Offer) -> str:
-    if offer.client.version == 6 and ":" not in url_host_port(endpoint)[0]:
-        with suppress(Unavailable):  # the pool may have no IPv4 address
-            offer = replace(page, local_address="0.0.0.0").offer()  # noqa: S104 -- a source address
-    return public_url(endpoint, str(offer.client))
+def _apply(
+    applications: Sequence[Application], earlier_keys: Sequence[str], title: str, wait: float
+) -> tuple[Application, str]:
+    """The first application that the pool accepts, and its key. One that has an earlier key is tried first."""
+
+    def apply(application: Application) -> tuple[Application, str]:
+        note(f'Offering {application.url} to "{title}", for up to {application.capacity:,} calls per second.')
+        kept = next((key for key in earlier_keys if application.resume(key)), None)
+        return application, kept or application.submit(wait)
+
+    *preferred, last = sorted(
+        applications, key=lambda each: not any(key.startswith(each.key_prefix) for key in earlier_keys)
+    )
+    for application in preferred:
+        try:
+            return apply(application)
+        except NotAccepted as error:
+            note(str(error))
+    return apply(last)
+
+
+def _own_urls(endpoint: str, page: PoolPage, offer: Offer) -> list[str]:
+    """This gateway's URL in each address family in which it listens and reaches the pool. A firewall may block one."""
+    host = url_host_port(endpoint)[0]
+    seen = [offer.client]
+    if offer.client.version == 6 and (host == "::" or not is_ipv6(host)):
+        over_ipv4 = replace(page, local_address="0.0.0.0", timeout=IPV4_TIMEOUT)  # noqa: S104 -- a source address
+        with suppress(Unavailable):  # either side may have no IPv4
+            seen.append(over_ipv4.offer().client)
+    if host != "::":
+        seen = seen[-1:]
+    if host == "*" and seen[0].version == 6:
+        note('The pool is reachable only over IPv6, which needs "[::]" in place of "*" in gateway.listen.')
+    return [public_url(endpoint, str(each)) for each in seen]
 
 
 def _page_url(text: str) -> str:

@@ -49,7 +49,7 @@ def public_url(endpoint: str, seen: str) -> str:
     if is_loopback(host) and not is_loopback(seen):
         raise BadDocument.at(
             "gateway.listen",
-            f'the pool cannot reach {parts.netloc}; listen on "*:{port}", or give the URL of your proxy with --url',
+            f'the pool cannot reach {parts.netloc}; listen on "[::]:{port}", or give the URL of your proxy with --url',
         )
     if host not in WILDCARDS and not is_address(host):
         return endpoint

@@ -25,6 +25,10 @@ EXPIRY_MARGIN = 120.0
 """Seconds by which an unconfirmed key outlasts the wait. It expires by itself if the command is killed."""
 
 
+class NotAccepted(Refused):
+    """The pool has refused a registration at once, so another URL may be offered."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Application:
     """The offer of the local `pool`, at `url`, to the pool behind `page`."""
@@ -72,7 +76,10 @@ class Application:
             secret = self.daemon.call(IssuedKey, "POST", "keys", document=settings).secret
             kind = self.pool.kinds[0]
             form = {"email": self.email, "url": self.url, "kind": kind, "name": key, "secret": secret}
-            self.page.register(form | {"earlier": " ".join(earlier[:MAX_EARLIER_KEYS])})
+            try:
+                self.page.register(form | {"earlier": " ".join(earlier[:MAX_EARLIER_KEYS])})
+            except Refused as error:
+                raise NotAccepted(str(error)) from error
             note(f"The pool has checked your gateway. Open the link in its mail to {self.email}.")
             note(f"Waiting up to {span(wait)}; Ctrl-C cancels.")
             member = self._poll(key, lambda member: member.state != "unconfirmed", wait)
