@@ -16,6 +16,7 @@ from nodegate.cli.common.kinds import use_config_kinds
 from nodegate.cli.common.output import ask, note
 from nodegate.cli.common.settings import settings_for
 from nodegate.common.errors import BadDocument, Conflict
+from nodegate.common.families import separates_families
 from nodegate.common.settings import NodeSettings, PoolSettings, Settings, routes_of
 from nodegate.common.settings.alerts import url_fault
 from nodegate.common.settings.checks import ClientAddress
@@ -23,8 +24,8 @@ from nodegate.common.systemfile import write
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.health.formats import format_chain
 
-LISTEN = "*:14267"
-"""Default listen address: all interfaces, since a gateway serves other hosts."""
+LISTEN = "[::]:14267"
+"""Default listen address: all addresses of both families, since a gateway serves other hosts."""
 
 
 def init(
@@ -58,10 +59,15 @@ def init(
             raise BadDocument.at("--alerts", fault)
     else:
         nodes = ask("Node URLs, separated by spaces", _Nodes)
-        listen = ask("Listen address for clients (HOST:PORT; * means all interfaces)", ClientAddress, listen)
+        listen = ask(
+            "Listen address for clients (HOST:PORT; [::] means all addresses)", ClientAddress, listen
+        )
         alerts = ask("Webhook URL for alerts, such as a Slack webhook (empty for none)", _Webhook, alerts)
     chains = mixed_chains(nodes)
-    settings = settings_for(None, {}, nodes=[each.text for each in nodes], listen=[listen], chains=chains)
+    listeners = [listen]
+    if listen.startswith("[::]:") and separates_families():
+        listeners.append(listen.replace("[::]", "*"))
+    settings = settings_for(None, {}, nodes=[each.text for each in nodes], listen=listeners, chains=chains)
     if chains:
         pools = (
             f"{name} at {routes_of(name, pool)[0]} for {format_chain(pool.chain)}"
@@ -88,6 +94,7 @@ def document(settings: Settings, alerts: str) -> str:
 
 [gateway]
 # Listen addresses for clients, and a PEM file with the certificate chain and key for HTTPS.
+# The host [::] means all IPv6 and IPv4 addresses, and * only those of IPv4.
 listen = {text(list(settings.gateway.listen))}
 # tls_certificate = "gateway.pem"
 # Dashboard and admin API; keep them off the internet.

@@ -22,6 +22,7 @@ from nodegate.cli.common.plain import note
 from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.error_output import queue_stderr, unblock_output
 from nodegate.common.errors import Conflict, Unavailable
+from nodegate.common.families import own_families
 from nodegate.common.heap import use_one_arena
 from nodegate.common.listener import bind_listener
 from nodegate.common.redaction import shown_url
@@ -63,6 +64,14 @@ AdminAddress = Annotated[
     str | None,
     Option("--admin", metavar="HOST:PORT", help="Listen address of the admin API and the dashboard."),
 ]
+Ipv6Fallback = Annotated[
+    bool,
+    Option(
+        "--ipv6-fallback",
+        envvar="NODEGATE_IPV6_FALLBACK",
+        help="Let the host * listen on IPv6 too if the network has no IPv4, or if cluster.address is an IPv6 address.",
+    ),
+]
 JsonLog = Annotated[bool, Option("--log-json", help="Write the log as JSON lines.")]
 
 
@@ -72,6 +81,7 @@ def up(
     source: SourceOption = None,
     listen: Listen = None,
     admin: AdminAddress = None,
+    ipv6_fallback: Ipv6Fallback = False,
     state: State = None,
     log_json: JsonLog = False,
     verbose: Annotated[
@@ -89,6 +99,7 @@ def up(
     from nodegate.cli.common.detection import mixed_chains, mixed_chains_text, with_kinds
     from nodegate.cli.common.kinds import use_config_kinds
     from nodegate.cli.common.settings import settings_for
+    from nodegate.common.settings.listeners import fit_listeners
     from nodegate.gateway.daemon.config_source import ConfigSource
     from nodegate.gateway.wiring import run
 
@@ -107,9 +118,13 @@ def up(
             "then `nodegate up -c nodegate.toml`"
         )
     nodes = [each.text for each in found]
-    read = partial(
-        settings_for, config, os.environ, nodes=nodes, sources=source or [], listen=listen or [], admin=admin
-    )
+
+    def read() -> Settings:
+        given = settings_for(
+            config, os.environ, nodes=nodes, sources=source or [], listen=listen or [], admin=admin
+        )
+        return fit_listeners(given, own_families(), ipv6_fallback=ipv6_fallback)
+
     settings = read()
     file = None
     if config:
@@ -129,7 +144,8 @@ def up(
             "--admin": [admin],
             "--state": [directory.absolute()],
         }
-        restart_command = _up_command(arguments, {"--log-json": log_json, "--verbose": verbose})
+        flags = {"--ipv6-fallback": ipv6_fallback, "--log-json": log_json, "--verbose": verbose}
+        restart_command = _up_command(arguments, flags)
     try:
         run(
             settings,
@@ -162,9 +178,10 @@ def haproxy(config: ConfigFile = None, state: State = None) -> None:
     command starts HAProxy. `nodegate install` sets up both as systemd services.
     """
     from nodegate.cli.common.settings import settings_for
+    from nodegate.common.settings.listeners import fit_listeners
     from nodegate.haproxy.runtime.driver import HaproxyDriver
 
-    settings = settings_for(config, os.environ)
+    settings = fit_listeners(settings_for(config, os.environ), own_families())
     unblock_output()  # HAProxy writes its warnings from the threads that serve requests
     HaproxyDriver(settings, state or default_state_dir(os.environ)).become()
 

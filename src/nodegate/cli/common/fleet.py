@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from rich.text import Text
 
 from nodegate.cli.common.output import Listing, ago, latency, number
+from nodegate.common.addresses import host_port
 from nodegate.common.model import Intent, Source, Status
 from nodegate.common.settings.labels import format_labels
 from nodegate.core.views.formats import money, named_chain, owner_text, ownership_text, span
@@ -216,7 +217,7 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         backup = ", on standby" if server.backup else ""
         marked = ", taken out by HAProxy after a refused connection" if server.marked_down else ""
         facts[f"in {server.backend}"] = (
-            f"{server.address}:{server.port}, {server.state.value}, weight {server.weight}{backup}{marked}"
+            f"{host_port(server.address, server.port)}, {server.state.value}, weight {server.weight}{backup}{marked}"
         )
     if probe is not None:
         if probe.failure is None:

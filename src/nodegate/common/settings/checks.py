@@ -75,7 +75,7 @@ def checked_host_or_ip(text: str) -> str:
 
 
 def checked_address(text: str, usual: str = "") -> str:
-    """`HOST:PORT` with an IPv4 address, a name, or an IPv6 address in brackets; `*` is all addresses. If a part is
+    """`HOST:PORT` with an IPv4 address, a name, or an IPv6 address in brackets; `*` is all IPv4 addresses. If a part is
     missing, the error suggests the one from `usual`."""
     if "@" in text:
         raise ValueError(f"{shown_url(text)!r} is not HOST:PORT: it must have no user name or password")

@@ -118,7 +118,7 @@ def _alerts(settings: Settings, _: Document) -> Found:
 def _gateways(settings: Settings, _: Document) -> Found:
     """Settings required by a `gateways://` or `kubernetes://` registry."""
     needs = {
-        "exchange": "the address at which this gateway listens for its peers, such as 0.0.0.0:14269",
+        "exchange": "the address at which this gateway listens for its peers, such as [::]:14269",
         "secret_file": "a file with the secret that all of them have",
     }
     registry = settings.registry

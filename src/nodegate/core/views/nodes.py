@@ -9,6 +9,7 @@ from typing import Any
 
 from pydantic import Field
 
+from nodegate.common.addresses import host_port
 from nodegate.common.model import (
     ARCHIVE_FEATURE,
     Change,
@@ -162,9 +163,9 @@ def describe_change(change: Change) -> str:
     target = f"{server.backend}/{server.name}"
     maxconn = "unlimited" if server.maxconn is None else server.maxconn
     value = {
-        ChangeKind.ADD: f" at {server.address}:{server.port}, weight {server.weight}, {server.state.value}",
+        ChangeKind.ADD: f" at {host_port(server.address, server.port)}, weight {server.weight}, {server.state.value}",
         ChangeKind.SET_HOST: f" to {server.host or 'pass-through'}",
-        ChangeKind.SET_ADDRESS: f" to {server.address}:{server.port}",
+        ChangeKind.SET_ADDRESS: f" to {host_port(server.address, server.port)}",
         ChangeKind.SET_WEIGHT: f" to {server.weight}",
         ChangeKind.SET_MAXCONN: f" to {maxconn}",
         ChangeKind.SET_STATE: f" to {server.state.value}",

@@ -54,7 +54,8 @@ class Link:
         runner = web.AppRunner(app, access_log=None, handle_signals=False, shutdown_timeout=0.2)
         await runner.setup()
         host, port = split_host_port(self._address)
-        interface = None if host == "*" else host
+        # None is both families. `*` has always meant that here, and asyncio would limit `::` to IPv6.
+        interface = None if host in {"*", "::"} else host
         try:
             site = web.TCPSite(runner, interface, port, reuse_address=True)
             try:

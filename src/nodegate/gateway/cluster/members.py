@@ -314,13 +314,11 @@ def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
     agent_checks = cluster.check == "http" or (
         cluster.check is None and (local or not is_loopback(admin_host))
     )
-    here = "127.0.0.1" if local else cluster.address or ""
-    if not agent_checks or not (here or WILDCARDS.keys().isdisjoint({admin_host, listen_host})):
+    stand_ins = WILDCARDS if local else dict.fromkeys(WILDCARDS, cluster.address or "")
+    admin_host = stand_ins.get(admin_host, admin_host)
+    listen_host = stand_ins.get(listen_host, listen_host)
+    if not (agent_checks and admin_host and listen_host):
         return None
-    if admin_host in WILDCARDS:
-        admin_host = here
-    if listen_host in WILDCARDS:
-        listen_host = here
     return f"http://{host_port(admin_host, admin_port)}/readyz", host_port(listen_host, listen_port)
 
 
@@ -338,7 +336,7 @@ def admin_url(admin: str, address: str | None) -> str:
     """The admin API's URL as others may use it."""
     host, port = split_host_port(admin)
     if host in WILDCARDS:
-        host = address or "127.0.0.1"
+        host = address or WILDCARDS[host]
     return f"http://{host_port(host, port)}"
 
 

@@ -14,7 +14,9 @@ from pathlib import Path
 
 from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import Conflict
+from nodegate.common.families import own_families
 from nodegate.common.settings import Settings
+from nodegate.common.settings.listeners import fit_listeners
 from nodegate.common.systemfile.private import read_private
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.config.rendering import parse_binds
@@ -47,7 +49,7 @@ def taken_addresses(settings: Settings, state: Path) -> Iterator[Obstacle]:
         binds = parse_binds(read_private(Paths(directory=state / "haproxy").config) or "")
     own_ports = {split_host_port(address)[1] for address in binds}
     daemon = _daemon(state)
-    for key, address, is_daemons in _addresses(settings):
+    for key, address, is_daemons in _addresses(fit_listeners(settings, own_families())):
         port = split_host_port(address)[1]
         if port in own_ports:
             continue

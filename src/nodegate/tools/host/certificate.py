@@ -15,13 +15,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from nodegate.common.errors import BadDocument, Refused, Unavailable, Unsafe
+from nodegate.common.families import loopback
 from nodegate.common.model import Instant
 from nodegate.common.settings import load_settings
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.pem import read_chain
 from nodegate.common.systemfile.private import write_private
 from nodegate.common.systemfile.text import UnusableFile
-from nodegate.haproxy.config.frontend.acme import ACME_CLIENT
+from nodegate.haproxy.config.frontend.acme import ACME_CLIENT_PORT
 from nodegate.haproxy.runtime.certificate import certificate_expiry
 from nodegate.tools.host.copies import keep_copy
 from nodegate.tools.host.doctor.gather.base import Unknown, show
@@ -45,7 +46,7 @@ class GatewayPaths:
             message = 'is not set: name the certificate file, such as "certificate.pem"'
             raise BadDocument.at(str(self.config), message, key="gateway.tls_certificate")
         if acme and gateway.acme is None:
-            message = 'is not set: the ACME server connects to port 80, so write "*:80"'
+            message = 'is not set: the ACME server connects to port 80, so write "[::]:80"'
             raise BadDocument.at(str(self.config), message, key="gateway.acme")
         return gateway.all_certificates[0].files
 
@@ -62,7 +63,6 @@ def request(
     if os.geteuid() != 0:
         raise Refused("certbot needs root: try with sudo")
     lineage = _lineage(names[0])
-    host, port = ACME_CLIENT
     install_again = [
         sys.executable,
         "-m",
@@ -82,8 +82,8 @@ def request(
         "--keep-until-expiring",
         "--renew-with-new-domains",
         "--standalone",
-        f"--http-01-address={host}",
-        f"--http-01-port={port}",
+        f"--http-01-address={loopback()}",
+        f"--http-01-port={ACME_CLIENT_PORT}",
         f"--cert-name={lineage}",
         *(f"--domain={name}" for name in names),
         f"--email={email}" if email else "--register-unsafely-without-email",

@@ -191,7 +191,10 @@ async def buffer_body(receive: Receive, limit: int) -> Receive | None:
 
 def as_forwarded(scope: Scope, proxies: Sequence[str]) -> Scope:
     """The scope with the forwarded client address and scheme, if the peer is in one of the networks `proxies`."""
-    peer = (scope.get("client") or ("", 0))[0].removeprefix("::ffff:")  # an IPv4 client of an IPv6 socket
+    peer, port = scope.get("client") or ("", 0)
+    if peer.startswith("::ffff:") and "." in peer:  # an IPv4 client of an IPv6 socket
+        peer = peer.removeprefix("::ffff:")
+        scope = {**scope, "client": (peer, port)}
     if not (is_address(peer) and within(peer, proxies)):
         return scope
     headers = Headers(scope=scope)

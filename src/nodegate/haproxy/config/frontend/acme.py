@@ -11,8 +11,8 @@ from nodegate.haproxy.contract.variables import Var
 BACKEND = "challenges"
 """Its server is the ACME client, not a node, so the planner ignores it."""
 
-ACME_CLIENT = ("127.0.0.1", 1002)
-"""Where the client listens while it requests a certificate. Only root can bind ports below 1024; with a higher port, any
+ACME_CLIENT_PORT = 1002
+"""Where the client listens on loopback while it requests a certificate. Only root can bind ports below 1024; with a higher port, any
 local user could get certificates for this host."""
 
 MAX_CONNECTIONS = 20
@@ -24,6 +24,8 @@ IS_CHALLENGE = cond("path_beg", "/.well-known/acme-challenge/")
 def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
     """The plain HTTP listener, if `gateway.acme` is not one of the client addresses."""
     if gateway.acme is None or gateway.acme in gateway.listen:
+        return ()
+    if gateway.acme.replace("*", "[::]") in gateway.listen:  # its own listener would take all IPv4 clients
         return ()
     return (
         Frontend(
@@ -54,6 +56,11 @@ def backends(gateway: GatewaySettings) -> tuple[Backend, ...]:
     """The ACME client's backend. It uses `server-template`, because `server` lines are reserved for nodes."""
     if gateway.acme is None:
         return ()
-    host, port = ACME_CLIENT
-    lines = (words("retries", 0), words("server-template", "client", 1, f"{host}:{port}"))
+    # The client listens on one of the two, so a refused connection is retried at the other.
+    lines = (
+        words("balance", "roundrobin"),
+        words("retries", 1),
+        words("server-template", "client", 1, f"127.0.0.1:{ACME_CLIENT_PORT}"),
+        words("server-template", "ipv6-client", 1, f"[::1]:{ACME_CLIENT_PORT}"),
+    )
     return (Backend(name=BACKEND, lines=lines),)

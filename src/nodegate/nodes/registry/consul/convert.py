@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from nodegate.common.addresses import host_port
 from nodegate.common.model import Intent, Node, Source
 from nodegate.common.routes import Route, RouteActions
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
@@ -108,7 +109,8 @@ def service_definitions(
         if node.address is not None:
             document["Meta"][f"{META_PREFIX}host"] = document["Address"]
             document["Address"] = node.address
-        service = _service_of(node, routed.get(f"{document['Address']}:{document['Port']}", {}), routed[""])
+        address = host_port(document["Address"], document["Port"])
+        service = _service_of(node, routed.get(address, {}), routed[""])
         for key in (RECORD_META_KEY, DIGEST_META_KEY):
             document["Meta"].pop(key, None)
         if service is not None:
@@ -119,7 +121,6 @@ def service_definitions(
             document["Weights"] = {"Passing": max(1, node.weight), "Warning": 1}
         if node.kind == "http" and "path" not in node.options:
             # The root path's status is unknown, and Consul's HTTP check requires 2xx.
-            address = f"{document['Address']}:{document['Port']}"
             document["Checks"] = [
                 {"Name": "port is open", "TCP": address, "Interval": "10s", "Timeout": "3s"}
             ]

@@ -16,6 +16,7 @@ from typing import Any
 
 from nodegate.common import programs
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.common.families import loopback
 from nodegate.tools.host.doctor import gather
 
 CLOSED = "kex_exchange_identification"
@@ -102,7 +103,7 @@ async def address_of(host: Host) -> str:
 
 async def offered_methods(host: Host) -> list[str]:
     """The SSH daemon's authentication methods, read from its rejection of a keyless login. Raises Unavailable."""
-    target = Host(name="127.0.0.1") if host.is_local else host
+    target = Host(name=loopback()) if host.is_local else host
     command = target.ssh(
         "-o",
         "PreferredAuthentications=none",

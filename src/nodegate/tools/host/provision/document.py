@@ -377,7 +377,7 @@ package = "nodegate[dashboard]"
 """
     gateway = f"""\
 [gateway]
-listen = ["*:14267"]
+listen = ["[::]:14267"]
 
 [[nodes]]
 url = "http://127.0.0.1:{IRI_PORT if known is None else known.port}"

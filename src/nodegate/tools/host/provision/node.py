@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from pathlib import PurePosixPath
 from typing import Any
 
+from nodegate.common.addresses import is_ipv6
 from nodegate.tools.host.provision import rebased
 from nodegate.tools.host.provision.document import Fleet, Host, Node
 from nodegate.tools.host.provision.elf import needed_glibc
@@ -240,14 +241,14 @@ def rebased_config(text: str, node: Node, host: Host) -> str:
     except ValueError:
         family = "dns"
     text = _NAME.sub(f"/{family}/{host.address}", text.removeprefix("\ufeff"))
-    line = f'json-rpc-address: "{api_host(node)}:{node.port}"'
+    line = f'json-rpc-address: "{_rebased_host(node)}:{node.port}"'
     if _API.search(text):
         text = _API.sub(line, text)
     else:
         text = f"{text.rstrip()}\n{line}\n"
     if node.grpc_port is None or _GRPC.search(text):
         return text
-    address = f"{api_host(node)}:{node.grpc_port}"
+    address = f"{_rebased_host(node)}:{node.grpc_port}"
     return f'{text.rstrip()}\nenable-grpc-api: true\ngrpc-api-config:\n  address: "{address}"\n'
 
 
@@ -294,6 +295,11 @@ def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
             http = ["--http", "--http.addr", host, "--http.port", str(node.port), "--http.vhosts", names]
             return ["--datadir", data_path(node), *http]
     return []
+
+
+def _rebased_host(node: Node) -> str:
+    """Go and Java listen on both address families for 0.0.0.0, but Rust does not."""
+    return "[::]" if any(map(is_ipv6, node.api_from)) else api_host(node)
 
 
 def api_host(node: Node) -> str:

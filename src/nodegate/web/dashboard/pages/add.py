@@ -129,9 +129,9 @@ async def probe_address(context: GatewayContext, typed: str, *, tls_verify: bool
     reading = observation.outcome
     if isinstance(reading, Failure):
         raise Unavailable(f"{shown_url(address)}: {reading.text}")
-    if url_host_port(node.url) in {
-        split_host_port(local_host_port(own)) for own in context.settings.gateway.client_addresses
-    }:
+    listeners = context.settings.gateway.client_addresses
+    over_ipv4 = (each.replace("[::]", "*") for each in listeners)
+    if url_host_port(node.url) in {split_host_port(local_host_port(own)) for own in (*listeners, *over_ipv4)}:
         raise Refused(f"{node.url} is this gateway itself; give the address of a node behind it")
     node = replace(node, pool=pool_for(context, node.kind))
     criteria = criteria_of(adapter_of(node.kind).criteria, context.settings.pool(node.pool))

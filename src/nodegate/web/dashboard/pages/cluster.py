@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nodegate.common.addresses import host_port
 from nodegate.core.views.cluster import GatewayRow
 from nodegate.web.dashboard.elements import card, error_line, tag
 from nodegate.web.dashboard.frame import Frame
@@ -30,7 +31,7 @@ COLUMNS = (
         "place",
         "Client address",
         "code",
-        text=lambda row: f"{row.address}:{row.port}" if row.address else "",
+        text=lambda row: host_port(row.address, row.port) if row.address else "",
     ),
     Column("version", "Version", extra=True),
     Column("since", "Since", "time", extra=True),

@@ -10,6 +10,7 @@ from typing import Any
 from nicegui import ui
 from nicegui.elements.mixins.text_element import TextElement
 
+from nodegate.common.addresses import host_port
 from nodegate.common.model import Instant, Intent
 from nodegate.common.settings.labels import format_labels
 from nodegate.core.views.formats import named_chain, owner_text, ownership_text
@@ -34,7 +35,7 @@ EVENTS = (
 )
 SERVERS = (
     Column("backend", "HAProxy backend", "link"),
-    Column("place", "Address", text=lambda row: f"{row['address']}:{row['port']}"),
+    Column("place", "Address", text=lambda row: host_port(row["address"], row["port"])),
     Column("state", "State"),
     Column("weight", "Weight", "number"),
     Column("sessions", "In flight", "number"),

@@ -18,7 +18,13 @@ GATEWAY = ("nodegate.service", "nodegate-haproxy.service")
 PROBE_TIMEOUT = 10.0
 """Seconds; a healthy node needs about 0.1 s, or a few seconds on a busy host."""
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")
-_WILDCARD = ("0.0.0.0", "::")  # noqa: S104  # compared with, not bound
+_LOOPBACKS_OF = {
+    "127.0.0.1": ("127.0.0.1",),
+    "0.0.0.0": ("127.0.0.1",),  # noqa: S104  # compared with, not bound
+    "::1": ("::1",),
+    "::": ("127.0.0.1", "::1"),
+}
+"""The loopback addresses at which a listener may respond."""
 
 
 def resolved(params: Mapping[str, Any]) -> dict[str, Any]:
@@ -105,11 +111,13 @@ def _probe(port: int, request: Any, path: str) -> Any:
         return None
     if request is None:
         return "open"
-    if any(address in _WILDCARD or address in _LOOPBACK for address in addresses):
-        target = "127.0.0.1"
-    else:
-        target = addresses[0]
-    found = send_request(target, port, {**request, "path": path + request["path"]}, PROBE_TIMEOUT)
-    if isinstance(found, list):
-        return found[0]
-    return found
+    targets = [each for address in addresses for each in _LOOPBACKS_OF.get(address, ())] or addresses[:1]
+    errors = []
+    for target in dict.fromkeys(targets):
+        found = send_request(target, port, {**request, "path": path + request["path"]}, PROBE_TIMEOUT)
+        if isinstance(found, list):
+            return found[0]
+        errors.append(found)
+        if found.startswith("no response"):
+            return found
+    return errors[0]

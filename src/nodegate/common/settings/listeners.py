@@ -1,0 +1,35 @@
+"""Fits the listen addresses in the settings to the address families of a machine."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from nodegate.common.addresses import is_ipv6
+from nodegate.common.families import Families
+from nodegate.common.settings.sections import Settings
+
+LISTEN_KEYS = {
+    "gateway": ("listen", "tls_listen", "health", "acme", "admin"),
+    "cluster": ("peers", "exchange"),
+    "portal": ("listen",),
+    "remote_firewall": ("listen",),
+}
+"""The settings with listen addresses, by table."""
+
+
+def fit_listeners(settings: Settings, families: Families, *, ipv6_fallback: bool = False) -> Settings:
+    """The settings with each listen address as `Families.fitted` returns it."""
+    if is_ipv6(settings.cluster.address or ""):  # such a pod may have IPv4, but only for its own requests
+        families = replace(families, is_ipv6_only=True)
+    fitted = partial(families.fitted, ipv6_fallback=ipv6_fallback)
+    for name, keys in LISTEN_KEYS.items():
+        for key in keys:
+            table = getattr(settings, name)
+            given = getattr(table, key)
+            if not given:
+                continue
+            new = fitted(given) if isinstance(given, str) else tuple(dict.fromkeys(map(fitted, given)))
+            if new != given:
+                settings = settings.model_copy(update={name: table.model_copy(update={key: new})})
+    return settings
