@@ -30,6 +30,7 @@ VOLUME /var/lib/nodegate
 EXPOSE 14267 9780
 # As Ctrl-C: HAProxy ends, too, when its last request is over.
 STOPSIGNAL SIGINT
-HEALTHCHECK CMD ["python3", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:9780/readyz', timeout=5)"]
+HEALTHCHECK CMD ["python3", "-c", "from urllib.request import urlopen; urlopen('http://localhost:9780/readyz', timeout=5)"]
 ENTRYPOINT ["tini", "--", "nodegate"]
-CMD ["up", "--listen", "*:14267", "--admin", "*:9780"]
+# `*` is IPv4: on a dual-stack network, the host's firewall may not cover a container's IPv6 address.
+CMD ["up", "--listen", "*:14267", "--admin", "*:9780", "--ipv6-fallback"]

@@ -5,7 +5,7 @@ services:
   gateway:
     build: .
     image: nodegate
-    command: [up, "--listen=*:14267", "--admin=*:9780", "--source=docker://docker:2375"]
+    command: [up, "--listen=*:14267", "--admin=*:9780", --ipv6-fallback, "--source=docker://docker:2375"]
     ports:
       - 14267:14267
       - 127.0.0.1:9780:9780 # the dashboard, for this machine only

@@ -64,6 +64,10 @@ service:
   type: ClusterIP
   # For NodePort and LoadBalancer. With Cluster, client addresses are lost to SNAT, so clients share rate limits.
   externalTrafficPolicy: Local
+  # PreferDualStack serves clients over IPv4 and IPv6. Empty: only over the cluster's first address family.
+  ipFamilyPolicy: ""
+  # Such as [IPv6, IPv4]. Empty: the cluster's order.
+  ipFamilies: []
   port: 14267
   # Used with tls.secretName.
   httpsPort: 443

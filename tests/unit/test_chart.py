@@ -67,6 +67,24 @@ def settings_of(objects: Mapping[tuple[str, str], Any], folder: Path) -> Setting
     return load_settings(folder / "nodegate.toml", environ)
 
 
+@needs_helm
+@pytest.mark.parametrize(
+    ("value", "host"),
+    [
+        ("service.ipFamilyPolicy=", "*"),
+        ("service.ipFamilyPolicy=SingleStack", "*"),
+        ("service.ipFamilyPolicy=PreferDualStack", "[::]"),
+        ("service.ipFamilies={IPv6}", "[::]"),
+    ],
+)
+def test_a_service_with_ipv6_opens_only_the_clients_ports_to_it(value: str, host: str) -> None:
+    (container,) = pod_of(rendered(*set_values(value, "tls.secretName=tls")))["containers"]
+    assert container["args"][-4:] == ["--listen", f"{host}:14267", "--admin", "*:9780"]
+    variables = {one["name"]: one.get("value") for one in container["env"]}
+    assert variables["NODEGATE_GATEWAY__TLS_LISTEN"] == f"{host}:14443"
+    assert variables["NODEGATE_IPV6_FALLBACK"] == "true"
+
+
 def test_the_chart_is_of_this_version_and_has_its_dashboards() -> None:
     about = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert (about["version"], about["appVersion"]) == (__version__, __version__)

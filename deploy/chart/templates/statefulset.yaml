@@ -1,6 +1,9 @@
 {{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
 {{- $secretEnv := include "nodegate.secretEnv" . }}
+{{- /* IPv6 is opened only where it is needed, because a pod's IPv6 address may be public. */}}
+{{- $isDualStack := hasSuffix "DualStack" (.Values.service.ipFamilyPolicy | default "") }}
+{{- $clients := ternary "[::]" "*" (or $isDualStack (has "IPv6" (.Values.service.ipFamilies | default list))) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -67,11 +70,12 @@ spec:
       containers:
         - name: nodegate
           {{- include "nodegate.container" . | nindent 10 }}
-          args: [up, --config, /etc/nodegate/nodegate.toml, --listen, "*:14267", --admin, "*:9780"]
+          args: [up, --config, /etc/nodegate/nodegate.toml, --listen, "{{ $clients }}:14267", --admin, "*:9780"]
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: NODEGATE_CLUSTER__NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NODEGATE_CLUSTER__ADDRESS, value: $(POD_IP)}
+            - {name: NODEGATE_IPV6_FALLBACK, value: "true"}
             - {name: NODEGATE_CLUSTER__PEERS, value: "*:14268"}
             - {name: NODEGATE_CLUSTER__EXCHANGE, value: "*:14269"}
             - {name: NODEGATE_CLUSTER__SECRET_FILE, value: /etc/nodegate-secret/cluster}
@@ -99,7 +103,7 @@ spec:
             - {name: NODEGATE_GATEWAY__PROXY_PROTOCOL, value: {{ join "," . | quote }}}
             {{- end }}
             {{- if .Values.tls.secretName }}
-            - {name: NODEGATE_GATEWAY__TLS_LISTEN, value: "*:14443"}
+            - {name: NODEGATE_GATEWAY__TLS_LISTEN, value: "{{ $clients }}:14443"}
             - {name: NODEGATE_GATEWAY__TLS_CERTIFICATE, value: /etc/nodegate-tls/tls.crt}
             - {name: NODEGATE_GATEWAY__TLS_KEY, value: /etc/nodegate-tls/tls.key}
             {{- end }}
