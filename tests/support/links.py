@@ -32,7 +32,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from support.namespaces import enter_network, enter_new_network, open_network
+from support.namespaces import private_network
 
 DEVICE = "links"
 TUN = "/dev/net/tun"
@@ -141,7 +141,7 @@ def missing() -> str:
     if not shutil.which("ip") or not os.access(TUN, os.W_OK):
         return f"links need iproute2 and {TUN}"
     try:
-        with _private_namespace():
+        with private_network():
             return ""
     except OSError as error:
         return f"links need root for a network namespace: {error}"
@@ -152,7 +152,7 @@ def internet(seed: int = 1) -> Iterator[Internet]:
     """A private network whose losses follow the seed. Skips the test where it cannot be made."""
     if why := missing():
         pytest.skip(why)
-    with _private_namespace(), ExitStack() as stack:
+    with private_network(), ExitStack() as stack:
         device = os.open(TUN, os.O_RDWR | os.O_NONBLOCK)
         stack.callback(os.close, device)
         fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _TUN_WITHOUT_HEADER))
@@ -164,16 +164,6 @@ def internet(seed: int = 1) -> Iterator[Internet]:
         stack.callback(carrier.join)
         stack.callback(stop.set)
         yield net
-
-
-@contextmanager
-def _private_namespace() -> Iterator[None]:
-    with open_network() as original:
-        enter_new_network()
-        try:
-            yield
-        finally:
-            enter_network(original.fileno())
 
 
 def _prepare_routing() -> None:

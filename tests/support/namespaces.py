@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ctypes
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import IO
 
 _CLONE_NEWNET = 0x40000000
@@ -25,6 +27,17 @@ def enter_network(descriptor: int) -> None:
     """Needs root, unless the thread is in that namespace already."""
     if not os.path.samestat(os.fstat(descriptor), os.stat(_OWN)):
         _check(_libc.setns(descriptor, _CLONE_NEWNET))
+
+
+@contextmanager
+def private_network() -> Iterator[None]:
+    """Run in a new namespace, and return afterwards. Raises OSError without root."""
+    with open_network() as original:
+        enter_new_network()
+        try:
+            yield
+        finally:
+            enter_network(original.fileno())
 
 
 def _check(result: int) -> None:

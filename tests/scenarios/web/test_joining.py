@@ -17,7 +17,7 @@ import aiohttp
 import pytest
 
 from support import free_port, until
-from support.daemon.portal_rig import MailServer, portal_toml
+from support.daemon.portal_rig import MailServer, portal_toml, submit
 from support.daemon.starting import start
 from support.gateway import QUICK, Gateway, Said, calm_lab, run
 from support.manual import Page
@@ -75,18 +75,6 @@ class Pool:
         return [
             row["state"] for row in (await self.gateway.api("GET", "/api/v1/registrations"))["registrations"]
         ]
-
-
-async def submit(url: str, **fields: str) -> str:
-    """The page after the form at `url` is sent."""
-    connector = aiohttp.TCPConnector(force_close=True)
-    async with aiohttp.ClientSession(
-        connector=connector, cookie_jar=aiohttp.CookieJar(unsafe=True)
-    ) as session:
-        async with session.get(url) as response:
-            [token] = re.findall(r'name="form" value="([^"]+)"', await response.text())
-        async with session.post(url, data={"form": token, **fields}) as response:
-            return await response.text()
 
 
 async def call(url: str, body: object, wallet: int = 1) -> tuple[int, Any]:

@@ -13,6 +13,7 @@ from email.policy import default
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+import aiohttp
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import SMTP, Envelope, Session
 
@@ -118,6 +119,18 @@ class MailServer:
 
         mail: Received = await until(found, what=f"a mail {subject!r} to {to}: {self.mails}")
         return mail
+
+
+async def submit(url: str, **fields: str) -> str:
+    """The page after the form at `url` is sent."""
+    connector = aiohttp.TCPConnector(force_close=True)
+    async with aiohttp.ClientSession(
+        connector=connector, cookie_jar=aiohttp.CookieJar(unsafe=True)
+    ) as session:
+        async with session.get(url) as response:
+            [token] = re.findall(r'name="form" value="([^"]+)"', await response.text())
+        async with session.post(url, data={"form": token, **fields}) as response:
+            return await response.text()
 
 
 async def register(page: Page, base: str, url: str, email: str) -> None:

@@ -125,10 +125,11 @@ class Host:
 
 @dataclass
 class Net:
-    """The hosts, the test's own address among them, and a free address that could be a shared one."""
+    """The hosts, the test's own address among them with its interface, and a free address that could be a shared one."""
 
     hosts: tuple[Host, ...]
     address: str
+    interface: str
     shared: str
 
     def split(self, one: Sequence[Host], other: Sequence[Host]) -> None:
@@ -163,7 +164,7 @@ def network(count: int, *, needs: Sequence[str] = ()) -> Iterator[Net]:
     )
     try:
         _lay(switch, outside, hosts, test=addresses[-1])
-        yield Net(hosts=hosts, address=addresses[-1], shared=addresses[99])
+        yield Net(hosts=hosts, address=addresses[-1], interface=outside, shared=addresses[99])
     finally:
         for host in hosts:
             _remove(host)
