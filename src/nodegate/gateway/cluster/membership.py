@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from nodegate.common.addresses import host_port
 from nodegate.common.errors import Malformed, NodegateError, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.ports import Clock
@@ -83,7 +84,7 @@ def _log_changes(before: Mapping[str, Member], after: Mapping[str, Member], me: 
         if name == me:
             continue
         if name not in before:
-            log.info("gateway %s at %s:%d has joined", name, known.address, known.port)
+            log.info("gateway %s at %s has joined", name, host_port(known.address, known.port))
         elif known.alive and not before[name].alive:
             log.info("gateway %s is alive again", name)
         elif before[name].alive and not known.alive:
