@@ -84,8 +84,8 @@ async def send(
             await aiosmtplib.send(
                 message,
                 hostname=host,
-                sock=connection,
                 local_hostname=await asyncio.to_thread(helo_name, connection.getsockname()[0]),
+                sock=connection.dup(),  # the transport closes its socket later, once TLS has ended
                 username=settings.username,
                 password=password if settings.username is not None else None,
                 use_tls=settings.security == "tls",
