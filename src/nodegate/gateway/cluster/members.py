@@ -314,7 +314,9 @@ def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
     agent_checks = cluster.check == "http" or (
         cluster.check is None and (local or not is_loopback(admin_host))
     )
-    stand_ins = WILDCARDS if local else dict.fromkeys(WILDCARDS, cluster.address or "")
+    stand_ins = dict.fromkeys(WILDCARDS, "127.0.0.1" if local else cluster.address or "")
+    if urlsplit(agent).hostname == "::1":  # there may be no 127.0.0.1
+        stand_ins["::"] = "::1"
     admin_host = stand_ins.get(admin_host, admin_host)
     listen_host = stand_ins.get(listen_host, listen_host)
     if not (agent_checks and admin_host and listen_host):
