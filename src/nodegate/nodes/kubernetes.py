@@ -136,9 +136,8 @@ def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> s
         tls.verify_mode = ssl.CERT_NONE
     if "client-certificate-data" in user:
         parts = (base64.b64decode(user[part]) for part in ("client-certificate-data", "client-key-data"))
-        with memory_file(
-            b"\n".join(parts)
-        ) as file:  # ssl loads keys only from files, and the disk may be full
+        # ssl loads keys only from files, and the disk may be full.
+        with memory_file(b"\n".join(parts)) as file:
             tls.load_cert_chain(f"/proc/self/fd/{file}")
     elif "client-certificate" in user:
         tls.load_cert_chain(folder / user["client-certificate"], folder / user["client-key"])

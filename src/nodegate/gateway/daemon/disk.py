@@ -35,6 +35,9 @@ MIN_LARGE_BYTES = 32_768
 _REBUILT = re.compile(r"(?:consensus\.json|histories\.json|shared-registry\.db)\..*")
 """Damaged files that the gateway replaces without a loss. Any other held data that only an operator can bring back."""
 
+FAULT_LIFETIME = 7 * 86_400.0
+"""Seconds for which a damaged file counts as a fault. One from long ago must not impair a gateway after an upgrade."""
+
 
 class DiskWatch:
     """Looks after one state directory. `faults` and `notes` are what it has found. `databases` are those that
@@ -84,7 +87,7 @@ class DiskWatch:
         for path in self._set_aside:
             original = path.name.rpartition(DAMAGED)[0]
             text = f"{original} was damaged, and was moved to {path}"
-            if _REBUILT.fullmatch(path.name):
+            if _REBUILT.fullmatch(path.name) or not _is_recent(path):
                 notes.append(f"{text}, which you can delete")
             else:
                 faults.append(
@@ -116,6 +119,14 @@ class DiskWatch:
             Purpose.SERVING: _spares_for(serving),
             Purpose.CHANGES: _spares_for((paths.api_keys, paths.bans)),
         }
+
+
+def _is_recent(path: Path) -> bool:
+    """Whether the file was renamed within `FAULT_LIFETIME`."""
+    try:
+        return time.time() - path.stat().st_ctime < FAULT_LIFETIME
+    except OSError:
+        return False
 
 
 def _spares_for(large_files: Iterable[Path]) -> dict[str, int]:

@@ -221,9 +221,8 @@ class HaproxyProcess:
 
     def _failure(self, offset: int) -> Conflict | Unavailable:
         logged = self.paths.log.read_bytes() if self.paths.log.exists() else b""
-        output = logged[offset if offset <= len(logged) else 0 :].decode(
-            errors="replace"
-        )  # it may be rotated
+        was_rotated = len(logged) < offset
+        output = logged[0 if was_rotated else offset :].decode(errors="replace")
         if (taken := _IN_USE.search(output)) is not None:
             return Conflict(f"{taken['place']} {LISTEN_ERRORS[errno.EADDRINUSE]}")
         errors = summarize_errors(output)
