@@ -22,7 +22,13 @@ TYPED = "4f1d0c8ab27e4d3f9a60c5e2b8d71f36"
 KEPT = "kept-in-a-file-7625"
 NEXT = "the-next-one-90125"
 HEIGHT = b'{"jsonrpc":"2.0","id":1,"method":"eth_blockNumber","params":[]}'
-MAY_HAVE_KEYS = {"registry.db", "backup-registry.db", "haproxy/maps/provider_secrets.map", "keys/typed"}
+MAY_HAVE_KEYS = {
+    "registry.db",
+    "registry.db-journal",
+    "backup-registry.db",
+    "haproxy/maps/provider_secrets.map",
+    "keys/typed",
+}
 
 
 def holders(state: Path, *secrets: str) -> dict[str, int]:

@@ -19,6 +19,7 @@ from typing import NoReturn
 from nodegate.common.errors import (
     BadDocument,
     Conflict,
+    DiskFull,
     Malformed,
     NodegateError,
     Refused,
@@ -395,7 +396,7 @@ class HaproxyDriver:
         maps_before = (await self.running()).routing.maps
         try:
             await self._lifecycle.reload(static, wanted, maps_before)
-        except (Unsafe, Refused, Conflict, BadDocument) as error:
+        except (Unsafe, Refused, Conflict, BadDocument, DiskFull) as error:
             if self._is_all_or_nothing:
                 raise _RejectedReload(error) from error
             message = format_error(change, f"{error}; the last good configuration stays active")

@@ -12,6 +12,7 @@ from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import (
     BadDocument,
     Conflict,
+    DiskFull,
     Malformed,
     NodegateError,
     Refused,
@@ -172,7 +173,7 @@ class Lifecycle:
             await self._process.validate(await asyncio.to_thread(store.draft, text))
             await asyncio.to_thread(store.put, text)
             await self._process.reload()
-        except (Unsafe, Refused):
+        except (Unsafe, Refused, DiskFull):
             await asyncio.to_thread(store.put_maps, maps_before)
             for path, pem in copies.items():
                 await asyncio.to_thread(write_text, path, pem)
