@@ -41,7 +41,7 @@ def own_resources() -> Resources:
 
 def _cgroups(memberships: str, mounts: str) -> Iterator[Path]:
     """The directories of a process's cgroups, of version 1 or 2, and of their ancestors, whose limits apply too."""
-    paths = {}
+    paths: dict[str, PurePosixPath] = {}
     for line in memberships.splitlines():
         _, controllers, path = line.split(":", 2)
         paths |= dict.fromkeys(controllers.split(","), PurePosixPath(path))
