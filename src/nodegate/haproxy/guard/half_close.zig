@@ -24,16 +24,23 @@ const Layout = struct {
     endpoint_flags_offset: usize = 64,
     /// `SE_FL_RCV_MORE`
     has_unparsed_input: u32 = 0x40000,
-    descriptor_offset: usize = 104,
+    /// 0 if it is found at run time.
+    descriptor_offset: usize = 0,
     /// Whether `rcv_buf` has parameters for control messages.
     receives_control: bool = false,
 };
 const layouts = [_]Layout{
-    .{ .version = "2.8.", .mux_name_offset = 180, .endpoint_flags_offset = 24, .has_unparsed_input = 0x80000 },
+    .{
+        .version = "2.8.",
+        .mux_name_offset = 180,
+        .endpoint_flags_offset = 24,
+        .has_unparsed_input = 0x80000,
+        .descriptor_offset = 104,
+    },
     .{ .version = "3.0." },
     .{ .version = "3.2." },
-    .{ .version = "3.3.", .mux_name_offset = 180, .descriptor_offset = 120, .receives_control = true },
-    .{ .version = "3.4.", .mux_name_offset = 180, .descriptor_offset = 120, .receives_control = true },
+    .{ .version = "3.3.", .mux_name_offset = 180, .receives_control = true },
+    .{ .version = "3.4.", .mux_name_offset = 180, .receives_control = true },
 };
 const input_has_ended: u32 = 0x40000; // CO_FL_SOCK_RD_SH
 const has_failed = 0x100000; // CO_FL_ERROR
@@ -72,9 +79,25 @@ const Connection = extern struct {
     owner: usize,
     target_type: ?*const u8,
 
+    /// The socket, or -1 while its offset is unknown.
     fn descriptor(self: *const Connection) c_int {
+        const known = @atomicLoad(usize, &layout.descriptor_offset, .monotonic);
+        const offset = if (known != 0) known else self.findDescriptor() orelse return -1;
         const fields: [*]const c_int = @ptrCast(self);
-        return fields[layout.descriptor_offset / @sizeOf(c_int)];
+        return fields[offset / @sizeOf(c_int)];
+    }
+
+    /// Find and record the descriptor's offset, which a fix has changed within the 3.2 branch. `tlv_list` lies at a
+    /// fixed distance behind it, and points to itself unless a proxy has sent fields for this connection.
+    fn findDescriptor(self: *const Connection) ?usize {
+        const list_distance = 40;
+        for ([_]usize{ 104, 120 }) |offset| {
+            const list: *const usize = @ptrFromInt(@intFromPtr(self) + offset + list_distance);
+            if (list.* != @intFromPtr(list)) continue;
+            @atomicStore(usize, &layout.descriptor_offset, offset, .monotonic);
+            return offset;
+        }
+        return null;
     }
 };
 
