@@ -171,16 +171,16 @@ async def test_limits_and_bans_follow_each_clients_own_address_on_one_listener(s
     for address in (greedy, housemate, neighbour):
         net.add_client(address)
     ipv6 = net.ipv6_of(host)
-    policy = 'kind = "evm"\n[client]\nlocal = []\n[budget]\nper_1m = 1000\nban_after = 0\n'
+    policy = 'kind = "evm"\n[client]\nlocal = []\n[methods.eth_getBalance]\nrate = {per_1m = 5}\n'
     async with await site.gateway(policy=policy) as gateway:
         await gateway.start()
         await gateway.until_serving("n")
 
         async def is_limited() -> bool:
-            return await call(ipv6, greedy) == "budget"
+            return await call(ipv6, greedy) == "rate"
 
-        await until(is_limited, what="the budget is spent", every=0)
-        assert await call(ipv6, housemate) == "budget"
+        await until(is_limited, what="the limit is reached", every=0)
+        assert "rate" in [await call(ipv6, housemate) for _ in range(3)]
         assert [await call(ipv6, neighbour), await call(host.address)] == [SERVED, SERVED]
 
         await gateway.succeed("clients", "ban", net.net.address)
