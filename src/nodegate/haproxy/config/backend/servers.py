@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from nodegate.common.addresses import host_port
+from nodegate.common.addresses import bracketed, host_port
 from nodegate.common.errors import Malformed, Unsafe
 from nodegate.common.memo import fleet_cache
 from nodegate.common.model import Server, ServerState
@@ -122,7 +122,7 @@ def server_options(server: Server, transport: Transport) -> Words:
 def _check(server: Server) -> Words:
     interval = LANE_CHECK_INTERVAL if ":" in server.backend else CHECK_INTERVAL
     if server.rewritten:
-        node = ("addr", server.address, "port", server.port)
+        node = ("addr", bracketed(server.address), "port", server.port)
         return words("check", *node, "inter", interval, *REWRITTEN_CHECK)
     return words("check", "inter", interval, *CHECK)
 
