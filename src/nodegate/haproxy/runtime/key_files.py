@@ -46,6 +46,9 @@ from nodegate.haproxy.runtime.workers import all_workers
 PART_RECORDS = 5000
 """Records in one `UsagePart`, at most. Compressed, they take 60 KiB, and under 400 even with random names of the greatest length."""
 
+MAX_RECORDS = 2**20
+"""In a counter file. A greater count in its header is garbage."""
+
 _EPOCH = date(1970, 1, 1)
 _HEADER = struct.Struct("=QQ")
 _RECORD = struct.Struct("=QQII64s64s")
@@ -89,16 +92,20 @@ class KeyFiles:
         return {_EPOCH + timedelta(int(name[1])): path for name, path in found if name}
 
     def read_counters(self, day: date, file: Path) -> tuple[str, list[UsagePart]]:
-        """The file's id, and its parts that have changed since they were last read. A damaged file is set aside. Blocks."""
+        """The file's id, and its parts that have changed since they were last read. Blocks.
+
+        A damaged file is set aside. If it is only truncated, its whole records still count."""
         try:
             data = file.read_bytes()
-            if _is_damaged(data):
+            number, count = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (0, 0)
+            records = memoryview(data)[_HEADER.size :]
+            stored = len(records) // _RECORD.size
+            if count > stored:  # the guard allocates a record's space before it counts it
                 set_aside(file)
-                data = b""
+                count = stored if count <= MAX_RECORDS else 0
         except OSError as error:
             raise Unavailable(f"{file} cannot be read: {error.strerror}") from error
-        number, count = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (0, 0)
-        records = memoryview(data)[_HEADER.size :][: count * _RECORD.size]
+        records = records[: count * _RECORD.size]
         parts: list[UsagePart] = []
         size = PART_RECORDS * _RECORD.size
         for start in range(0, len(records), size):
@@ -160,14 +167,6 @@ def _line(key: EnforcedKey, others: CallTotals) -> str:
 def _first_columns(key: EnforcedKey) -> str:
     fields = key[: EnforcedKey._fields.index("origins") + 1]
     return "\t".join(" ".join(field) if isinstance(field, tuple) else str(field) for field in fields)
-
-
-def _is_damaged(data: bytes) -> bool:
-    """Whether a counter file has what the guard never writes. It allocates a record's space before it counts it."""
-    if len(data) < _HEADER.size:
-        return False
-    count: int = _HEADER.unpack_from(data)[1]
-    return _HEADER.size + count * _RECORD.size > len(data)
 
 
 def _parts(day: date, source: str, chunk: memoryview, records: memoryview) -> list[UsagePart]:
