@@ -16,6 +16,7 @@ from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_f
 from nodegate.cli.common.fleet import pools_listing
 from nodegate.cli.common.options import JsonOptions, State
 from nodegate.cli.common.output import Listing
+from nodegate.common.addresses import host_port
 from nodegate.common.errors import NodegateError
 from nodegate.common.systemfile.private import renew_token
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
@@ -140,7 +141,7 @@ def _gateways(document: GatewaysDocument) -> Listing:
         (
             (
                 f"{row.name}{' *' if row.this else ''}",
-                f"{row.address or '-'}:{row.port}",
+                host_port(row.address or "-", row.port),
                 row.admin,
                 row.version,
                 "alive" if row.alive else "dead",

@@ -172,8 +172,8 @@ class CertificateSettings(Section):
 class GatewaySettings(Section):
     """Listen addresses, TLS, HAProxy and the access log.
 
-    Addresses are written as `HOST:PORT`. The host `*` means all addresses of this machine, and IPv6 addresses go in
-    brackets.
+    Addresses are written as `HOST:PORT`. IPv6 addresses go in brackets. The host `[::]` means all IPv6 and IPv4 addresses
+    of this machine, and `*` [only those of IPv4](concepts/security.md#ipv4-and-ipv6).
     """
 
     listen: tuple[ClientAddress, ...] = Field(("127.0.0.1:14267",), min_length=1)
@@ -204,7 +204,7 @@ class GatewaySettings(Section):
     """Pools that are exempt from `key_required`. Their policies may still require a key. This file must name each of
     them, in `[pools]`, `[[nodes]]` or `[[sources]]`, so that a typo is an error."""
     acme: Address | None = None
-    """Address on which HAProxy serves ACME HTTP challenges, usually `"*:80"`. While it is set, `tls_certificate` may
+    """Address on which HAProxy serves ACME HTTP challenges, usually `"[::]:80"`. While it is set, `tls_certificate` may
     be missing until the first [certificate](guides/https.md) is issued. If unset, no challenges are served."""
     health: Address | None = None
     """Address of a plain HTTP health check endpoint that reports whether HAProxy has nodes to send requests to, for
