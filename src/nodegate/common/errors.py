@@ -27,10 +27,6 @@ class Unavailable(NodegateError, code=503, exit_code=4):
     """A component (registry, HAProxy, daemon) does not respond; a later retry may succeed."""
 
 
-class DiskFull(Unavailable):
-    """A file cannot be written for lack of space or inodes."""
-
-
 class Refused(NodegateError, code=403, exit_code=5):
     """The request is valid but not allowed; retrying does not help."""
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from nodegate.common.errors import DiskFull, Unavailable
+from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile.reserve import NO_SPACE, Purpose, replace_with_spare
 
 DAMAGED = ".damaged-"
@@ -24,6 +24,10 @@ DRAFT_LIFETIME = 3600.0
 _DRAFT = re.compile(r"\..+\.[0-9]+-[0-9]+")
 
 Fingerprint = tuple[int, int, int, int]
+
+
+class DiskFull(Unavailable):
+    """A file cannot be written for lack of space or inodes."""
 
 
 def read_private(path: Path, *, errors: str = "strict") -> str | None:

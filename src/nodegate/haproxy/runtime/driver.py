@@ -19,7 +19,6 @@ from typing import NoReturn
 from nodegate.common.errors import (
     BadDocument,
     Conflict,
-    DiskFull,
     Malformed,
     NodegateError,
     Refused,
@@ -33,6 +32,7 @@ from nodegate.common.model.trust import Trust
 from nodegate.common.offload import offload
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
+from nodegate.common.systemfile.private import DiskFull
 from nodegate.common.systemfile.resources import own_resources, resources_of
 from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools

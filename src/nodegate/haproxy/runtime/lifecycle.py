@@ -12,7 +12,6 @@ from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import (
     BadDocument,
     Conflict,
-    DiskFull,
     Malformed,
     NodegateError,
     Refused,
@@ -21,6 +20,7 @@ from nodegate.common.errors import (
 )
 from nodegate.common.model import Routing
 from nodegate.common.settings import GatewaySettings
+from nodegate.common.systemfile.private import DiskFull
 from nodegate.haproxy.config.rendering import parse_binds
 from nodegate.haproxy.config.sizing import with_lenient_limits
 from nodegate.haproxy.config.static_config import StaticConfig

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from nodegate.common.errors import BadDocument, DiskFull, Refused
+from nodegate.common.errors import BadDocument, Refused
 from nodegate.common.settings import GatewaySettings
+from nodegate.common.systemfile.private import DiskFull
 from nodegate.common.systemfile.text import is_missing
 from nodegate.haproxy.contract.paths import Paths, certificate_name
 from nodegate.haproxy.protocol import wire

@@ -11,10 +11,10 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
-from nodegate.common.errors import DiskFull, Unavailable, Unsafe
+from nodegate.common.errors import Unavailable, Unsafe
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.systemfile import kept
-from nodegate.common.systemfile.private import read_private, set_aside, write_private
+from nodegate.common.systemfile.private import DiskFull, read_private, set_aside, write_private
 from nodegate.common.systemfile.reserve import Purpose, release_inodes
 from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.firewall import program

@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import DiskFull
 from nodegate.common.systemfile import reserve
-from nodegate.common.systemfile.private import write_private
+from nodegate.common.systemfile.private import DiskFull, write_private
 from nodegate.common.systemfile.reserve import Purpose
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile
 from support.disks import fill, needs_root, small_disk, use_up_inodes

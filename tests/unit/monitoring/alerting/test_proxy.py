@@ -22,7 +22,7 @@ NAMES = {"localhost": "127.0.0.1", "chat.test": "10.0.0.5", "public.test": "192.
 
 @pytest.fixture(autouse=True)
 def _own_network(monkeypatch: pytest.MonkeyPatch) -> None:
-    def resolve(host: str, port: int | None) -> Any:
+    def resolve(host: str, port: int | None, *_: int) -> Any:
         if host not in NAMES:
             raise socket.gaierror
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (NAMES[host], port))]
