@@ -46,7 +46,7 @@ from nodegate.haproxy.runtime.workers import all_workers
 PART_RECORDS = 5000
 """Records in one `UsagePart`, at most. Compressed, they take 60 KiB, and under 400 even with random names of the greatest length."""
 
-MAX_RECORDS = 2**20
+MAX_RECORDS = 1_000_000
 """In a counter file. A greater count in its header is garbage."""
 
 _EPOCH = date(1970, 1, 1)
@@ -94,18 +94,17 @@ class KeyFiles:
     def read_counters(self, day: date, file: Path) -> tuple[str, list[UsagePart]]:
         """The file's id, and its parts that have changed since they were last read. Blocks.
 
-        A damaged file is set aside. If it is only truncated, its whole records still count."""
+        A file with garbage is set aside. Of a truncated one, the whole records count."""
         try:
             data = file.read_bytes()
             number, count = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (0, 0)
-            records = memoryview(data)[_HEADER.size :]
-            stored = len(records) // _RECORD.size
-            if count > stored:  # the guard allocates a record's space before it counts it
+            if count > MAX_RECORDS:
                 set_aside(file)
-                count = stored if count <= MAX_RECORDS else 0
+                count = 0
         except OSError as error:
             raise Unavailable(f"{file} cannot be read: {error.strerror}") from error
-        records = records[: count * _RECORD.size]
+        records = memoryview(data)[_HEADER.size :]
+        records = records[: min(count, len(records) // _RECORD.size) * _RECORD.size]
         parts: list[UsagePart] = []
         size = PART_RECORDS * _RECORD.size
         for start in range(0, len(records), size):
