@@ -20,6 +20,7 @@ from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.relay.announcements import announce_block
 from nodegate.tools.lab.transaction import GENESIS, with_fields
+from support import until
 from support.dataplane.dataplane_support import Node, Request, http, resting, server
 from support.dataplane.policy_rig import PolicyRig
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, RpcPool, encoded, gzipped, responding, rpc, rpc_pool
@@ -117,6 +118,22 @@ async def test_without_the_relay_not_found_is_retried_on_the_node_that_is_ahead_
         asyncio.get_running_loop().call_later(3, pool.nodes[0].gate.set)  # HAProxy can retry for two seconds
         response = await pool.call(receipt(9), by=clients[0])
         assert "try again soon" in response["error"]["message"]
+
+
+async def test_not_found_is_retried_although_its_node_has_passed_the_others_while_it_had_the_request() -> (
+    None
+):
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD + 2, HEAD)
+        client = await client_of(pool, 0, encoded(rpc("net_peerCount")))
+        pool.reset(NULL, FOUND, NULL)
+        pool.nodes[0].gate.clear()
+        lookup = asyncio.create_task(pool.call(receipt(1), by=client))
+        await until(lambda: pool.nodes[0].requests, what="the node has the lookup")
+        await asyncio.sleep(0.005)
+        await set_heights(pool, HEAD + 5, HEAD + 2, HEAD)
+        pool.nodes[0].gate.set()
+        assert (await lookup)["result"] == {"status": "0x1"}
 
 
 async def test_polling_for_a_pending_transaction_costs_one_more_call_per_block_that_a_node_is_ahead() -> None:

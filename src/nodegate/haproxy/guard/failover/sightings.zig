@@ -223,7 +223,7 @@ pub const Response = struct {
     fn isAhead(self: Response, node: *const Node, other: *const Node) bool {
         if (self.mayBeOnNewestBranch(node) and !self.wasOnNewestBranch(other)) return true;
         const height = node.height(self.now);
-        const others_height = other.height(self.now) -| @intFromBool(self.hasAdvanced(other));
+        const others_height = self.heightAtRequest(other);
         if (node.shownHeight(self.now) > others_height) return true;
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
     }
@@ -265,6 +265,13 @@ pub const Response = struct {
     /// Whether the node's known height has changed while it had the request.
     fn hasAdvanced(self: Response, node: *const Node) bool {
         return node.changed_at >= self.request.at;
+    }
+
+    /// A height that the node was known to have when it got the request. A distant one may have gained several since.
+    fn heightAtRequest(self: Response, node: *const Node) u64 {
+        const height = node.height(self.now);
+        if (!self.hasAdvanced(node)) return height;
+        return @min(height -| 1, node.history.highest(block_history.stampAt(self.request.at)).height);
     }
 
     fn ownNode(self: Response) ?*const Node {
