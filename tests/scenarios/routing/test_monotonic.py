@@ -1328,3 +1328,37 @@ async def test_pending_nonces_stay_in_batches_and_each_is_the_greater_one(size: 
         assert await read_nonces() == ["0x8", "0x9"] * (size // 2)
         repeats = [each for each in pool.other_node.requests if b"pending" in each.body]
         assert {each.headers.get("authorization") for each in repeats} == {"Bearer for-nodes"}
+
+
+@pytest.mark.parametrize("read", [LATEST, NONCE], ids=["floor", "open read"])
+@pytest.mark.parametrize(
+    ("method", "unconfirmed"),
+    [
+        ("eth_getTransactionByHash", {"blockHash": None, "blockNumber": None}),
+        ("eth_getTransactionReceipt", {"blockHash": "0x" + "00" * 32, "blockNumber": "0x6"}),
+    ],
+    ids=["pending", "preconfirmed"],
+)
+async def test_a_sender_gets_no_unconfirmed_result_from_a_stalled_node_if_the_one_with_its_block_fails_once(
+    read: tuple[Any, ...], method: str, unconfirmed: object
+) -> None:
+    def looking_up(chain: Chain, *responses: dict[str, Any]) -> Answer:
+        remaining = itertools.chain(responses, itertools.repeat(responses[-1]))
+
+        def respond(request: Request) -> bytes:
+            if method.encode() not in request.body:
+                return chain.respond(request)
+            return responding(next(remaining))(request)
+
+        return respond
+
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await pool.read("eth_sendRawTransaction", "0x02f8")
+        pool.own.height = 9
+        await pool.read(*read)
+        mined = {"blockHash": pool.own.hash(9), "blockNumber": "0x9"}
+        failure = {"error": {"code": -32603, "message": "internal error"}}
+        pool.own_node.answer = looking_up(pool.own, failure, {"result": mined})
+        pool.other_node.answer = looking_up(pool.other, {"result": unconfirmed})
+        assert await pool.read(method, TRANSACTION) == mined

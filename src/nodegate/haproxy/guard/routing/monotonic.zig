@@ -644,10 +644,13 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
     const is_same_everywhere = options.checks_null_only and !is_null;
-    const is_pending = options.accepts_pending and !is_null and shown == null;
+    const is_unconfirmed = options.accepts_pending and !is_null and shown == null;
+    // The node that has failed may have the transaction in a block which the client has seen.
+    const may_be_mined = is_unconfirmed and followsOnlyFaults(response);
+    const is_pending = is_unconfirmed and !may_be_mined;
     // Where a call `may_be_pruned`, the least-pruned node's error is final even if that node is behind.
     const is_found = !is_null and (!is_error or options.may_be_pruned);
-    const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and is_found;
+    const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and is_found and !may_be_mined;
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
     const has_found_hash = options.is_lookup and shown != null and shown.?.block.hash == 0;
     const is_history = options.may_be_pruned and ((response.is_after_pruned and !is_error) or has_found_hash);
@@ -682,6 +685,19 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     }
     client.record(pool, read, shown, options.is_sticky and !pool.identifies(head, now));
     return true;
+}
+
+/// True if an earlier attempt has failed, and no other node has looked for the item without finding it.
+fn followsOnlyFaults(response: Response) bool {
+    var has_fault = false;
+    var attempts = std.mem.tokenizeScalar(u8, response.detour, ' ');
+    while (attempts.next()) |attempt| {
+        const server, const reason = std.mem.cutScalar(u8, attempt, '=') orelse continue;
+        if (eql(u8, reason, "behind")) {
+            if (!eql(u8, server, response.server)) return false;
+        } else if (!eql(u8, reason, "older")) has_fault = true;
+    }
+    return has_fault;
 }
 
 /// True for an error that says that a block is missing, and for a batch with a null result that does not show its
