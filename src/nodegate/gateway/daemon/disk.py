@@ -83,16 +83,11 @@ class DiskWatch:
                     "Revocations, drains and bans use a small reserve"
                 )
         faults += filter(None, (token.fault() for token in self._tokens()))
-        notes = []
+        notes: list[str] = []
         for path in self._set_aside:
-            original = path.name.rpartition(DAMAGED)[0]
-            text = f"{original} was damaged, and was moved to {path}"
-            if _REBUILT.fullmatch(path.name) or not _is_recent(path):
-                notes.append(f"{text}, which you can delete")
-            else:
-                faults.append(
-                    f"{text}: its content is not in use; delete it once you have restored what you need"
-                )
+            with suppress(OSError):  # an operator has deleted it meanwhile
+                is_fault, text = report_damaged(path, age=time.time() - path.stat().st_ctime)
+                (faults if is_fault else notes).append(text)
         self.notes = tuple(notes)
         return faults
 
@@ -121,12 +116,14 @@ class DiskWatch:
         }
 
 
-def _is_recent(path: Path) -> bool:
-    """Whether the file was renamed within `FAULT_LIFETIME`."""
-    try:
-        return time.time() - path.stat().st_ctime < FAULT_LIFETIME
-    except OSError:
-        return False
+def report_damaged(path: Path, *, age: float) -> tuple[bool, str]:
+    """Return whether a file that was set aside `age` seconds ago is a fault, and what `status` says about it."""
+    original = path.name.rpartition(DAMAGED)[0]
+    text = f"{original} was damaged, and was moved to {path}"
+    if _REBUILT.fullmatch(path.name):
+        return False, f"{text}, which you can delete"
+    advice = "its content is not in use; delete it once you have restored what you need"
+    return age < FAULT_LIFETIME, f"{text}: {advice}"
 
 
 def _spares_for(large_files: Iterable[Path]) -> dict[str, int]:
