@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import astuple
 from fnmatch import fnmatch
 from pathlib import Path
 from statistics import median_low
@@ -71,7 +72,7 @@ async def one_round(activity: Activity) -> None:
 
 def typical(samples: Sequence[Sample], role: str) -> Usage:
     usages = [each.get(role, Usage()) for each in samples]
-    return Usage(median_low(each.memory for each in usages), median_low(each.descriptors for each in usages))
+    return Usage(*map(median_low, zip(*map(astuple, usages), strict=True)))
 
 
 def total(sample: Sample) -> int:
@@ -135,7 +136,7 @@ async def test_memory_descriptors_and_files_stay_level() -> None:
         end = typical(samples[-COMPARED_ROUNDS:], role)
         print(f"{role:12} {start} -> {end}")
         if (
-            not 0 < end.memory <= MAX_GROWTH * start.memory
+            not 0 < end.allocated <= MAX_GROWTH * start.allocated
             or end.descriptors > MAX_GROWTH * start.descriptors
         ):
             grown.append(role)

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address
+from pathlib import Path
 from typing import Self
 
 import aiohttp
@@ -121,30 +122,39 @@ def _from(client: int) -> dict[str, str]:
 
 @dataclass
 class Usage:
-    """`memory` is the proportional set size in bytes, so the sum over all processes counts shared pages once."""
+    """What processes use. Memory is in bytes, and a page that several processes share is divided among them."""
 
     memory: int = 0
+    allocated: int = 0
+    """The part of `memory` that is not a program's code. The code's share depends on what else the machine runs."""
     descriptors: int = 0
 
     def __str__(self) -> str:
-        return f"{self.memory / 10**6:5.1f} MB, {self.descriptors:3} descriptors"
+        return f"{self.allocated / 10**6:5.1f} of {self.memory / 10**6:5.1f} MB, {self.descriptors:3} descriptors"
 
 
 def usage_by_role(pids: Sequence[int]) -> dict[str, Usage]:
     """Of a gateway's processes. Old workers count together."""
     measured = []
     for pid in pids:
-        with suppress(psutil.NoSuchProcess):
+        with suppress(psutil.NoSuchProcess, ProcessLookupError, FileNotFoundError):
             process = psutil.Process(pid)
-            usage = Usage(process.memory_full_info().pss, process.num_fds())
+            usage = _usage(process)
             measured.append((process.create_time(), _role(process), usage))
     roles: dict[str, Usage] = {}
     for _, role, usage in sorted(measured, key=lambda each: -each[0]):
         is_replaced = role == "worker" and role in roles
         total = roles.setdefault(OLD_WORKERS if is_replaced else role, Usage())
         total.memory += usage.memory
+        total.allocated += usage.allocated
         total.descriptors += usage.descriptors
     return roles
+
+
+def _usage(process: psutil.Process) -> Usage:
+    lines = Path(f"/proc/{process.pid}/smaps_rollup").read_text().splitlines()[1:]
+    sizes = {name: int(kibibytes) * 1024 for name, kibibytes, _ in map(str.split, lines)}
+    return Usage(sizes["Pss:"], sizes["Pss_Anon:"] + sizes["Pss_Shmem:"], process.num_fds())
 
 
 def _role(process: psutil.Process) -> str:
