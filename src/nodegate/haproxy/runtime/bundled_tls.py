@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from urllib.parse import urlsplit
 
-from nodegate.common.addresses import is_loopback, split_host_port
+from nodegate.common.addresses import is_loopback, split_host_port, url_host_port
 from nodegate.common.model import Node
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.firewall.sharing import Sharing
@@ -46,8 +45,8 @@ class BundledTls:
         self.warnings: tuple[str, ...] = ()
 
     def set_nodes(self, nodes: Iterable[Node]) -> None:
-        urls = (urlsplit(node.url) for node in nodes)
-        self._nodes_warning = nodes_warning(url.hostname or "" for url in urls if url.scheme == "https")
+        over_tls = (node for node in nodes if node.url.lower().startswith("https:"))
+        self._nodes_warning = nodes_warning(url_host_port(node.url)[0] for node in over_tls)
 
     async def check(self, pid: int, sharing: Sharing) -> None:
         """Update `warnings` for the worker `pid`. HAProxy itself is queried, because an adopted one may be another binary

@@ -22,7 +22,6 @@ from nodegate.common.model import Routing
 from nodegate.common.settings import GatewaySettings
 from nodegate.common.systemfile.private import DiskFull
 from nodegate.haproxy.config.rendering import parse_binds
-from nodegate.haproxy.config.sizing import with_lenient_limits
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.runtime.binary import PREFERRED_VERSIONS
@@ -145,7 +144,7 @@ class Lifecycle:
         ):
             if first_error is not None:
                 log.error("%s; trying to start HAProxy with a fallback configuration", first_error)
-            await asyncio.to_thread(self._store.put, with_lenient_limits(text))
+            await asyncio.to_thread(self._store.put_for_start, text)
             try:
                 return await attempt(text)
             except Unsafe as error:

@@ -113,7 +113,7 @@ class Store:
                 self.put_maps(maps)
                 servers = {} if last is None else split_servers(last)[1]
                 last = insert_servers(text, servers)
-            self.put(with_lenient_limits(last))
+            self.put_for_start(last)
         except DiskFull as error:
             if self.config() is None:
                 with suppress(FileNotFoundError):
@@ -151,6 +151,10 @@ class Store:
             if text != with_lenient_limits(self.config() or ""):  # an earlier release's will do as it is
                 raise
         self.paths.new_config.unlink(missing_ok=True)
+
+    def put_for_start(self, text: str) -> None:
+        """Store a candidate so that HAProxy starts with it even under a low limit of open files."""
+        self.put(with_lenient_limits(text))
 
     def approve(self) -> None:
         """Copy the configuration, which HAProxy has accepted, and delete the files that only earlier ones needed."""
