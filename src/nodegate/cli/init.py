@@ -15,6 +15,7 @@ from nodegate.cli.common.detection import NamedNode, mixed_chains, mixed_chains_
 from nodegate.cli.common.kinds import use_config_kinds
 from nodegate.cli.common.output import ask, note
 from nodegate.cli.common.settings import settings_for
+from nodegate.common.addresses import ipv4_part
 from nodegate.common.errors import BadDocument, Conflict
 from nodegate.common.families import separates_families
 from nodegate.common.settings import NodeSettings, PoolSettings, Settings, routes_of
@@ -65,8 +66,8 @@ def init(
         alerts = ask("Webhook URL for alerts, such as a Slack webhook (empty for none)", _Webhook, alerts)
     chains = mixed_chains(nodes)
     listeners = [listen]
-    if listen.startswith("[::]:") and separates_families():
-        listeners.append(listen.replace("[::]", "*"))
+    if ipv4_part(listen) != listen and separates_families():
+        listeners.append(ipv4_part(listen))
     settings = settings_for(None, {}, nodes=[each.text for each in nodes], listen=listeners, chains=chains)
     if chains:
         pools = (

@@ -103,6 +103,11 @@ def local_host_port(address: str) -> str:
     return host_port(WILDCARDS.get(host, host), port)
 
 
+def ipv4_part(listen: str) -> str:
+    """The IPv4 listen address that `listen` includes: `*:80` for `[::]:80`. Any other address is returned as it is."""
+    return listen.replace("[::]:", "*:")
+
+
 def url_port(url: SplitResult) -> int:
     return url.port or (443 if url.scheme == "https" else 80)
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
 
 import httpx
 
-from nodegate.common.addresses import has_both_families, is_address
+from nodegate.common.addresses import has_both_families, is_address, url_port
 from nodegate.common.dialing import first_reachable, resolve
-
-_DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
 class DualStackTransport(httpx.HTTPTransport):
@@ -25,7 +24,7 @@ class DualStackTransport(httpx.HTTPTransport):
         host = request.url.raw_host.decode()
         if is_address(host):
             return super().handle_request(request)
-        port = request.url.port or _DEFAULT_PORTS[request.url.scheme]
+        port = url_port(urlsplit(str(request.url)))
         address = self._chosen.pop((host, port), None)
         if address is None:
             with ThreadPoolExecutor(1) as thread:  # the caller may be in an event loop

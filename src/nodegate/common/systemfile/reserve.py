@@ -40,7 +40,7 @@ class Purpose(StrEnum):
 
 
 def shortage(directory: Path, more_bytes: int = 0) -> str | None:
-    """What the disk of `directory` has run out of, or would with `more_bytes`; None if it has room. Raises OSError."""
+    """What the disk of `directory` has run out of, or would with `more_bytes`; None if it has free space. Raises OSError."""
     disk = os.statvfs(directory)
     if disk.f_blocks and disk.f_bavail * disk.f_frsize < MIN_FREE_BYTES + more_bytes:
         return "space"
@@ -120,7 +120,7 @@ def _capacity(spare: Path) -> int:
 
 
 def _allocate(spare: Path, size: int) -> None:
-    """Make a spare file anew, with some slack, so that a slowly growing file does not cause this each time."""
+    """Recreate a spare file, with some slack, so that a slowly growing file does not cause this each time."""
     spare.unlink(missing_ok=True)
     with _created(spare) as file:
         os.posix_fallocate(file.fileno(), 0, size + size // 8)

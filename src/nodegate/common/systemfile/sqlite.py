@@ -115,7 +115,7 @@ class SqliteFile:
         self._db = None
 
     def _keep_reserve(self, db: sqlite3.Connection) -> bool:
-        """Restore the reserve if the disk has room. Returns True if that may have written to the database."""
+        """Restore the reserve if the disk has free space. Returns True if that may have written to the database."""
         folder = self._path.parent
         if self._form.journal != "PERSIST" or not (folder / reserve.FOLDER).exists():
             return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nodegate.common.addresses import ipv4_part
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.frontend.client_address import proxy_protocol_lines
 from nodegate.haproxy.config.language.conditions import cond, set_var
@@ -25,7 +26,7 @@ def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
     """The plain HTTP listener, if `gateway.acme` is not one of the client addresses."""
     if gateway.acme is None or gateway.acme in gateway.listen:
         return ()
-    if gateway.acme.replace("*", "[::]") in gateway.listen:  # its own listener would take all IPv4 clients
+    if gateway.acme in map(ipv4_part, gateway.listen):  # its own listener would take all IPv4 clients
         return ()
     return (
         Frontend(

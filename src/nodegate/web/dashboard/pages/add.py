@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from nicegui import ui
 
-from nodegate.common.addresses import local_host_port, split_host_port, url_host_port
+from nodegate.common.addresses import ipv4_part, local_host_port, split_host_port, url_host_port
 from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
 from nodegate.common.model import Failure, Intent, Node, Ownership, Reading
 from nodegate.common.redaction import shown_url
@@ -130,7 +130,7 @@ async def probe_address(context: GatewayContext, typed: str, *, tls_verify: bool
     if isinstance(reading, Failure):
         raise Unavailable(f"{shown_url(address)}: {reading.text}")
     listeners = context.settings.gateway.client_addresses
-    over_ipv4 = (each.replace("[::]", "*") for each in listeners)
+    over_ipv4 = map(ipv4_part, listeners)
     if url_host_port(node.url) in {split_host_port(local_host_port(own)) for own in (*listeners, *over_ipv4)}:
         raise Refused(f"{node.url} is this gateway itself; give the address of a node behind it")
     node = replace(node, pool=pool_for(context, node.kind))
