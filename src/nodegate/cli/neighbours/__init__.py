@@ -21,11 +21,11 @@ from nodegate.common.settings import checked_url
 from nodegate.common.settings.checks import checked_address
 from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.kinds import conventions_of
+from nodegate.nodes.neighbours.clients import Node, NotApplied, node
+from nodegate.nodes.neighbours.tracks import list_document
+from nodegate.nodes.neighbours.values import NodeKind, validate_uris
 from nodegate.tools.host.neighbours import store
 from nodegate.tools.host.neighbours.files import KEYS, Edit, apply_edit
-from nodegate.tools.host.neighbours.nodes import Node, NotApplied, node
-from nodegate.tools.host.neighbours.tracks import list_document
-from nodegate.tools.host.neighbours.values import NodeKind, validate_uris
 from nodegate.tools.host.neighbours.watch import WatchOptions
 
 T = TypeVar("T")

@@ -10,8 +10,8 @@ from rich.text import Text
 
 from nodegate.cli.common.output import cell, table
 from nodegate.core.views.formats import span
-from nodegate.tools.host.neighbours.tracks import SPARKS, State, Track, cut_off, sparkline
-from nodegate.tools.host.neighbours.values import COUNTERS, Counters, Neighbour
+from nodegate.nodes.neighbours.tracks import SPARKS, State, Track, cut_off, sparkline
+from nodegate.nodes.neighbours.values import COUNTERS, Counters, Neighbour
 
 SHOWN = ("all", "new", "invalid", "stale", "known", "sent")
 STYLES: Mapping[State, str] = {State.LIVE: "green", State.QUIET: "yellow", State.DEAD: "bold red"}

@@ -18,10 +18,10 @@ from nodegate.cli.common.connection import Target
 from nodegate.cli.neighbours import table
 from nodegate.common.errors import NodegateError, NotFound, Unavailable
 from nodegate.common.model import Instant
+from nodegate.nodes.neighbours.clients import Node
+from nodegate.nodes.neighbours.tracks import State, poll_document
 from nodegate.tools.host.exporter import serving
 from nodegate.tools.host.neighbours.exporter import NeighbourCollector
-from nodegate.tools.host.neighbours.nodes import Node
-from nodegate.tools.host.neighbours.tracks import State, poll_document
 from nodegate.tools.host.neighbours.watch import PollResult, Watch, WatchOptions, any_dead, utc_now
 
 MAX_QUEUED_REPORTS = 1000

@@ -10,8 +10,8 @@ from nodegate.cli.neighbours.table import watch_view
 from nodegate.cli.neighbours.watch import GatewayReporter, _json_line, _lines
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.host.neighbours.tracks import State, Track
-from nodegate.tools.host.neighbours.values import Neighbour
+from nodegate.nodes.neighbours.tracks import State, Track
+from nodegate.nodes.neighbours.values import Neighbour
 from nodegate.tools.host.neighbours.watch import PollResult
 from support.daemon.daemon_double import TOKEN, DaemonDouble, an_iri, served
 

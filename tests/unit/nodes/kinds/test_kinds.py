@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, package_of, typical_request
 from nodegate.nodes.kinds.policies import load_policy
-from nodegate.tools.host.neighbours.values import NodeKind
+from nodegate.nodes.neighbours.values import NodeKind
 
 KINDS = [kind for kind in adapters() if package_of(kind) == PACKAGE and kind != "http"]
 ROOT = Path(__file__).parents[4]

@@ -1,6 +1,1 @@
-"""Neighbour management for IOTA nodes: monitoring, dead neighbour detection and persistent changes.
-
-A *neighbour* (HORNET: peer) is a node with which this node exchanges transactions. A *reading* is one poll of all
-neighbours, and a *track* is one neighbour's history. A neighbour is *quiet* while it delivers no new transactions
-(ones that the node had not yet received), and *dead* once it has been quiet for the grace period.
-"""
+"""The parts of `nodegate neighbours` that run on a node's host: edits of its files, the watch loop and its metrics."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from nodegate.tools.host.neighbours.tracks import State, cut_off
+from nodegate.nodes.neighbours.tracks import State, cut_off
 from nodegate.tools.host.neighbours.watch import Watch
 
 METRICS: Mapping[str, str] = {

@@ -15,7 +15,7 @@ from typing import Any
 
 from nodegate.common.documents.lines import Span, explain_json_error, field_spans, spans
 from nodegate.common.errors import BadDocument
-from nodegate.tools.host.neighbours.values import normalise_address
+from nodegate.nodes.neighbours.values import normalise_address
 
 KEYS = ("IRI_NEIGHBORS", "NEIGHBORS")
 """The setting's name in an environment file, and in IRI's configuration."""

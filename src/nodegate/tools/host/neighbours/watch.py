@@ -10,10 +10,11 @@ from pathlib import Path
 
 from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.host.neighbours import store, tracks
+from nodegate.nodes.neighbours import tracks
+from nodegate.nodes.neighbours.clients import Node
+from nodegate.nodes.neighbours.tracks import GRACE, KEEP, State, Track
+from nodegate.tools.host.neighbours import store
 from nodegate.tools.host.neighbours.files import Edit, apply_edit
-from nodegate.tools.host.neighbours.nodes import Node
-from nodegate.tools.host.neighbours.tracks import GRACE, KEEP, State, Track
 
 INTERVAL = Seconds(10.0)
 """The polling interval of IOTA's peer manager."""

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import BadDocument
+from nodegate.nodes.neighbours.values import normalise_address
 from nodegate.tools.host.neighbours.files import Edit, apply_edit
-from nodegate.tools.host.neighbours.values import normalise_address
 
 A = "tcp://a.example.net:15600"
 B = "tcp://b.example.net:15600"

@@ -13,10 +13,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from nodegate.common.errors import Malformed, NodegateError, Refused, Unavailable
 from nodegate.common.model import Instant, Seconds
+from nodegate.nodes.neighbours.tracks import State
+from nodegate.nodes.neighbours.values import Neighbour
 from nodegate.tools.host.exporter import serving
 from nodegate.tools.host.neighbours.exporter import METRICS, NeighbourCollector
-from nodegate.tools.host.neighbours.tracks import State
-from nodegate.tools.host.neighbours.values import Neighbour
 from nodegate.tools.host.neighbours.watch import PollResult, Watch, WatchOptions, any_dead
 from support import free_port
 

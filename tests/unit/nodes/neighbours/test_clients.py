@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Seconds
-from nodegate.tools.host.neighbours.nodes import Hornet, Iri, node
-from nodegate.tools.host.neighbours.values import NodeKind
+from nodegate.nodes.neighbours.clients import Hornet, Iri, node
+from nodegate.nodes.neighbours.values import NodeKind
 from nodegate.tools.lab.hornet import HornetNode, address_of
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port, until

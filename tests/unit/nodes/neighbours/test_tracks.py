@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.host.neighbours.tracks import (
+from nodegate.nodes.neighbours.tracks import (
     BARS,
     MAX_SAMPLES,
     State,
@@ -17,7 +17,7 @@ from nodegate.tools.host.neighbours.tracks import (
     sparkline,
     turned,
 )
-from nodegate.tools.host.neighbours.values import Neighbour
+from nodegate.nodes.neighbours.values import Neighbour
 
 GRACE = Seconds(60.0)
 LONGEST = Seconds(30.0)

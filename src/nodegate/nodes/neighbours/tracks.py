@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import Any
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.host.neighbours.values import Counters, Neighbour
+from nodegate.nodes.neighbours.values import Counters, Neighbour
 
 RATE_WINDOW = Seconds(60.0)
 """Rates cover the last minute, or the two latest readings if those are further apart."""

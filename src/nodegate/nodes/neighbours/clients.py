@@ -15,7 +15,7 @@ import httpx
 from nodegate.common.addresses import bracketed, host_port
 from nodegate.common.dialing import resolve
 from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
-from nodegate.tools.host.neighbours.values import Counters, Neighbour, NodeKind, peer_identity
+from nodegate.nodes.neighbours.values import Counters, Neighbour, NodeKind, peer_identity
 
 TIMEOUT = 10.0
 MAX_RESPONSE_BYTES = 8 * 1024 * 1024

@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import BadDocument
-from nodegate.tools.host.neighbours.values import NodeKind, normalise_address, validate_uris
+from nodegate.nodes.neighbours.values import NodeKind, normalise_address, validate_uris
 
 IDENTITY = "12D3KooWEYHtkdMVrrj7yGKXcn1yMdMpZu3qEzKA7qkPmKGWQBSV"
 PEER = f"/dns/peer.example.net/tcp/15600/p2p/{IDENTITY}"
