@@ -23,7 +23,7 @@ from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.kinds import conventions_of
 from nodegate.nodes.neighbours.clients import Node, NotApplied, node
 from nodegate.nodes.neighbours.tracks import list_document
-from nodegate.nodes.neighbours.values import NodeKind, validate_uris
+from nodegate.nodes.neighbours.values import NodeKind, validate_token, validate_uris
 from nodegate.tools.host.neighbours import store
 from nodegate.tools.host.neighbours.files import KEYS, Edit, apply_edit
 from nodegate.tools.host.neighbours.watch import WatchOptions
@@ -236,12 +236,12 @@ def _token(file: Path | None) -> str | None:
         if isinstance(error.__cause__, PermissionError):
             raise Refused(f"{file} may not be read by this user") from error
         raise Unavailable(f"{file}: {error}") from error
-    token = text.strip()
-    if (file is not None and not token) or not (token.isascii() and token.isprintable()) or " " in token:
-        message = "a token is one word of printable ASCII characters"
-        origin = "--jwt-file" if file else JWT_VARIABLE
-        raise BadDocument.at(origin, message)
-    return token or None
+    if file is None and not text.strip():
+        return None
+    try:
+        return validate_token(text)
+    except ValueError as error:
+        raise BadDocument.at("--jwt-file" if file else JWT_VARIABLE, str(error)) from error
 
 
 def _change(

@@ -6,7 +6,8 @@ back to the other generation and remembers which one worked. HORNET 2 lists its 
 
 Options: `generation` (default 2) is the API to try first; `health` (default true) trusts a node that reports itself
 unhealthy, disable it for a development node without peers; `check_exposed` (default false) also checks whether the peer
-list is public; `peer_id` is the node's peer ID, by which the gateway recognises the tokens that it issued."""
+list is public; `peer_id` is the node's peer ID, by which the gateway recognises the tokens that it issued;
+`jwt_file` has the token with which the dashboard manages its peers."""
 
 from __future__ import annotations
 
@@ -79,6 +80,9 @@ class Hornet(KindAdapter):
         "generation": must_be("1 or 2", lambda value: type(value) is int and value in INFO),
         "health": boolean,
         "check_exposed": boolean,
+        "jwt_file": must_be(
+            "an absolute path", lambda value: isinstance(value, str) and value.startswith("/")
+        ),
         "peer_id": must_be(
             "the node's peer ID, such as 12D3KooW…",
             lambda value: isinstance(value, str) and value.isascii() and value.isalnum(),

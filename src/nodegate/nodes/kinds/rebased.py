@@ -25,6 +25,7 @@ from nodegate.nodes.kinds.adapter import (
     ProbeResult,
     boolean,
     is_on,
+    must_be,
 )
 from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.checks.documents import dig
@@ -44,7 +45,7 @@ _KNOWN_METHOD = "known_method"
 
 PEERS: Final = (
     "IOTA Rebased's nodes do not list their peers. They are p2p-config.seed-peers in the node's fullnode.yaml, and "
-    "its metrics on port 9184 count them"
+    "the node's page in the dashboard shows what its metrics on port 9184 report"
 )
 
 CLOSED: Final = "the HAProxy of the official setup does so to an address with more than 64 connections: see its limits_9000.map"
@@ -77,7 +78,11 @@ class Rebased(KindAdapter):
         closed=CLOSED,
     )
 
-    _options: Mapping[str, OptionValidator] = {"history": boolean, "version": boolean}
+    _options: Mapping[str, OptionValidator] = {
+        "history": boolean,
+        "version": boolean,
+        "metrics_port": must_be("a port", lambda value: type(value) is int and 0 < value < 65536),
+    }
 
     blocks = staticmethod(iota.checkpoints)
 

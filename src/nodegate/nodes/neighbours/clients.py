@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-import httpx
-
 from nodegate.common.addresses import bracketed, host_port
 from nodegate.common.dialing import resolve
-from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
+from nodegate.common.errors import Malformed, NotFound, Refused
+from nodegate.nodes.neighbours.api import DIRECT, TIMEOUT, Access, Api
 from nodegate.nodes.neighbours.values import Counters, Neighbour, NodeKind, peer_identity
 
-TIMEOUT = 10.0
-MAX_RESPONSE_BYTES = 8 * 1024 * 1024
-"""A thousand HORNET peers need less than one megabyte."""
 VERIFY_ATTEMPTS = 10
 VERIFY_INTERVAL = 0.2
 """Reads of the list after a change, and the seconds between them: nodes disconnect a neighbour asynchronously."""
@@ -29,18 +24,10 @@ class NotApplied(Refused):
     """The node has accepted a request, but its list of neighbours does not show the change."""
 
 
-class Node(ABC):
-    """A neighbour API client; close it after use. Methods raise Unavailable, Refused (with advice) or Malformed."""
+class Node(Api, ABC):
+    """A client for a node's neighbours."""
 
-    refusal: str
-    """Advice shown when the node refuses access."""
     why_not_added = why_not_removed = "see its log"
-
-    def __init__(self, url: str, *, headers: Mapping[str, str], timeout: float) -> None:
-        self.url = url.rstrip("/")
-        self._timeout = timeout
-        # Ignore proxy variables: a proxy must not see the token or intercept loopback traffic.
-        self._http = httpx.AsyncClient(headers=headers, timeout=timeout, trust_env=False)
 
     @abstractmethod
     async def neighbours(self) -> tuple[Neighbour, ...]:
@@ -85,61 +72,6 @@ class Node(ABC):
     @abstractmethod
     async def _remove(self, uris: Sequence[str]) -> int: ...
 
-    async def close(self) -> None:
-        await self._http.aclose()
-
-    async def _request(self, method: str, path: str, document: object = None) -> Any:
-        """Send a request and return the parsed response, or None if it is empty. Also raises NotFound."""
-        status, body = await self._exchange(method, path, document)
-        if status in {401, 403} or (status == 400 and b"malformed jwt" in body):  # HORNET, without a token
-            raise Refused(f"{self.url} refuses ({status}{_error_suffix(body)}): {self.refusal}")
-        if status == 404:
-            raise NotFound(f"{self.url}{path} is not there (404{_error_suffix(body)})")
-        if status >= 500:
-            raise Unavailable(f"{self.url} failed ({status}{_error_suffix(body)})")
-        if status >= 300:
-            raise Malformed(f"{self.url} rejected the request ({status}{_error_suffix(body)})")
-        try:
-            if not body.strip():
-                return None
-            return json.loads(body)
-        except (ValueError, RecursionError) as error:
-            message = "did not respond with JSON; is it the node's API?"
-            raise Malformed(f"{self.url} {message}") from error
-
-    async def _exchange(self, method: str, path: str, document: object) -> tuple[int, bytes]:
-        try:
-            async with self._http.stream(method, self.url + path, json=document) as response:
-                body = b""
-                async for chunk in response.aiter_bytes():
-                    body += chunk
-                    if len(body) > MAX_RESPONSE_BYTES:
-                        raise Malformed(f"{self.url} returned more than {MAX_RESPONSE_BYTES >> 20} MiB")
-                return response.status_code, body
-        except httpx.TimeoutException as error:
-            raise Unavailable(f"{self.url} did not respond within {self._timeout:g} s") from error
-        except httpx.ConnectError as error:
-            message = f"no node responds at {self.url} ({error}); name its API with --node URL"
-            raise Unavailable(message) from error
-        except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
-            reason = str(error) or type(error).__name__
-            raise Unavailable(f"the connection to {self.url} failed: {reason}") from error
-
-
-def _error_suffix(body: bytes) -> str:
-    try:
-        document = json.loads(body)
-        error = document.get("error", document.get("exception", ""))
-        if isinstance(error, dict):
-            text = error.get("message", "")
-        else:
-            text = error
-    except (ValueError, AttributeError, RecursionError):
-        text = ""
-    if not text:
-        return ""
-    return f": {str(text)[:200]}"
-
 
 _IRI_COUNTERS = {
     "all": ("numberOfAllTransactions",),
@@ -163,10 +95,12 @@ _HORNET_COUNTERS = {
 """The names in HORNET 1 and in HORNET 2."""
 
 
-def node(kind: NodeKind, url: str, *, jwt: str | None = None, timeout: float = TIMEOUT) -> Node:
+def node(
+    kind: NodeKind, url: str, *, jwt: str | None = None, timeout: float = TIMEOUT, access: Access = DIRECT
+) -> Node:
     if kind is NodeKind.IRI:
-        return Iri(url, timeout=timeout)
-    return Hornet(url, jwt=jwt, timeout=timeout)
+        return Iri(url, timeout=timeout, access=access)
+    return Hornet(url, jwt=jwt, timeout=timeout, access=access)
 
 
 class Iri(Node):
@@ -184,8 +118,8 @@ class Iri(Node):
         "IRI cannot remove a neighbour whose name does not resolve; it stays until the node restarts"
     )
 
-    def __init__(self, url: str, *, timeout: float = TIMEOUT) -> None:
-        super().__init__(url, headers={"X-IOTA-API-Version": "1"}, timeout=timeout)
+    def __init__(self, url: str, *, timeout: float = TIMEOUT, access: Access = DIRECT) -> None:
+        super().__init__(url, headers={"X-IOTA-API-Version": "1"}, timeout=timeout, access=access)
 
     async def neighbours(self) -> tuple[Neighbour, ...]:
         found = (await self._command("getNeighbors")).get("neighbors")
@@ -255,11 +189,13 @@ class Hornet(Node):
 
     refusal = "the peers API is protected. Give its token with --jwt-file or in NODEGATE_JWT (`hornet tool jwt-api` makes one)"
 
-    def __init__(self, url: str, *, jwt: str | None = None, timeout: float = TIMEOUT) -> None:
+    def __init__(
+        self, url: str, *, jwt: str | None = None, timeout: float = TIMEOUT, access: Access = DIRECT
+    ) -> None:
         headers = {"Accept": "application/json"}
         if jwt:
             headers["Authorization"] = f"Bearer {jwt}"
-        super().__init__(url, headers=headers, timeout=timeout)
+        super().__init__(url, headers=headers, timeout=timeout, access=access)
         self._path = ""
 
     async def neighbours(self) -> tuple[Neighbour, ...]:
@@ -313,6 +249,7 @@ class Hornet(Node):
         return Neighbour(
             uri=identity,
             name=str(found.get("alias") or f"{identity[:8]}…{identity[-6:]}"),
+            alias=_text(found, "alias"),
             address=address,
             connected=found.get("connected") is True,
             relation=str(found.get("relation", "")),

@@ -41,6 +41,7 @@ class Neighbour:
     relation: str
     counters: Counters
     resolved: bool = True
+    alias: str = ""
 
 
 SCHEMES = ("tcp", "udp")
@@ -83,7 +84,9 @@ def peer_identity(text: str) -> str:
     return identity
 
 
-def validate_uris(kind: NodeKind, uris: Sequence[str], *, to_add: bool) -> tuple[str, ...]:
+def validate_uris(
+    kind: NodeKind, uris: Sequence[str], *, to_add: bool, origin: str = "command line"
+) -> tuple[str, ...]:
     """Validate and deduplicate addresses for the node. Raises BadDocument listing all invalid ones."""
     check: Callable[[str], str] = validate_iri_uri
     if kind is NodeKind.HORNET:
@@ -94,10 +97,23 @@ def validate_uris(kind: NodeKind, uris: Sequence[str], *, to_add: bool) -> tuple
         try:
             good.append(check(uri))
         except ValueError as error:
-            faults.append(Fault(file="command line", line=None, key="", message=str(error)))
+            faults.append(Fault(file=origin, line=None, key="", message=str(error)))
     if faults:
         raise BadDocument(faults)
     return tuple(dict.fromkeys(good))
+
+
+def validate_token(text: str) -> str:
+    """Validate a token for HORNET's API, and return it without surrounding white space. Raises ValueError."""
+    token = text.strip()
+    if not token or not (token.isascii() and token.isprintable()) or " " in token:
+        raise ValueError("a token is one word of printable ASCII characters")
+    return token
+
+
+def survives_restart(kind: NodeKind, app: str | None) -> bool:
+    """Whether the software stores a change of its neighbours. HORNET does, also version 0.x, which has IRI's API."""
+    return kind is NodeKind.HORNET or (app or "").upper().startswith("HORNET")
 
 
 def normalise_address(text: str) -> str:

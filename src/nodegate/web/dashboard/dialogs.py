@@ -75,7 +75,7 @@ async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
             its = "its tier or ownership" if row["source"] is Source.DISCOVERED else "its settings"
             note(f"{where} declares this node. Remove it, or change {its}, there.")
         effect = ui.label("").classes("effect").props('role="status"')
-        apply = _dialog_buttons(dialog, "Apply")
+        apply = dialog_buttons(dialog, "Apply")
 
         def show_effect() -> None:
             changes = _changes(row, intent.value, weight.value, tier.value, ownership.value)
@@ -104,7 +104,7 @@ async def ask_ban(frame: Frame) -> None:
         client = ui.input("IP address").props("outlined dense autofocus")
         minutes = ui.number("Minutes", value=10, step=1).props("outlined dense")
         effect = tag("p", BAN_EFFECT).props('role="status"').classes("effect")
-        apply = _dialog_buttons(dialog, "Ban")
+        apply = dialog_buttons(dialog, "Ban")
 
         def show_effect() -> None:
             error = _out_of_range("number of minutes", minutes.value, BAN_MINUTES)
@@ -136,7 +136,7 @@ async def ask_silence(frame: Frame, alert: AlertRow) -> None:
         tag("p", "The alert stays listed. It is sent if it is still firing when the silence ends.").classes(
             "effect"
         )
-        _dialog_buttons(dialog, "Silence")
+        dialog_buttons(dialog, "Silence")
     if not await dialog:
         return
     rule, about = scopes[str(scope.value)]
@@ -152,7 +152,7 @@ async def ask_confirmation(frame: Frame, title: str, text: str, yes: str) -> boo
         return False
     with open_dialog(frame, title) as dialog:
         tag("p", text).classes("effect")
-        _dialog_buttons(dialog, yes, careful=True)
+        dialog_buttons(dialog, yes, careful=True)
     return bool(await dialog)
 
 
@@ -197,7 +197,7 @@ def open_dialog(frame: Frame, title: str) -> Iterator[ui.dialog]:
             yield dialog
 
 
-def _dialog_buttons(dialog: ui.dialog, text: str, *, careful: bool = False) -> ui.label:
+def dialog_buttons(dialog: ui.dialog, text: str, *, careful: bool = False) -> ui.label:
     """Add Cancel and confirm buttons, and return the latter. With `careful`, Cancel is the primary one."""
     with ui.element("div").classes("ends"):
         button("Cancel", lambda: dialog.submit(False), main=careful)

@@ -15,7 +15,7 @@ from nodegate.common.model import Instant, Intent
 from nodegate.common.settings.labels import format_labels
 from nodegate.core.views.formats import named_chain, owner_text, ownership_text
 from nodegate.core.views.models import NodeDetail
-from nodegate.core.views.nodes import node_detail
+from nodegate.core.views.nodes import node_detail, record_of
 from nodegate.monitoring.history import HEIGHT, LATENCY, Point
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.charts import UPDATES_PER_REDRAW, chart
@@ -25,6 +25,7 @@ from nodegate.web.dashboard.formats import Zone, height_age, number, percent, st
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
 from nodegate.web.dashboard.hub import LiveData
+from nodegate.web.dashboard.neighbours import neighbours_card
 from nodegate.web.dashboard.summaries import drain_effect
 from nodegate.web.dashboard.tables import alert_caption, calls_card, errors_card, event_key, read_methods
 
@@ -94,6 +95,7 @@ async def build(frame: Frame) -> None:
 
     with ui.element("div").classes("cards"):
         _charts(frame, detail)
+    neighbours_card(frame, record_of(detail))
     nothing = (
         "The access log shows no HTTP error that a client got from this node. "
         "Attempts that were retried elsewhere, and JSON-RPC errors, are not listed here."
@@ -109,6 +111,10 @@ async def build(frame: Frame) -> None:
     frame.on_update(show)
     calls_card(frame, node_id)
     await _methods(frame, node_id)
+    _record_card(frame, node_id)
+
+
+def _record_card(frame: Frame, node_id: str) -> None:
     with card("Record and last probe"), ui.element("details"):
         tag("summary", "Show JSON")
         record = tag("pre").classes("record").props('tabindex="0" aria-label="Record and last probe as JSON"')

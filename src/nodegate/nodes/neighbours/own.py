@@ -1,0 +1,113 @@
+"""Clients for the neighbours of a gateway's own nodes. They reach a node in the same way as its probes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import httpx
+
+from nodegate.common.addresses import host_port, with_query
+from nodegate.common.errors import BadDocument, Refused, Unavailable
+from nodegate.common.model import Node, Ownership, Source
+from nodegate.common.settings import Settings
+from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.nodes.neighbours import clients
+from nodegate.nodes.neighbours.api import TIMEOUT, Access
+from nodegate.nodes.neighbours.rebased import METRICS_PORT, Peers, RebasedMetrics
+from nodegate.nodes.neighbours.values import NodeKind, validate_token
+from nodegate.nodes.probe.target import Target, tls_context, upstreams_of
+
+_IF_REFUSED = {
+    NodeKind.IRI: "add this gateway's address to the node's REMOTE_TRUSTED_API_HOSTS, or run `nodegate neighbours` on its host",
+    NodeKind.HORNET: "set the node's option `jwt_file` to a file on this gateway with a token from `hornet tool jwt-api`",
+}
+
+
+def is_own(node: Node) -> bool:
+    return node.effective_ownership is Ownership.OWN
+
+
+def has_neighbour_api(node: Node) -> bool:
+    """Whether the gateway may list and change this node's neighbours."""
+    return is_own(node) and node.kind in tuple(NodeKind)
+
+
+@asynccontextmanager
+async def client_for(node: Node, settings: Settings, address: str | None) -> AsyncIterator[clients.Node]:
+    """Open a client for an own IRI or HORNET node at the `address` that its probes have verified, if any.
+
+    Raises Refused for any other node, and Unavailable or BadDocument if its token cannot be used."""
+    if not has_neighbour_api(node):
+        raise Refused(f"{node.id} is not an own IRI or HORNET node")
+    kind = NodeKind(node.kind)
+    target = Target.of(node, upstreams_of(settings).get(node.pool))
+    jwt = await asyncio.to_thread(_token, node)
+    access = Access(
+        transport=_TargetTransport(target, address or target.connect_host),
+        if_unreachable="check that it runs",
+        if_refused=_IF_REFUSED[kind],
+    )
+    # Messages show this URL, so it lacks the path and the query, which may hold a key.
+    client = clients.node(
+        kind, f"{target.scheme}://{host_port(target.host, target.port)}", jwt=jwt, access=access
+    )
+    try:
+        yield client
+    finally:
+        await client.close()
+
+
+async def rebased_peers(node: Node, address: str | None) -> Peers:
+    """Read the peers of an own IOTA Rebased node from its metrics. Raises like `client_for`, and like `Api`."""
+    if not is_own(node):
+        raise Refused(f"{node.id} is not an own node")
+    port = int(node.options.get("metrics_port", METRICS_PORT))
+    url = f"http://{host_port(address or Target.of(node).connect_host, port)}"
+    advice = (
+        "let this gateway reach the node's `metrics-address`, and name its port in the option `metrics_port`"
+    )
+    client = RebasedMetrics(url, headers={}, timeout=TIMEOUT, access=Access(if_unreachable=advice))
+    try:
+        return await client.peers()
+    finally:
+        await client.close()
+
+
+def _token(node: Node) -> str | None:
+    """Read the file that the option `jwt_file` names. Blocks."""
+    if "jwt_file" not in node.options:
+        return None
+    if node.source not in {Source.FILE, Source.REGISTRY}:
+        # Otherwise anyone who can register a service could have a local file sent to their own server.
+        raise Refused("`jwt_file` counts only for a node from nodegate.toml or from a command")
+    path = Path(str(node.options["jwt_file"]))
+    try:
+        return validate_token(read_text(path))
+    except UnusableFile as error:
+        raise Unavailable(f"{path}: {error}") from error
+    except ValueError as error:
+        raise BadDocument.at(str(path), str(error)) from error
+
+
+class _TargetTransport(httpx.AsyncHTTPTransport):
+    """Sends each request to one address of a node, with the node's path, query, headers and TLS settings."""
+
+    def __init__(self, target: Target, address: str) -> None:
+        super().__init__(verify=tls_context(None) if target.tls is True else target.tls, trust_env=False)
+        self._target = target
+        self._address = address
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        target = self._target
+        path = target.path_of(request.url.raw_path.decode().removesuffix("/")) or "/"
+        request.url = request.url.copy_with(
+            host=self._address, raw_path=with_query(path, target.query).encode()
+        )
+        for name, value in target.headers.items():
+            request.headers.setdefault(name, value)  # HORNET's token takes precedence
+        request.headers["Host"] = target.host_header
+        request.extensions["sni_hostname"] = target.host
+        return await super().handle_async_request(request)

@@ -1,0 +1,98 @@
+"""The dashboard's actions on a node's neighbours. Each is recorded in the audit log."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Node, Snapshot
+from nodegate.context import GatewayContext
+from nodegate.monitoring.telemetry.events import Kind
+from nodegate.nodes.neighbours import clients, own
+from nodegate.nodes.neighbours.values import Neighbour, NodeKind, survives_restart, validate_uris
+from nodegate.web.api.intents import require_node
+from nodegate.web.dashboard.actions import ActionResult
+
+
+def verified_address(snapshot: Snapshot, node_id: str) -> str | None:
+    health = snapshot.health.nodes.get(node_id)
+    return None if health is None else health.address
+
+
+def client_of(context: GatewayContext, node: Node) -> AbstractAsyncContextManager[clients.Node]:
+    return own.client_for(node, context.settings, verified_address(context.snapshot(), node.id))
+
+
+def is_lasting(snapshot: Snapshot, node: Node) -> bool:
+    """Whether a change of this IRI or HORNET node's neighbours survives its restart."""
+    observation = snapshot.observations.get(node.id)
+    reading = observation and observation.last_reading
+    return survives_restart(NodeKind(node.kind), reading.app if reading else None)
+
+
+async def add(context: GatewayContext, node_id: str, address: str, alias: str = "") -> ActionResult:
+    """Add a neighbour. Raises NotFound, BadDocument, and like the node's client."""
+    node = require_node(context.snapshot().nodes, node_id)
+    async with client_of(context, node) as client:
+        uris = validate_uris(NodeKind(node.kind), [address.strip()], to_add=True, origin="address")
+        async with _audited_if_unknown(context, Kind.NEIGHBOUR_ADDED, node, uris[0]):
+            is_new = await client.add(uris, alias)
+    if not is_new:
+        return ActionResult(text=f"{uris[0]} is already a neighbour of {node.id}")
+    return ActionResult(
+        text=_record(context, Kind.NEIGHBOUR_ADDED, node, uris[0]),
+        undo=lambda context: remove(context, node_id, uris[0]),
+    )
+
+
+async def remove(context: GatewayContext, node_id: str, address: str) -> ActionResult:
+    """Remove a neighbour. Raises like `add`."""
+    node = require_node(context.snapshot().nodes, node_id)
+    async with client_of(context, node) as client:
+        kind = NodeKind(node.kind)
+        (uri,) = validate_uris(kind, [address], to_add=False, origin="address")
+        before = next((each for each in await client.neighbours() if each.uri == uri), None)
+        async with _audited_if_unknown(context, Kind.NEIGHBOUR_REMOVED, node, uri):
+            has_existed = await client.remove([uri])
+    if not has_existed:
+        return ActionResult(text=f"{uri} is no longer a neighbour of {node.id}")
+    text = _record(context, Kind.NEIGHBOUR_REMOVED, node, uri)
+    if before is None or (whole := _address_to_add(kind, before)) is None:
+        return ActionResult(text=text)
+    return ActionResult(text=text, undo=lambda context: add(context, node_id, whole, before.alias))
+
+
+def _address_to_add(kind: NodeKind, neighbour: Neighbour) -> str | None:
+    """The address that restores a removed neighbour. None for a HORNET peer that no operator had added."""
+    if kind is NodeKind.IRI:
+        return neighbour.uri
+    if neighbour.relation != "known" or not neighbour.address:
+        return None
+    return f"{neighbour.address.partition('/p2p/')[0]}/p2p/{neighbour.uri}"
+
+
+def _description(kind: Kind, node: Node, uri: str) -> str:
+    change = "added to" if kind is Kind.NEIGHBOUR_ADDED else "removed from"
+    return f"{uri} was {change} the neighbours of {node.id}"
+
+
+def _record(context: GatewayContext, kind: Kind, node: Node, uri: str) -> str:
+    """Write a change to the audit log, and return its description."""
+    lasts = is_lasting(context.snapshot(), node)
+    text = _description(kind, node, uri) + ("" if lasts else ", until the node restarts")
+    context.audit(kind, f"node/{node.id}", text, pool=node.pool, neighbour=uri, survives_restart=lasts)
+    return text
+
+
+@asynccontextmanager
+async def _audited_if_unknown(
+    context: GatewayContext, kind: Kind, node: Node, uri: str
+) -> AsyncIterator[None]:
+    """Write a change to the audit log if the node stops responding during it, because it may have been applied."""
+    try:
+        yield
+    except Unavailable as error:
+        text = f"it is unknown whether {_description(kind, node, uri)}: {error}"
+        context.audit(kind, f"node/{node.id}", text, pool=node.pool, neighbour=uri)
+        raise
