@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Criteria, Instant, Node, Reading, Seconds, Traffic
+from nodegate.common.model import Criteria, Instant, Node, Reading, Scalar, Seconds, Traffic
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import rebased_history
 from nodegate.nodes.kinds.adapter import (
@@ -39,7 +39,12 @@ CHAIN_NAMES: Final = {"6364aad5": "IOTA mainnet", "2304aa97": "IOTA testnet"}
 CHAIN_CHECK_PROBES: Final = 8
 """A known chain identifier is checked again in one of this many probes."""
 
+VERSION_CHECK_SECONDS: Final = 3600
+"""Seconds between two requests for the version. Only `rpc.discover` has it, in a response of about 400 kB."""
+
 _KNOWN_CHAIN = "known_chain"
+_KNOWN_VERSION = "known_version"
+_VERSION_AT = "version_at"
 _KNOWN_METHOD = "known_method"
 """Learned options; never part of a node's record."""
 
@@ -120,10 +125,13 @@ class Rebased(KindAdapter):
             interval=PROVIDER_RECHECK_SECONDS if node.is_provider else RECHECK_SECONDS,
             history=is_on(node, "history", default=True),
         )
+        version = _version(results.get(_DISCOVER, document))
+        if "version" not in options and not node.is_provider:
+            learned |= yield from _occasional_version(options, int(time))
         reading = Reading(
             height=height,
             chain=None if chain is None else str(chain),
-            version=_version(results.get(_DISCOVER, document)),
+            version=version or _text(learned.get(_KNOWN_VERSION)),
             head_time=Instant(time),
             epoch=optional_quantity(checkpoint.get("epoch")),
         )
@@ -135,6 +143,19 @@ class Rebased(KindAdapter):
         if learned.items() <= options.items():
             return ProbeResult(reading)
         return ProbeResult(reading, learned)
+
+
+def _occasional_version(options: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scalar]]:
+    """Return the learned options about the version, and request it if that is due at the checkpoint's `time`.
+
+    The first probe skips it, so that a new node serves sooner. A failed request waits for the next interval too."""
+    learned = {name: options[name] for name in (_KNOWN_VERSION, _VERSION_AT) if name in options}
+    is_recent = _VERSION_AT in learned and 0 <= time - int(learned[_VERSION_AT]) < VERSION_CHECK_SECONDS
+    if is_recent or _KNOWN_CHAIN not in options:
+        return learned
+    (response,) = yield (replace(single(_DISCOVER), optional=True),)
+    version = _version(parse_single(_DISCOVER, response).result)
+    return {_VERSION_AT: time} if version is None else {_VERSION_AT: time, _KNOWN_VERSION: version}
 
 
 def _find_renamed_method(document: Any) -> str | None:

@@ -105,7 +105,7 @@ def test_a_node_without_the_first_method_is_queried_for_its_method_list() -> Non
 
 def test_values_that_rarely_change_are_queried_only_occasionally() -> None:
     answers = (newest(), result("6364aad5"))
-    node = a_node(**rebased.learned(a_node(), answers))
+    node = a_node(version=False, **rebased.learned(a_node(), answers))
     assert asked(node, newest()) == []
     assert rebased.read(node, answers[:1]) == rebased.read(a_node(), answers)
     due = newest(sequenceNumber="90210344")
@@ -115,6 +115,25 @@ def test_values_that_rarely_change_are_queried_only_occasionally() -> None:
         "known_chain": "4c78adac",
         "known_at": BORN,
     }
+
+
+def test_the_version_is_requested_once_an_hour_but_not_in_the_first_probe() -> None:
+    discover = [("rpc.discover", [])]
+    document = result({"info": {"version": "1.15.1"}})
+    assert asked(a_node(), newest(), result("6364aad5")) == []
+    node = a_node(known_chain="6364aad5")
+    assert asked(node, newest()) == discover
+    node = a_node(**rebased.learned(node, (newest(), document)))
+    assert asked(node, newest()) == []
+    assert rebased.read(node, (newest(),)).version == "1.15.1"
+    assert asked(a_node(**{**node.options, "version_at": BORN - 3600}), newest()) == discover
+
+
+def test_a_node_that_withholds_its_version_is_healthy_and_is_not_asked_again_at_once() -> None:
+    node = a_node(known_chain="6364aad5")
+    answers = (newest(), an_answer({}, status=0))
+    assert rebased.read(node, answers).version is None
+    assert asked(a_node(**rebased.learned(node, answers)), newest()) == []
 
 
 def test_numbers_may_be_numbers_and_a_page_may_hold_one_checkpoint_more() -> None:
