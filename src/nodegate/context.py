@@ -38,6 +38,7 @@ from nodegate.core.views.registrations import (
     RegistrationsDocument,
     RegistrationsEnded,
 )
+from nodegate.core.views.releases import outdated_nodes, release_notes
 from nodegate.core.views.reload import ReloadDocument
 from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import access_log_view, endpoints_of, status_document
@@ -323,6 +324,7 @@ class GatewayContext:
                 *self.client_notes(),
                 *self.access_notes(),
                 *trust_notes(self.snapshot().nodes, self.settings.cluster),
+                *release_notes(outdated_nodes(self.snapshot())),
                 *self.haproxy_notes(),
                 *self.disk_notes(),
                 *kind_file_notes(cluster),

@@ -11,9 +11,10 @@ from nodegate.common.errors import NotFound, Refused
 from nodegate.common.model import Instant, Intent, Seconds, Snapshot, Status
 from nodegate.common.settings.sections import PortalSettings
 from nodegate.core.access import with_owner_intent
-from nodegate.core.views.formats import span
+from nodegate.core.views.formats import readable, span
 from nodegate.core.views.models import NodeDetail
 from nodegate.core.views.nodes import node_detail
+from nodegate.core.views.releases import outdated_nodes
 from nodegate.web.portal import queries
 from nodegate.web.portal.pages import LinkExpired
 from nodegate.web.portal.parts import PortalParts
@@ -137,6 +138,7 @@ def owned_node(
         "tone": tone,
         "description": description,
         "reasons": reasons or ((registration.reason,) if registration.reason and not active else ()),
+        "upgrade": None if detail is None else _upgrade_advice(detail, snapshot),
         "facts": _facts(registration, detail),
         "evidence": detail.suspension.evidence if detail and detail.suspension else {},
         "progress": progress,
@@ -149,6 +151,15 @@ def owned_node(
         "can_pause": intent is Intent.SERVE,
         "can_resume": intent is Intent.DRAIN and detail is not None and detail.by_owner,
     }
+
+
+def _upgrade_advice(detail: NodeDetail, snapshot: Snapshot) -> str | None:
+    current = outdated_nodes(snapshot, detail.pool).get(detail.id)
+    if current is None:
+        return None
+    return readable(
+        f"Your node runs an older release than this fleet's own nodes. Please upgrade it to {current}."
+    )
 
 
 def _display_status(registration: Registration, detail: NodeDetail | None) -> tuple[str, str, str]:

@@ -7,7 +7,18 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import FleetHealth, Instant, Intent, Inventory, Seconds, Snapshot, Status
+from nodegate.common.model import (
+    FleetHealth,
+    Instant,
+    Intent,
+    Inventory,
+    Observation,
+    Ownership,
+    Reading,
+    Seconds,
+    Snapshot,
+    Status,
+)
 from nodegate.common.settings import Settings
 from nodegate.web.portal.owners import owned_node
 from nodegate.web.portal.records import Registration, State
@@ -70,6 +81,27 @@ def test_the_way_to_the_full_weight_ends_at_a_hundred_percent() -> None:
     shown = [page(replace(MINE, proven=Seconds(proven)))["progress"] for proven in (0.0, 50.0, 100.0, 300.0)]
     assert shown == [0, 50, 100, 100]
     assert page(replace(MINE, weight=None))["progress"] is None
+
+
+def test_an_owner_is_told_to_which_release_to_upgrade() -> None:
+    versions = {"n": "1.8.5", "own": "1.8.6"}
+    snapshot = Snapshot(
+        at=T0,
+        started_at=T0,
+        health=FleetHealth(nodes={name: a_verdict(name) for name in versions}),
+        inventory=Inventory(
+            nodes=(an_iri("n", ownership=Ownership.THIRD_PARTY), an_iri("own")), index=1, read_at=T0
+        ),
+        observations={
+            name: Observation(
+                node_id=name, at=T0, duration=Seconds(0), outcome=Reading(app="IRI", version=version)
+            )
+            for name, version in versions.items()
+        },
+    )
+    found = owned_node(MINE, snapshot, Instant(T0), Settings().portal)
+    assert (found["status"], found["upgrade"][-13:]) == ("up", "to IRI 1.8.6.")
+    assert page()["upgrade"] is None
 
 
 def test_only_known_facts_are_shown() -> None:
