@@ -42,7 +42,9 @@ class Probed:
     def __init__(self, **options: bool) -> None:
         self.now = Instant(1_800_000_000.0)
         self.node = RebasedNode(Ledger(seed="test", now=self.now), name="n", delay=Seconds(0))
-        self.declared = Node(id="n", url="http://192.0.2.1:9000", kind="rebased", options=options)
+        self.declared = Node(
+            id="n", url="http://192.0.2.1:9000", kind="rebased", options={"version": False} | options
+        )
         self.learned: Any = {}
         self.replies: dict[str, Any] = {}
         self.calls = 0
