@@ -49,6 +49,8 @@ async def test_an_operator_adds_and_removes_a_neighbour_and_a_viewer_only_watche
                 await expect(page.locator(".message")).to_contain_text("until the node restarts")
                 await expect(page.get_by_role("dialog")).to_have_count(0)
                 await expect(rows.last).not_to_contain_text("unknown", timeout=20_000)
+                await expect(rows.first).to_contain_text("live")
+                await page.get_by_role("button", name="Close").click()
                 await window.screenshot("dashboard-neighbours")
                 assert await window.axe() == []
 

@@ -39,7 +39,7 @@ def outdated_nodes(snapshot: Snapshot, pool: str | None = None) -> dict[str, Rel
     nodes = (
         node for node in snapshot.nodes if pool in {None, node.pool} and node.intent is not Intent.REMOVE
     )
-    outdated = {}
+    outdated: dict[str, Release] = {}
     for group in _by_software(nodes, snapshot).values():
         trusted = [release for node, release in group if _sets_standard(node, snapshot)]
         if trusted:

@@ -37,10 +37,17 @@ _EXAMPLES = {NodeKind.IRI: "tcp://HOST:15600", NodeKind.HORNET: "/dns/HOST/tcp/1
 _RATES = {"all": "Received", "new": "New", "invalid": "Invalid", "sent": "Sent"}
 
 
+def _is_quiet(track: Track) -> bool:
+    """Two polls can be a moment apart, as after a change, and that says nothing about a neighbour."""
+    return track.quiet >= POLL_INTERVAL
+
+
 def _state(track: Track) -> str:
     if track.neighbour.connected is False:
         return "gone"
-    return track.state.value if len(track.samples) > 1 else "unknown"
+    if _is_quiet(track):
+        return track.state.value
+    return "live" if any(track.news) else "unknown"
 
 
 def _rate(counter: str, track: Track) -> str:
@@ -62,7 +69,7 @@ NEIGHBOURS = (
         "Activity",
         "status",
         text=_state,
-        under=lambda track: f"nothing new for {span(track.quiet)}" if track.quiet else "",
+        under=lambda track: f"nothing new for {span(track.quiet)}" if _is_quiet(track) else "",
     ),
     *(
         Column(name, f"{label} per minute", "number", text=partial(_rate, name), extra=name != "new")
