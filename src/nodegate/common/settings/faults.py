@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
 
-from nodegate.common.addresses import split_host_port
+from nodegate.common.addresses import is_address, split_host_port
 from nodegate.common.documents import Document, KeyPath
 from nodegate.common.errors import Fault
 from nodegate.common.kind_names import unknown_kind_message
@@ -80,15 +80,25 @@ def _portal(settings: Settings, _: Document) -> Found:
             yield ("portal", "pools", number), f"pool {name!r} has no kind: set pools.{name}.kind"
 
 
-def _listeners(settings: Settings, _: Document) -> Found:
-    """Listener settings that contradict each other, or that would have no effect."""
+def _acme(settings: Settings) -> Found:
     gateway = settings.gateway
+    if gateway.acme_peers and gateway.acme is None:
+        yield ("gateway", "acme_peers"), "needs gateway.acme"
+    for number, address in enumerate(gateway.acme_peers):
+        if not is_address(split_host_port(address)[0]):
+            yield ("gateway", "acme_peers", number), "must have an IP address, such as 192.0.2.12:80"
     if gateway.acme in gateway.https_addresses:
         key = "tls_listen" if gateway.tls_listen else "listen"
         message = (
             f"{gateway.acme} is in gateway.{key} too, where clients speak TLS with gateway.tls_certificate"
         )
         yield ("gateway", "acme"), message
+
+
+def _listeners(settings: Settings, _: Document) -> Found:
+    """Listener settings that contradict each other, or that would have no effect."""
+    gateway = settings.gateway
+    yield from _acme(settings)
     for key in ("tls_listen", "tls_key", "certificates"):
         if getattr(gateway, key) and gateway.tls_certificate is None:
             yield ("gateway", key), "set gateway.tls_certificate too: it is the default certificate"

@@ -206,6 +206,9 @@ class GatewaySettings(Section):
     acme: Address | None = None
     """Address on which HAProxy serves ACME HTTP challenges, usually `"[::]:80"`. While it is set, `tls_certificate` may
     be missing until the first [certificate](guides/https.md) is issued. If unset, no challenges are served."""
+    acme_peers: tuple[Address, ...] = Field((), max_length=16)
+    """IP addresses and ports at which the other gateways of the same name serve `acme`. A challenge that this host has not
+    asked for is [passed on to them](guides/https.md#several-gateways-with-one-name)."""
     health: Address | None = None
     """Address of a plain HTTP health check endpoint that reports whether HAProxy has nodes to send requests to, for
     [keepalived](guides/high-availability.md#virtual-ip), cloud load balancers and DNS. If unset, there is no such endpoint."""

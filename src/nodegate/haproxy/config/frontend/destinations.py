@@ -44,6 +44,7 @@ def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool
     pool = f"pool_{pools[0]}" if len(pools) == 1 else DYNAMIC_POOL
     yield from acl_lines(gateway)
     if settings.gateway.acme is not None:
+        yield from acme.search_lines(settings.gateway)
         yield _to(acme.BACKEND, *acme.IS_CHALLENGE)
     if registration.is_enabled(settings):
         yield _to(registration.BACKEND, *registration.matches(settings))
