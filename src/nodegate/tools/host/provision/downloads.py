@@ -6,11 +6,14 @@ import hashlib
 import re
 import shutil
 import ssl
+import stat
 import tarfile
 import tempfile
+import zipfile
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import IO
 
@@ -98,13 +101,13 @@ def _fetch(download: Download, cache: Path, report: Report) -> Path:
     report(f"downloading {shown_url(download.url)}")
     cache.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="partial-", dir=cache) as folder:
-        partial = Path(folder, "file")
-        with partial.open("wb") as stream:
+        draft = Path(folder, "file")
+        with draft.open("wb") as stream:
             _receive(download, stream)
-        checksum = _checksum(partial)
+        checksum = _checksum(draft)
         if download.sha256 and checksum != download.sha256:
             raise UnusableFile(f"the file's SHA-256 is {checksum}, not {download.sha256}, so it is not used")
-        return partial.replace(cache / checksum)
+        return draft.replace(cache / checksum)
 
 
 def _receive(download: Download, stream: IO[bytes]) -> None:
@@ -141,21 +144,38 @@ def _extract(archive: Path, names: Sequence[str], folder: Path) -> None:
     """Copy the regular files with these base names to `folder`. The archive's paths and links are never followed."""
     missing = list(names)
     try:
-        with tarfile.open(archive) as members:
-            for member in members:
-                name = PurePosixPath(member.name).name
-                if name not in names or not member.isfile():
-                    continue
-                if name not in missing:
-                    raise UnusableFile(f"the archive has several files named {name}")
-                if member.size > MAX_FILE_BYTES:
-                    raise UnusableFile(f"{name} is larger than {MAX_FILE_BYTES:,} bytes")
-                content = members.extractfile(member)
-                assert content is not None
-                with content, (folder / name).open("wb") as stream:
-                    shutil.copyfileobj(content, stream)
-                missing.remove(name)
-    except (tarfile.TarError, EOFError, zlib.error) as error:
-        raise UnusableFile("`extract` needs a complete tar archive, and this file is not one") from error
+        for path, size, open_member in _regular_files(archive):
+            name = PurePosixPath(path).name
+            if name not in names:
+                continue
+            if name not in missing:
+                raise UnusableFile(f"the archive has several files named {name}")
+            if size > MAX_FILE_BYTES:
+                raise UnusableFile(f"{name} is larger than {MAX_FILE_BYTES:,} bytes")
+            content = open_member()
+            assert content is not None
+            with content, (folder / name).open("wb") as stream:
+                shutil.copyfileobj(content, stream)
+            missing.remove(name)
+    except (tarfile.TarError, zipfile.BadZipFile, EOFError, zlib.error) as error:
+        raise UnusableFile(
+            "`extract` needs a complete tar or zip archive, and this file is not one"
+        ) from error
     if missing:
         raise UnusableFile(f"the archive has no file named {', '.join(missing)}")
+
+
+def _regular_files(archive: Path) -> Iterator[tuple[str, int, Callable[[], IO[bytes] | None]]]:
+    """Each regular file of a tar or zip archive: its path, its size, and a function that opens it."""
+    with archive.open("rb") as stream:
+        is_zip = stream.read(2) == b"PK"
+    if is_zip:
+        with zipfile.ZipFile(archive) as entries:
+            for entry in entries.infolist():
+                if not entry.is_dir() and not stat.S_ISLNK(entry.external_attr >> 16):
+                    yield entry.filename, entry.file_size, partial(entries.open, entry)
+        return
+    with tarfile.open(archive) as members:
+        for member in members:
+            if member.isfile():
+                yield member.name, member.size, partial(members.extractfile, member)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import subprocess
+import zipfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -113,7 +114,7 @@ def test_a_download_has_a_size_limit(site: Site, monkeypatch: pytest.MonkeyPatch
         ('"iota-tool"', '"../iota-tool"', "without a folder"),
         ('"iota-tool"', '"iota-tol"', "no file named iota-tol"),
         ("migration.blob", "genesis.blob", "downloaded twice"),
-        (ARCHIVE, "genesis.blob", "complete tar archive"),
+        (ARCHIVE, "genesis.blob", "complete tar or zip archive"),
         ("fullnode-mainnet.yaml", "genesis.blob", "valid YAML with db-path"),
         ('"fullnode.yaml"', '"fleet.toml"', "also beside the fleet file"),
         ('"rebased"', '"geth"', "a snapshot needs"),
@@ -150,3 +151,12 @@ def test_the_node_starts_only_after_a_complete_restore_and_keeps_its_database(tm
     assert list(database.iterdir()) == [store.parent]
     store.write_text("synced further")
     assert start().stdout == "synced further"
+
+
+def test_a_program_is_extracted_from_a_zip_archive(tmp_path: Path) -> None:
+    with zipfile.ZipFile(tmp_path / "consul.zip", "w") as archive:
+        archive.writestr("LICENSE.txt", "unused")
+        archive.writestr("../consul", "program")
+    (tmp_path / "out").mkdir()
+    downloads._extract(tmp_path / "consul.zip", ["consul"], tmp_path / "out")
+    assert {path.name: path.read_text() for path in (tmp_path / "out").iterdir()} == {"consul": "program"}
