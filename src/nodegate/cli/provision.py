@@ -87,7 +87,7 @@ def provision(
     options = run.Options(check=check, diff=diff, limit=tuple(limit or ()), sudo_password=password)
     with (
         note_on_interrupt("the hosts keep what was changed; the same command goes on from there"),
-        _progress(check=check) as show,
+        show_progress(check=check) as show,
     ):
         reports = run.provision(source, options, show, note)
     if json_:
@@ -157,7 +157,7 @@ def _ask_release() -> Release:
 
 
 @contextmanager
-def _progress(*, check: bool) -> Iterator[Callable[[HostReport], None]]:
+def show_progress(*, check: bool) -> Iterator[Callable[[HostReport], None]]:
     """Show progress on standard error: a live line per host on a terminal, otherwise a line per change."""
     live = sys.stderr.isatty()
     rows: dict[str, TaskID] = {}
@@ -211,7 +211,7 @@ def _summary(reports: list[HostReport], *, check: bool, diff: bool) -> None:
     for report in reports:
         if report.name in listed:
             screen.print(Text(clean(f"\n{report.name}: {report.message}")), soft_wrap=True)
-        if report.has_moved:
+        if report.has_moved and not report.is_local:
             lead = f"{report.name}: " if len(reports) > 1 else ""
             verb = "afterwards log in" if check else "log in"
             screen.print(

@@ -11,10 +11,13 @@ It finds every name at one address, and comes to port 80 there.
 from __future__ import annotations
 
 import json
+import shutil
 import ssl
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
+
+import pytest
 
 from support import until_sync
 from support.certificates import Authority
@@ -25,6 +28,8 @@ NAME = "acme.example.org"
 PORT = 14000
 ROOTS = 15000
 TRUSTED = "/usr/local/share/ca-certificates"
+
+needs_pebble = pytest.mark.skipif(shutil.which("pebble") is None, reason="needs pebble: see scripts/setup")
 
 
 @dataclass(frozen=True)
@@ -61,12 +66,18 @@ class AcmeServer:
             "-dnsserver",
             "127.0.0.1:8053",
             log=self.folder / "pebble.log",
-            environ={"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"},
+            environ={"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0", "PEBBLE_AUTHZREUSE": "0"},
         )
         until_sync(lambda: self._root().returncode == 0, what="the ACME server answers", every=0.1)
 
+    def resolve_to(self, address: str) -> None:
+        """Find every name at another address from now on."""
+        request = ("--data", json.dumps({"ip": address}), "http://127.0.0.1:8055/set-default-ipv4")
+        assert self.host.run("curl", "--silent", "--fail", "--noproxy", "*", *request).returncode == 0
+
     def be_asked_by(self, debian: Debian) -> None:
-        """Once certbot is installed there: its own settings name this server."""
+        """certbot's own settings name this server, also if it is installed later."""
+        debian.must("mkdir", "-p", "/etc/letsencrypt")
         debian.must("sh", "-c", f"echo {self.host.address} {NAME} >> /etc/hosts")
         _trust(debian, "acme", (self.folder / "authority.pem").read_text())
         debian.must("sh", "-c", f"echo server = https://{NAME}:{PORT}/dir >> /etc/letsencrypt/cli.ini")

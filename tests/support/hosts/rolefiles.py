@@ -22,6 +22,7 @@ MODULES = (
     "answers",
     "existing",
     "refusals",
+    "consul",
     "state",
 )
 
@@ -58,6 +59,9 @@ def wanted(**values: Any) -> dict[str, Any]:
         "parts": [],
         "answers": {"keep": [], "adopt": [], "give_up": []},
         "neighbours": {},
+        "local": False,
+        "consul": {},
+        "certificate": {},
         "sudo_file": "/etc/sudoers.d/nodehost-root",
         "sshd_file": "/etc/ssh/sshd_config.d/00-nodehost.conf",
         **values,

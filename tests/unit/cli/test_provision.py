@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli import run
-from nodegate.cli.provision import _progress, _summary
+from nodegate.cli.provision import _summary, show_progress
 from nodegate.tools.host.provision.events import HostOutcome, HostReport
 from support import free_port
 from support.manual import Page
@@ -131,7 +131,7 @@ def test_a_refused_host_gets_no_new_login(capsys: pytest.CaptureFixture[str]) ->
         "a", outcome=HostOutcome.REFUSED, message="no key", login="ssh -p 22022 a", moving=True
     )
     for check in (True, False):
-        with _progress(check=check) as show:
+        with show_progress(check=check) as show:
             show(report)
         _summary([report], check=check, diff=False)
     assert "22022" not in "".join(capsys.readouterr())
@@ -141,7 +141,7 @@ def test_each_change_and_an_ssh_port_move_are_printed_once_during_provisioning(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     report = HostReport("a", login="ssh -p 22022 a", moving=True)
-    with _progress(check=False) as show:
+    with show_progress(check=False) as show:
         for change in ("a user", "a firewall"):
             report.changes.append(change)
             show(report)
@@ -151,7 +151,7 @@ def test_each_change_and_an_ssh_port_move_are_printed_once_during_provisioning(
         "a: a user",
         "a: a firewall",
     ]
-    with _progress(check=True) as show:
+    with show_progress(check=True) as show:
         show(report)
     assert "SSH is going to move" not in capsys.readouterr().err
 

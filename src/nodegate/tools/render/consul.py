@@ -31,7 +31,8 @@ class ConsulHost:
 
     node: str
     bind: str
-    join: Sequence[str]
+    join: Sequence[str] | None
+    """None if another file names the servers."""
     key: str
     servers: int = 0
     datacenter: str = "dc1"
@@ -91,7 +92,7 @@ def _identity(host: ConsulHost) -> dict[str, Any]:
         **server,
         "bind_addr": host.bind,
         "advertise_addr": host.bind,
-        "retry_join": list(host.join),
+        **({} if host.join is None else {"retry_join": list(host.join)}),
         "retry_interval": "5s",
         # The default of 5 waits 12 to 19 s for a new leader, 1 waits 3.
         **({"performance": {"raft_multiplier": 1}} if host.servers else {}),
@@ -153,9 +154,9 @@ def _option_errors(host: ConsulHost) -> Iterator[tuple[str, str]]:
             yield "--bind", f"{host.bind}: name the one address at which the other hosts reach this one"
     except ValueError:
         yield "--bind", f"{host.bind!r} is not an IP address"
-    if not host.join:
+    if host.join is not None and not host.join:
         yield "--join", "name at least one server, best all of them: one --join each"
-    for address in host.join:
+    for address in host.join or ():
         if _JOIN.fullmatch(address) is None:
             yield "--join", f"{address!r} is not an address, with a port if need be"
     if host.servers not in {0, 1, 3, 5, 7}:

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, Field, model_validator
 
 from nodegate.common.settings import Section
+from nodegate.common.settings.mail import checked_mailbox
 from nodegate.tools.host.provision.kinds import KINDS
 from nodegate.tools.host.provision.rebased import Release
 from nodegate.tools.host.rules import WANTED
@@ -88,6 +89,14 @@ def _port_or_path(text: str) -> str | None:
 
 
 Existing = Annotated[str, _is("a port such as 8080/tcp or 51820/udp, or an absolute path", _port_or_path)]
+Domain = Annotated[
+    str,
+    AfterValidator(lambda text: text.lower().removesuffix(".")),
+    _matching(
+        r"([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{1,62}", "a domain such as rpc.example.org"
+    ),
+]
+Mailbox = Annotated[str, AfterValidator(checked_mailbox)]
 PEER_ID = "/p2p/"
 """Occurs only in HORNET peer addresses."""
 Neighbour = Annotated[
@@ -198,7 +207,7 @@ class Node(Section):
 
 
 class Download(Section):
-    """A URL that supplies files in place of local ones: those in `extract` from a tar archive, or else one file called
+    """A URL that supplies files in place of local ones: those in `extract` from a tar or zip archive, or else one file called
     `name` (None: as in the URL). An empty `sha256` is refused until `--pin` fills it in."""
 
     url: str
@@ -224,9 +233,14 @@ class Download(Section):
 class Gateway(Section):
     """nodegate and its HAProxy, as two units. `config` is a local nodegate.toml, and `files` maps further names in
     /etc/nodegate (certificates, tokens) to local files. Hosts get the running nodegate, unless `package` names
-    another for pip (a local wheel, a URL or a path on the host) or `program` names an installed one."""
+    another for pip (a local wheel, a URL or a path on the host) or `program` names an installed one.
 
-    config: str
+    With `domain`, each gateway gets a certificate for that name; `email` is the contact for the CA. With
+    `consul.servers`, `config` is optional."""
+
+    config: str | None = None
+    domain: Domain | None = None
+    email: Mailbox | None = None
     files: dict[Below, str] = Field(default_factory=dict)
     package: str | None = None
     program: RemotePath | None = None
@@ -263,11 +277,15 @@ class Keepalived(Section):
 
 
 class Consul(Section):
-    """The Consul agent. `gossip_key` and `ca` are local files. `binary` is uploaded to `program`; without it,
-    `package` is installed (empty: nothing)."""
+    """Consul. `servers` names the hosts that become its servers, and provisioning then makes all secrets. For an
+    existing cluster, give `join` instead, with the local files `gossip_key` and `ca`.
 
-    join: tuple[str, ...]
-    gossip_key: str
+    `binary` is uploaded to `program`; without it, `package` is installed (empty: nothing). `modern` selects the syntax
+    of Consul 1.15 and newer."""
+
+    servers: tuple[str, ...] = ()
+    join: tuple[str, ...] | None = None
+    gossip_key: str | None = None
     ca: str | None = None
     datacenter: str = "dc1"
     binary: str | None = None
@@ -280,10 +298,12 @@ class Host(Section):
     """One host; `runs` None means all configured parts. Values here override [ssh] and [node].
 
     `keep`, `adopt` and `give_up` say what happens to ports and paths that provisioning finds there and did not make.
+    A `local` host is the machine that runs the command. Its SSH is hardened only from a new login with a key.
     """
 
     name: Annotated[str, _matching(r"[A-Za-z0-9][A-Za-z0-9.-]{0,62}", "a host's name")]
     address: Address
+    local: bool = False
     runs: tuple[Part, ...] | None = None
     neighbours: tuple[Neighbour, ...] | None = None
     own: Annotated[str, _is("an IP address", ip_address)] | None = None
@@ -317,6 +337,15 @@ class Fleet(Section):
         if host.runs is None:
             return there
         return tuple(part for part in PARTS if part in host.runs)
+
+    def running(self, part: Part) -> tuple[Host, ...]:
+        return tuple(host for host in self.hosts if part in self.parts(host))
+
+    @property
+    def servers(self) -> tuple[Host, ...]:
+        """The hosts that provisioning makes Consul servers; none if the fleet joins an existing cluster."""
+        names = self.consul.servers if self.consul else ()
+        return tuple(host for host in self.hosts if host.name in names)
 
 
 IRI_PORT = 14265

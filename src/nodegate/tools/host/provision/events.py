@@ -73,11 +73,17 @@ class HostReport:
     login: str = ""
     moving: bool = False
     kept: bool = False
+    is_local: bool = False
+    """The host is this machine, whose `login` the owner has yet to confirm or has used already."""
+
+    @property
+    def is_well(self) -> bool:
+        return self.outcome in {HostOutcome.SAME, HostOutcome.CHANGED}
 
     @property
     def has_moved(self) -> bool:
         """True if `login` works now."""
-        return self.outcome in {HostOutcome.SAME, HostOutcome.CHANGED} or self.kept
+        return self.is_well or self.kept
 
     def document(self) -> dict[str, Any]:
         return {
@@ -112,7 +118,7 @@ class Progress:
         if host is None:
             if kind == "task":
                 for each in self.hosts.values():
-                    if each.outcome in {HostOutcome.SAME, HostOutcome.CHANGED}:
+                    if each.is_well:
                         each.step = str(event["task"])
             return None
         if kind == "diff":

@@ -10,11 +10,16 @@ from typing import Any
 from nodegate.common.addresses import is_loopback, split_host_port
 from nodegate.common.settings import Settings
 from nodegate.tools.host.provision.document import Fleet, Host, Opening
-from nodegate.tools.host.provision.reading import own_address
+from nodegate.tools.host.provision.reading import own_address, required_address
 from nodegate.tools.host.rules import WANTED
 
-CONSUL_PORTS = (8301,)
-"""An agent needs only gossip, over TCP and UDP; its connections to servers are outbound."""
+GOSSIP_PORT = 8301
+SERVER_PORT = 8300
+
+
+def consul_ports(fleet: Fleet, host: Host) -> tuple[int, ...]:
+    """An agent needs only gossip, over TCP and UDP; its connections to servers are outbound."""
+    return (GOSSIP_PORT, SERVER_PORT) if host in fleet.servers else (GOSSIP_PORT,)
 
 
 def ssh_rules(fleet: Fleet, host: Host) -> list[str]:
@@ -73,20 +78,26 @@ def _openings(fleet: Fleet, host: Host, settings: Settings | None) -> list[Openi
                 ports.append(node.grpc_port)
             openings += [Opening(port=port, sources=node.api_from) for port in ports]
     if "gateway" in parts and settings is not None:
-        openings += [Opening(port=port) for port in _public_ports(settings)]
+        openings += [Opening(port=port) for port in public_ports(settings)]
         peers = settings.cluster.peers
         if peers is not None and others:
             openings.append(Opening(port=split_host_port(peers)[1], sources=others))
     if "consul" in parts:
-        openings += [
-            Opening(port=port, protocol=protocol) for port in CONSUL_PORTS for protocol in ("tcp", "udp")
-        ]
+        openings += _consul_openings(fleet, host)
     for protocol in ("tcp", "udp"):
         openings += [Opening(port=port, protocol=protocol) for port in host.kept_ports(protocol)]
     return [*openings, *fleet.firewall.open]
 
 
-def _public_ports(settings: Settings) -> Iterator[int]:
+def _consul_openings(fleet: Fleet, host: Host) -> Iterator[Opening]:
+    """The members of an existing cluster are unknown, so its gossip is open to all."""
+    members = tuple(map(required_address, fleet.running("consul"))) if fleet.servers else ()
+    for port in consul_ports(fleet, host):
+        yield Opening(port=port, sources=members)
+    yield Opening(port=GOSSIP_PORT, protocol="udp", sources=members)
+
+
+def public_ports(settings: Settings) -> Iterator[int]:
     """The client-facing ports that are not bound to loopback; never the admin API."""
     for address in (
         *settings.gateway.listen_addresses,

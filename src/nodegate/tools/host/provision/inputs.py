@@ -23,10 +23,13 @@ from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.settings import Settings, load_settings
 from nodegate.common.systemfile.pem import check_plain
 from nodegate.common.systemfile.text import UnusableFile, read_bytes, read_text
+from nodegate.tools.host.provision.acl import policies
 from nodegate.tools.host.provision.document import Fleet
 from nodegate.tools.host.provision.downloads import Report, downloaded_files
+from nodegate.tools.host.provision.gateway_config import completed, is_completed
 from nodegate.tools.host.provision.reading import FleetFile
 from nodegate.tools.host.provision.rebased import TOOL
+from nodegate.tools.host.provision.secrets import Secrets, load_secrets, secrets_path
 from nodegate.tools.host.provision.wheel import own_wheel
 
 T = TypeVar("T")
@@ -59,11 +62,18 @@ class Inputs:
     uploads: Mapping[str, Upload]
     settings: Settings | None
     gossip_key: str
+    config: str = ""
+    """The text of nodegate.toml, if the fleet file adds settings to it."""
+    secrets: Secrets | None = None
+    """Those of a Consul cluster that provisioning builds."""
 
 
-def read_inputs(source: FleetFile, folder: Path, report: Report = lambda _: None) -> Inputs:
+def read_inputs(
+    source: FleetFile, folder: Path, report: Report = lambda _: None, *, check: bool = False
+) -> Inputs:
     """Load all inputs. `folder` receives generated files and must outlive the upload. Raises BadDocument with every
-    missing or invalid file, and Unavailable like `own_wheel`. `report` announces each download."""
+    missing or invalid file, and Unavailable like `own_wheel`. `report` announces each download. With `check`,
+    new secrets are not stored."""
     fleet = source.fleet
     gateway = source.fleet.gateway
     consul = source.fleet.consul
@@ -94,6 +104,7 @@ def read_inputs(source: FleetFile, folder: Path, report: Report = lambda _: None
     uploads = {name: upload for name, upload in found.items() if upload is not None}
     config = gateway.config if gateway else None
     settings = read(("gateway", "config"), config, lambda path: load_settings(path, {}))
+    config_text = read(("gateway", "config"), config, read_text) if settings and is_completed(fleet) else ""
     secret = consul.gossip_key if consul else None
     gossip = read(("consul", "gossip_key"), secret, partial(read_text, errors="replace"))
     if consul is not None and consul.ca in uploads:
@@ -101,6 +112,8 @@ def read_inputs(source: FleetFile, folder: Path, report: Report = lambda _: None
     own = read(("ssh", "key"), fleet.ssh.key, own_key)
     if faults:
         raise BadDocument(faults)
+    if is_completed(fleet):
+        settings = _completed_settings(source, config_text or "", folder)
     if gateway is not None and gateway.own_extras is not None:
         uploads[OWN] = _upload(own_wheel(folder, releases=source.folder))
     return Inputs(
@@ -108,10 +121,49 @@ def read_inputs(source: FleetFile, folder: Path, report: Report = lambda _: None
         own_key=own,
         settings=settings,
         gossip_key=(gossip or "").strip(),
+        config=config_text or "",
+        secrets=_secrets(source, report, save=not check),
         uploads=uploads,
         tor4=tuple(str(item) for item in tor if item.version == 4),
         tor6=tuple(str(item) for item in tor if item.version == 6),
     )
+
+
+def _completed_settings(source: FleetFile, text: str, folder: Path) -> Settings:
+    """The settings of the first gateway, with paths as on its host. The others differ only in addresses."""
+    fleet = source.fleet
+    host = next(iter(fleet.running("gateway")), fleet.hosts[0])
+    file = folder / "nodegate.toml"
+    file.write_text(completed(text, fleet, host))
+    try:
+        gateway = (settings := load_settings(file, {}, try_files=False)).gateway
+    except BadDocument as error:
+        problems = "; ".join(f"{fault.key}: {fault.message}" for fault in error.faults)
+        raise source.fault(
+            ("gateway", "config"), f"conflicts with what this file implies: {problems}"
+        ) from error
+    if gateway.tls_certificate is not None and gateway.tls_certificate.is_relative_to(folder):
+        on_host = "/etc/nodegate" / gateway.tls_certificate.relative_to(folder)
+        gateway = gateway.model_copy(update={"tls_certificate": on_host})
+    return settings.model_copy(update={"gateway": gateway})
+
+
+def _secrets(source: FleetFile, report: Report, *, save: bool) -> Secrets | None:
+    fleet = source.fleet
+    if fleet.consul is None or not fleet.servers:
+        return None
+    path = secrets_path(source.folder / Path(source.document.file).name)
+    is_new = not path.exists()
+    secrets = load_secrets(
+        path,
+        datacenter=fleet.consul.datacenter,
+        servers=fleet.consul.servers,
+        tokens=policies(fleet),
+        save=save,
+    )
+    if is_new and save:
+        report(f"{path} has the cluster's new secrets: keep it private, and back it up")
+    return secrets
 
 
 def own_key(path: Path) -> str | None:

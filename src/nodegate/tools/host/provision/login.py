@@ -102,6 +102,8 @@ async def find_logins(fleet: Fleet, hosts: Sequence[Host]) -> list[SshLogin | st
 async def _find(fleet: Fleet, host: Host) -> SshLogin | str:
     ssh = fleet.ssh
     final = host.ssh_port or ssh.port
+    if host.local:
+        return SshLogin(user=ssh.user, port=final)
     first = host.first_port or ssh.first_port
     logins = (SshLogin(user=ssh.user, port=final), SshLogin(user=ssh.first_user or ssh.user, port=first))
     probes = [asyncio.create_task(_probe_ssh(host.address, login.port)) for login in logins]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from ipaddress import ip_address
 from pathlib import PurePosixPath
 from typing import Any
 
 from nodegate.common.addresses import is_ipv6
+from nodegate.common.errors import BadDocument, NodegateError
 from nodegate.tools.host.provision import rebased
 from nodegate.tools.host.provision.document import Fleet, Host, Node
 from nodegate.tools.host.provision.elf import needed_glibc
@@ -98,6 +99,19 @@ class Build:
         for file in files:
             self.file(file.install, file.text, owner=owner, mode=f"{file.mode:04o}")
         return [file.install for file in files]
+
+    def render(self, table: str, render: Callable[[], tuple[Rendered, ...]]) -> tuple[Rendered, ...]:
+        """Run a renderer, and report its errors against the fleet file's `table`."""
+        try:
+            return render()
+        except BadDocument as error:
+            document = self.source.document
+            raise BadDocument(
+                document.fault((table,), f"host {self.host.name}: {fault.key.lstrip('-')}: {fault.message}")
+                for fault in error.faults
+            ) from error
+        except NodegateError as error:
+            raise self.source.fault((table,), str(error)) from error
 
     def unit(self, name: str, *restart_on: str) -> None:
         self.add("part_units", name=name, restart_on=list(restart_on))

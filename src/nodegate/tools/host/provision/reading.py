@@ -40,13 +40,26 @@ def read_fleet(path: Path) -> FleetFile:
     fleet = validate(Fleet, document)
     if faults := [document.fault(key, message) for key, message in _contradictions(fleet)]:
         raise BadDocument(faults)
+    fleet = _with_api_for_gateways(fleet)
     return FleetFile(document=document, fleet=fleet, folder=Path(os.path.expanduser(path)).absolute().parent)
+
+
+def _with_api_for_gateways(fleet: Fleet) -> Fleet:
+    """Open the nodes' API to the gateways that will discover them in Consul, unless `node.api_from` is given."""
+    if not fleet.servers or fleet.node is None or fleet.node.api_from:
+        return fleet
+    gateways = tuple(filter(None, map(own_address, fleet.running("gateway"))))
+    return fleet.model_copy(update={"node": fleet.node.model_copy(update={"api_from": gateways})})
 
 
 def _contradictions(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
     yield from _host_errors(fleet)
     yield from _node_errors(fleet)
     yield from _download_errors(fleet)
+    yield from _consul_errors(fleet)
+    yield from _gateway_errors(fleet)
+    if len(fleet.hosts) > 1 and any(host.local for host in fleet.hosts):
+        yield ("hosts",), "a local host must be the only one of its fleet file"
     ssh = fleet.ssh
     if ssh.user == "root":
         yield ("ssh", "user"), "not root, which may not log in afterwards: name a user with sudo"
@@ -60,8 +73,57 @@ def _contradictions(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
             yield ("ssh", "user"), f"{user} is the user that {service} runs as: name another one"
     if ssh.port == 22:
         yield ("ssh", "port"), "scanners target port 22; choose another"
+
+
+def _consul_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
+    consul = fleet.consul
+    if consul is None:
+        return
+    for key in ("join", "gossip_key", "ca"):
+        if consul.servers and getattr(consul, key) is not None:
+            yield ("consul", key), "is for an existing cluster; with consul.servers, provisioning makes it"
+        elif not consul.servers and getattr(consul, key) is None and key != "ca":
+            yield ("consul", key), "is missing; for a new cluster, name three hosts in consul.servers instead"
+    if consul.servers:
+        yield from _server_errors(fleet, consul.servers)
+
+
+def _server_errors(fleet: Fleet, servers: tuple[str, ...]) -> Iterator[tuple[KeyPath, str]]:
+    agents = [host.name for host in fleet.running("consul")]
+    for number, name in enumerate(servers):
+        if name not in agents:
+            yield (
+                ("consul", "servers", number),
+                f"{name!r} is none of the hosts that run consul: {', '.join(agents)}",
+            )
+        elif name in servers[:number]:
+            yield ("consul", "servers", number), f"{name!r} is named twice"
+    if len(servers) not in {1, 3, 5, 7}:
+        yield (
+            ("consul", "servers"),
+            "name 3, 5 or 7 hosts (or 1 to try things), so that a majority can survive",
+        )
+    for number, host in enumerate(fleet.hosts):
+        if host.name not in agents and fleet.parts(host):
+            yield ("hosts", number, "runs"), "gateways and nodes find each other through Consul: add consul"
+
+
+def _gateway_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
     gateway = fleet.gateway
-    if gateway is None or gateway.package is None:
+    if gateway is None:
+        return
+    if gateway.config is None and not fleet.servers:
+        yield ("gateway", "config"), "is missing: the gateway's nodegate.toml"
+    if gateway.email is not None and gateway.domain is None:
+        yield ("gateway", "email"), "is the contact for a certificate, and needs gateway.domain"
+    if gateway.domain is not None and len(fleet.running("gateway")) > 1:
+        for number, host in enumerate(fleet.hosts):
+            if "gateway" in fleet.parts(host) and own_address(host) is None:
+                yield (
+                    ("hosts", number, "own"),
+                    "is missing: gateways pass challenges to each other's IP addresses",
+                )
+    if gateway.package is None:
         return
     if gateway.program is not None:
         yield ("gateway",), "give either package (what pip installs) or program (where nodegate is already)"
@@ -174,3 +236,10 @@ def own_address(host: Host) -> str | None:
     if is_address(host.address):
         return str(ip_address(host.address))
     return None
+
+
+def required_address(host: Host) -> str:
+    """The IP address of a host that runs keepalived or Consul."""
+    address = own_address(host)
+    assert address is not None, "checked when the document was read"
+    return address

@@ -12,14 +12,14 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from nodegate.common.errors import NotFound, Unavailable, install_command
+from nodegate.common.errors import NotFound, Refused, Unavailable, install_command
 from nodegate.tools.host.provision.document import Host
 from nodegate.tools.host.provision.downloads import Report
 from nodegate.tools.host.provision.events import KEY_LOCKED, KEY_REJECTED, HostOutcome, HostReport, Progress
@@ -33,6 +33,7 @@ from nodegate.tools.host.provision.login import (
     remember_port,
 )
 from nodegate.tools.host.provision.reading import FleetFile
+from nodegate.tools.host.provision.stages import needs_stages, stages, why_no_cluster
 from nodegate.tools.host.provision.variables import host_variables
 
 ROLE = Path(__file__).parent / "role"
@@ -62,33 +63,89 @@ def provision(
     """
     program = playbook_program()
     hosts = chosen(source, options.limit)
-    progress = Progress(tuple(host.name for host in hosts))
+    if any(host.local for host in hosts) and os.geteuid() != 0:
+        raise Refused("provisioning this machine needs root: try with sudo")
     with tempfile.TemporaryDirectory(prefix="ng-wheel-") as folder:
-        inputs = read_inputs(source, Path(folder), announce)
+        inputs = read_inputs(source, Path(folder), announce, check=options.check)
         variables = {host.name: host_variables(source, inputs, host) for host in hosts}
-        in_agent = agent_keys()
+        run = _Run(program, source, variables, options, watch, inputs.own_key, agent_keys())
+        if needs_stages(source.fleet) and not options.check:
+            reports = run.in_stages(hosts)
+        else:
+            reports = run.together(hosts, {host.name: HostReport(host.name) for host in hosts})
+    for host in hosts:
+        report = reports[host.name]
+        if report.message == KEY_REJECTED and (key := locked_key(source, run.in_agent)):
+            report.message = KEY_LOCKED.format(shlex.quote(str(key)))
+        if report.has_moved and not options.check and not host.local:
+            remember_port(source, host)
+    return [reports[host.name] for host in hosts]
+
+
+@dataclass(frozen=True, slots=True)
+class _Run:
+    """One run of the command, which may play the role several times. `variables` are by host name."""
+
+    program: Sequence[str]
+    source: FleetFile
+    variables: Mapping[str, Mapping[str, Any]]
+    options: Options
+    watch: WATCH
+    own_key: str | None
+    in_agent: set[str]
+
+    def in_stages(self, hosts: Sequence[Host]) -> dict[str, HostReport]:
+        """Preview all hosts, and then change them in a safe order. Returns the reports by host name."""
+        silent = replace(self, options=replace(self.options, check=True, diff=False), watch=lambda _: None)
+        preview = silent.together(hosts, {host.name: HostReport(host.name) for host in hosts})
+        reports = {
+            name: HostReport(name, login=each.login) if each.is_well else each
+            for name, each in preview.items()
+        }
+        obstacle = why_no_cluster(self.source.fleet, preview)
+        for stage in stages(self.source.fleet, hosts, preview):
+            ready = [host for host in stage.hosts if reports[host.name].is_well]
+            if obstacle is not None:
+                for host in ready:
+                    reports[host.name].outcome = HostOutcome.REFUSED
+                    reports[host.name].message = obstacle
+                continue
+            extra: dict[str, Any] = {} if stage.gets_certificates else {"nodehost_certificate": {}}
+            reports |= self.together(ready, {host.name: reports[host.name] for host in ready}, extra)
+            if stage.is_required and (
+                failed := [host.name for host in ready if not reports[host.name].is_well]
+            ):
+                obstacle = f"waits until the Consul server {failed[0]} is provisioned"
+        return reports
+
+    def together(
+        self, hosts: Sequence[Host], reports: Mapping[str, HostReport], extra: Mapping[str, Any] | None = None
+    ) -> dict[str, HostReport]:
+        """Play the role on these hosts at the same time, with `extra` variables. Continues and returns their `reports`."""
+        source = self.source
+        progress = Progress(())
+        progress.hosts.update(reports)
         reached = {}
         for host, login in zip(hosts, asyncio.run(find_logins(source.fleet, hosts)), strict=True):
             report = progress.hosts[host.name]
-            report.login = login_command(source, host, agent_has_others=bool(in_agent - {inputs.own_key}))
+            report.is_local = host.local
+            report.login = login_command(source, host, agent_has_others=bool(self.in_agent - {self.own_key}))
             if isinstance(login, str):
                 report.outcome = HostOutcome.UNREACHABLE
                 report.message = f"SSH does not respond: {login}"
             else:
                 report.moving = login.port != (host.ssh_port or source.fleet.ssh.port)
-                reached[host.name] = {**variables[host.name], **_connection(host, login)}
-            watch(report)
+                reached[host.name] = {
+                    **self.variables[host.name],
+                    **(extra or {}),
+                    **_connection(host, login),
+                }
+            self.watch(report)
         if reached:
-            _play(program, source, reached, options, progress, watch)
+            _play(self.program, source, reached, self.options, progress, self.watch)
         if first := _by_first_user(source, reached, progress):
-            _play(program, source, first, options, progress, watch)
-    for host in hosts:
-        report = progress.hosts[host.name]
-        if report.message == KEY_REJECTED and (key := locked_key(source, in_agent)):
-            report.message = KEY_LOCKED.format(shlex.quote(str(key)))
-        if report.has_moved and not options.check:
-            remember_port(source, host)
-    return list(progress.hosts.values())
+            _play(self.program, source, first, self.options, progress, self.watch)
+        return progress.hosts
 
 
 def _by_first_user(
@@ -106,19 +163,19 @@ def _by_first_user(
     return found
 
 
-def playbook_program() -> str:
-    """The ansible-playbook beside this Python, or in PATH. Raises Unavailable with what to install."""
-    beside = Path(sys.executable).with_name("ansible-playbook")
-    program: str | None
-    if beside.exists():
-        program = str(beside)
+def playbook_program() -> tuple[str, ...]:
+    """The command for ansible-playbook: this Python's, or the one in PATH. Raises Unavailable with what to install."""
+    command: tuple[str, ...]
+    if find_spec("ansible") is not None:
+        # As a module, because the services' copy of nodegate has Ansible's package without its programs.
+        command = (sys.executable, "-P", "-m", "ansible.cli.playbook")
+    elif program := shutil.which("ansible-playbook"):
+        command = (program,)
     else:
-        program = shutil.which("ansible-playbook")
-    if program is None or (beside.exists() and find_spec("ansible") is None):
         raise Unavailable(f"provisioning needs Ansible: {install_command('ansible-core>=2.19')}")
     if shutil.which("ssh") is None:
         raise Unavailable("provisioning needs ssh: install openssh-client")
-    return program
+    return command
 
 
 def chosen(source: FleetFile, limit: Sequence[str]) -> tuple[Host, ...]:
@@ -130,6 +187,12 @@ def chosen(source: FleetFile, limit: Sequence[str]) -> tuple[Host, ...]:
 
 
 def _connection(host: Host, login: SshLogin) -> dict[str, Any]:
+    if host.local:
+        return {
+            "ansible_connection": "local",
+            "ansible_become": False,
+            "ansible_python_interpreter": "/usr/bin/python3",
+        }
     return {
         "ansible_host": host.address,
         "ansible_port": login.port,
@@ -142,7 +205,7 @@ def _connection(host: Host, login: SshLogin) -> dict[str, Any]:
 
 
 def _play(
-    program: str,
+    program: Sequence[str],
     source: FleetFile,
     hosts: Mapping[str, Mapping[str, Any]],
     options: Options,
@@ -154,7 +217,7 @@ def _play(
         config = workdir / "ansible.cfg"
         listing.write_text(_yaml({"all": {"hosts": hosts}}))
         config.write_text(_configuration(source, workdir))
-        command = [program, "-i", str(listing), str(ROLE / "site.yml")]
+        command = [*program, "-i", str(listing), str(ROLE / "site.yml")]
         if options.check:
             command.append("--check")
         if options.diff:

@@ -5,16 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from nodegate.common.addresses import split_host_port
-from nodegate.common.errors import BadDocument, NodegateError
 from nodegate.common.settings import GatewaySettings
+from nodegate.tools.host.provision import acl, gateway_config
+from nodegate.tools.host.provision.consul import add_consul
 from nodegate.tools.host.provision.document import Fleet, Host
-from nodegate.tools.host.provision.firewall import CONSUL_PORTS, accept_rules, openings_by_port, ssh_rules
+from nodegate.tools.host.provision.firewall import accept_rules, openings_by_port, ssh_rules
 from nodegate.tools.host.provision.inputs import OWN, Inputs
 from nodegate.tools.host.provision.node import Build, add_node, parents
-from nodegate.tools.host.provision.reading import FleetFile, own_address
+from nodegate.tools.host.provision.reading import FleetFile, required_address
 from nodegate.tools.host.rules import role_variables
-from nodegate.tools.render import Rendered
-from nodegate.tools.render.consul import ConsulHost, render_consul
 from nodegate.tools.render.keepalived import Vrrp, render_keepalived
 from nodegate.tools.render.systemd import CONTROL, JIT_DROP_INS, TRAFFIC, render_systemd
 from nodegate.tools.render.systemd import Host as Machine
@@ -41,6 +40,7 @@ def host_variables(source: FleetFile, inputs: Inputs, host: Host) -> dict[str, A
         **role_variables(),
         "nodehost_admin": fleet.ssh.user,
         "nodehost_admin_keys": list(inputs.keys),
+        "nodehost_local": host.local,
         "nodehost_own_key": inputs.own_key or "",
         "nodehost_ssh_port": host.ssh_port or fleet.ssh.port,
         "nodehost_ssh_from": list(fleet.firewall.ssh_from),
@@ -87,7 +87,7 @@ def _add_gateway(build: Build) -> None:
     build.directory("/etc/nodegate")
     build.directory("/etc/sysusers.d")
     config = "/etc/nodegate/nodegate.toml"
-    build.upload(gateway.config, config, owner="nodegate", mode="0600")
+    _add_gateway_config(build, config)
     restart_on = [config]
     for remote, local in gateway.files.items():
         for parent in parents(remote):
@@ -121,6 +121,28 @@ def _add_gateway(build: Build) -> None:
     _add_gateway_units(build, gateway.program, settings.gateway, restart_on)
 
 
+def _add_gateway_config(build: Build, path: str) -> None:
+    """Add nodegate.toml at `path`, and the token and the certificate that the fleet file implies."""
+    fleet, inputs = build.fleet, build.inputs
+    gateway = fleet.gateway
+    assert gateway is not None
+    assert inputs.settings is not None
+    if gateway.config is not None and not gateway_config.is_completed(fleet):
+        build.upload(gateway.config, path, owner="nodegate", mode="0600")
+        return
+    build.file(
+        path, gateway_config.completed(inputs.config, fleet, build.host), owner="nodegate", mode="0600"
+    )
+    if inputs.secrets is not None:
+        token = inputs.secrets.tokens[acl.gateway_policy(build.host)].secret
+        build.file(f"/etc/nodegate/{gateway_config.TOKEN_FILE}", f"{token}\n", owner="nodegate", mode="0600")
+    if gateway.domain is not None:
+        command = [gateway.program or f"{GATEWAY}/bin/nodegate", "certificate", "get", gateway.domain]
+        command += ["--state", "/var/lib/nodegate", *(["--email", gateway.email] if gateway.email else [])]
+        file = str(inputs.settings.gateway.tls_certificate)
+        build.variables["nodehost_certificate"] = {"domain": gateway.domain, "file": file, "command": command}
+
+
 def _add_gateway_units(
     build: Build, own_program: str | None, settings: GatewaySettings, restart_on: list[str]
 ) -> None:
@@ -145,9 +167,9 @@ def _add_keepalived(build: Build) -> None:
     vrrp = Vrrp(
         addresses=table.addresses,
         interface=table.interface,
-        own=_own(build.host),
+        own=required_address(build.host),
         health=settings.gateway.health,
-        peers=[_own(host) for host in group if host is not build.host],
+        peers=[required_address(host) for host in group if host is not build.host],
         pool=table.pool,
         ready=table.ready,
         priority=max(1, PRIORITY - 10 * group.index(build.host)),
@@ -157,40 +179,8 @@ def _add_keepalived(build: Build) -> None:
     build.variables["nodehost_packages"].append("keepalived")
     build.directory("/etc/keepalived")
     build.directory("/etc/systemd/system/keepalived.service.d")
-    paths = build.rendered(_render(build, "keepalived", lambda: render_keepalived(vrrp)))
+    paths = build.rendered(build.render("keepalived", lambda: render_keepalived(vrrp)))
     build.unit("keepalived.service", *paths)
-
-
-def _add_consul(build: Build) -> None:
-    table = build.fleet.consul
-    assert table is not None
-    tls = "/etc/consul.d/tls"
-    agent = ConsulHost(
-        node=build.host.name.replace(".", "-"),
-        bind=_own(build.host),
-        join=table.join,
-        key=build.inputs.gossip_key,
-        datacenter=table.datacenter,
-        tls=tls if table.ca else None,
-        modern=table.modern,
-    )
-    build.user("consul", "/var/lib/consul", "Consul agent")
-    for port in CONSUL_PORTS:
-        build.bind(_own(build.host), port)
-    build.directory("/var/lib/consul", owner="consul", mode="0700")
-    build.directory("/etc/consul.d", owner="consul", mode="0750")
-    if table.ca is not None:
-        build.directory(tls, owner="consul", mode="0750")
-        build.upload(table.ca, f"{tls}/ca.pem", owner="consul")
-    if table.binary is not None:
-        build.upload(table.binary, table.program, mode="0755")
-    elif table.package:
-        build.variables["nodehost_packages"].append(table.package)
-    paths = build.rendered(_render(build, "consul", lambda: render_consul(agent)), owner="consul")
-    unit = "/etc/systemd/system/nodehost-consul.service"
-    build.file(unit, CONSUL_UNIT.format(program=table.program))
-    binaries = [table.program] if table.binary else []
-    build.unit("nodehost-consul.service", unit, *paths, *binaries)
 
 
 COMMAND_TEXT = """\
@@ -198,63 +188,5 @@ COMMAND_TEXT = """\
 # nodegate with the state directory of this host's gateway.
 NODEGATE_STATE="${{NODEGATE_STATE:-/var/lib/nodegate}}" exec {program} "$@"
 """
-CONSUL_UNIT = """\
-# Written by `nodegate provision`: Consul's agent. The name is its own, so that a package's unit stays as it is.
-[Unit]
-Description=Consul agent
-After=network-online.target
-Wants=network-online.target
-StartLimitIntervalSec=0
 
-[Service]
-Type=exec
-User=consul
-ExecStart={program} agent -config-dir=/etc/consul.d -data-dir=/var/lib/consul
-ExecReload=/bin/kill -HUP $MAINPID
-KillSignal=SIGTERM
-Restart=always
-RestartSec=2
-LimitNOFILE=16384
-NoNewPrivileges=yes
-CapabilityBoundingSet=
-ProtectSystem=strict
-ReadWritePaths=/var/lib/consul
-ProtectHome=yes
-PrivateTmp=yes
-PrivateDevices=yes
-ProtectKernelTunables=yes
-ProtectKernelModules=yes
-ProtectControlGroups=yes
-RestrictSUIDSGID=yes
-RestrictNamespaces=yes
-LockPersonality=yes
-RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX AF_NETLINK
-SystemCallArchitectures=native
-SystemCallFilter=@system-service
-
-[Install]
-WantedBy=multi-user.target
-"""
-
-_PARTS = {"node": add_node, "gateway": _add_gateway, "keepalived": _add_keepalived, "consul": _add_consul}
-
-
-def _render(build: Build, table: str, render: Any) -> tuple[Rendered, ...]:
-    """Run a renderer, and report its errors against the fleet file's `table`."""
-    try:
-        files: tuple[Rendered, ...] = render()
-    except BadDocument as error:
-        document = build.source.document
-        raise BadDocument(
-            document.fault((table,), f"host {build.host.name}: {fault.key.lstrip('-')}: {fault.message}")
-            for fault in error.faults
-        ) from error
-    except NodegateError as error:
-        raise build.source.fault((table,), str(error)) from error
-    return files
-
-
-def _own(host: Host) -> str:
-    address = own_address(host)
-    assert address is not None, "checked when the document was read"
-    return address
+_PARTS = {"node": add_node, "gateway": _add_gateway, "keepalived": _add_keepalived, "consul": add_consul}

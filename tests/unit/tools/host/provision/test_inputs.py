@@ -169,7 +169,7 @@ def test_a_limit_that_names_no_host_says_which_there_are(tmp_path: Path) -> None
 def test_without_ansible_the_error_shows_how_to_install_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run.sys, "executable", str(tmp_path / "python"))
+    monkeypatch.setattr(run, "find_spec", lambda name: None)
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(Unavailable, match=r"pip install 'ansible-core"):
         run.provision(write(tmp_path), run.Options())

@@ -91,7 +91,7 @@ def stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         made = Stage(tmp_path, server.server_address[1])
-        monkeypatch.setattr(run, "playbook_program", lambda: made.program)
+        monkeypatch.setattr(run, "playbook_program", lambda: (made.program,))
         yield made
         server.shutdown()
         thread.join()

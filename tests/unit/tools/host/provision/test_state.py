@@ -460,3 +460,28 @@ def test_an_incomplete_environment_is_made_again(state: SimpleNamespace, tmp_pat
     path.rename(path.with_suffix(".0"))
     assert state.needs_environment(document)
     assert not state.needs_environment(document | {"pip": ""})
+
+
+@pytest.mark.parametrize(
+    ("port", "user", "methods", "is_new"),
+    [
+        (19522, "ops", f"publickey {KEY}\n", True),
+        (19522, "ops", "password\n", False),
+        (19522, "root", f"publickey {KEY}\n", False),
+        (22, "ops", f"publickey {KEY}\n", False),
+        (19522, "ops", "", False),
+    ],
+)
+def test_only_the_administrators_key_on_the_new_port_lets_a_local_run_close_the_old_way_in(
+    state: SimpleNamespace, tmp_path: Path, port: int, user: str, methods: str, is_new: bool
+) -> None:
+    variables = (
+        f"USER={user}",
+        f"SSH_CONNECTION=198.51.100.7 50000 192.0.2.1 {port}",
+        "SSH_USER_AUTH=/run/auth",
+    )
+    put(tmp_path, f"/proc/{os.getpid()}/environ", "\0".join(variables))
+    put(tmp_path, "/run/auth", methods)
+    gone = {"keys": [], "administrators": []}
+    assert state.awaits_login(wanted(admin="ops", local=True), gone) != is_new
+    assert not state.awaits_login(wanted(admin="ops"), gone)

@@ -18,7 +18,7 @@ description: Prints one JSON object for each start of a task and each result.
 
 ONE_A_LINE = (
     "Let the administrator use sudo", "Make directories", "Write files", "Write SSH and firewall", "Compare files",
-    "Start services", "Restart services",
+    "Start services", "Restart services", "Run Consul", "Wait for Consul",
 )  # fmt: skip
 """Tasks that handle many items and print a JSON line for each (`files/put.py`, `files/services.sh`)."""
 

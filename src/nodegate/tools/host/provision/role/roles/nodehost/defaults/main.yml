@@ -24,3 +24,9 @@ nodehost_parts: []
 nodehost_answers: {keep: [], adopt: [], give_up: []}
 nodehost_node: {}
 nodehost_pip: ""
+# True if Ansible runs on the host itself, and so cannot test a login from outside.
+nodehost_local: false
+# For a member of a Consul cluster that provisioning builds; see files/consul.py.
+nodehost_consul: {}
+# The gateway's domain, its certificate's file, and the command that gets one.
+nodehost_certificate: {}

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 
 from .facts import Item, at, is_packaged, output, root_file, text_of
-from .sshd import Login
+from .sshd import Login, present_ports
 
 NAME = "nodehost"
 DIGEST = "/var/lib/nodehost/nft.sha256"
@@ -98,17 +98,34 @@ def firewall_trial_files(wanted: Item, firewall: str, login: Login) -> list[Item
         return firewall_files(wanted, firewall)
     # An earlier firewall may have limited that port.
     sources = [login.client] if is_hardened() or not closes_ports(firewall) else []
-    opening = {"protocol": "tcp", "port": login.port, "sources": sources, "only_adds": True}
-    rule = f"tcp dport {login.port} accept"
-    if sources:
-        rule = f"{'ip6' if version_of(login.client) == 6 else 'ip'} saddr {login.client} {rule}"
+    return files_with_ports(wanted, firewall, [login.port], sources)
+
+
+def firewall_waiting_files(wanted: Item, firewall: str, login: Login) -> list[Item]:
+    """The same files, which leave SSH's old ports as open as they were until the owner has confirmed the new login."""
+    old_ports = sorted(present_ports() - {wanted["ssh_port"]})
+    if firewall != "nftables" and old_ports and login.client:
+        # The new port still accepts passwords, and the owner's rules may limit who reaches the old one.
+        ssh, *others = wanted["openings"]
+        wanted = {**wanted, "openings": [{**ssh, "sources": ssh["sources"] or [login.client]}, *others]}
+    own_rules = "".join(
+        rule for rule in UFW_RULE.findall(text_of("/etc/ufw/user.rules")) if UFW_COMMENT in rule
+    )
+    ports = [port for port in old_ports if closes_ports(firewall) or has_rule(own_rules, "tcp", port)]
+    return files_with_ports(wanted, firewall, ports, wanted["ssh_from"])
+
+
+def files_with_ports(wanted: Item, firewall: str, ports: list[int], sources: list[str]) -> list[Item]:
+    """The firewall's files, with these TCP ports also open to `sources` (empty: everybody)."""
+    openings = [{"protocol": "tcp", "port": port, "sources": sources, "only_adds": True} for port in ports]
+    matches = [f"{'ip6' if version_of(each) == 6 else 'ip'} saddr {each} " for each in sources] or [""]
     first_rule = 'iif "lo" accept'
-    guarded = [
-        {**item, "content": item["content"].replace(first_rule, f"{first_rule}; {rule}")}
-        for item in wanted["guarded"]
-    ]
+    rules = "; ".join(
+        [first_rule, *(f"{match}tcp dport {port} accept" for port in ports for match in matches)]
+    )
+    guarded = [{**item, "content": item["content"].replace(first_rule, rules)} for item in wanted["guarded"]]
     return firewall_files(
-        {**wanted, "guarded": guarded, "openings": [*wanted["openings"], opening]}, firewall
+        {**wanted, "guarded": guarded, "openings": [*wanted["openings"], *openings]}, firewall
     )
 
 

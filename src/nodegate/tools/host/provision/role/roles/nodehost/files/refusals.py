@@ -39,8 +39,9 @@ APT_CACHE_SECONDS = 3600
 """Package lists count as fresh up to this age."""
 
 
-def refusals(wanted: Item, packages: list[str]) -> Iterator[str]:
-    """Yield each reason not to change this host. `packages` are yet to be installed."""
+def refusals(wanted: Item, packages: list[str], *, is_waiting: bool = False) -> Iterator[str]:
+    """Yield each reason not to change this host. `packages` are yet to be installed. While it `is_waiting` for a new
+    login, the old way in stays open."""
     system = os_release()
     family = f"{system.get('ID', '')} {system.get('ID_LIKE', '')}".split()
     if "debian" not in family:
@@ -57,7 +58,8 @@ def refusals(wanted: Item, packages: list[str]) -> Iterator[str]:
     yield from wheel_refusals(wanted["pip"], platform.machine())
     yield from package_refusals(packages)
     yield from firewall_refusals(wanted)
-    yield from login_refusals(wanted)
+    yield from () if is_waiting else login_refusals(wanted)
+    yield from source_refusals(wanted)
     yield from sshd_refusals(wanted)
 
 
@@ -247,6 +249,9 @@ def login_refusals(wanted: Item) -> Iterator[str]:
     # The role grants sudo itself if it creates, or created, the user.
     if not sudo_file(wanted) and "not allowed" in output("sudo", "-n", "-l", "-U", admin):
         yield f"user {admin} may not use sudo, and root login will be disabled: `usermod -aG sudo {admin}` first"
+
+
+def source_refusals(wanted: Item) -> Iterator[str]:
     client = present_login().client
     if client and wanted["ssh_from"] and not inside(client, wanted["ssh_from"]):
         yield f"firewall.ssh_from does not include {client}, where you come from: you would be locked out"

@@ -20,6 +20,8 @@ class Login(NamedTuple):
     client_port: int = 0
     server: str = ""
     port: int = 0
+    key_user: str = ""
+    """The user who has logged in with a key. It is known only while sshd has `ExposeAuthInfo`."""
 
 
 @lru_cache(maxsize=None)  # noqa: UP033  # `cache` is newer than Python 3.8
@@ -29,10 +31,25 @@ def present_login() -> Login:
     while process > 1:
         environment = text_of(f"/proc/{process}/environ")
         if found := re.search(r"(?:^|\0)SSH_CONNECTION=(\S+) (\d+) (\S+) (\d+)", environment):
-            return Login(found[1].partition("%")[0], int(found[2]), found[3], int(found[4]))
+            return Login(
+                found[1].partition("%")[0], int(found[2]), found[3], int(found[4]), key_user(environment)
+            )
         parent = re.search(r"(?m)^PPid:\s*(\d+)", text_of(f"/proc/{process}/status"))
         process = int(parent[1]) if parent else 0
     return Login()
+
+
+def key_user(environment: str) -> str:
+    """The user of the SSH session with this environment, if sshd says that a key has opened it."""
+    variables = dict(each.partition("=")[::2] for each in environment.split("\0"))
+    methods = text_of(variables["SSH_USER_AUTH"]) if "SSH_USER_AUTH" in variables else ""
+    return variables.get("USER", "") if re.search(r"(?m)^publickey ", methods) else ""
+
+
+def is_new_login(wanted: Item) -> bool:
+    """True if this run comes from a login that the hardened SSH will accept too."""
+    login = present_login()
+    return (login.port, login.key_user) == (wanted["ssh_port"], wanted["admin"])
 
 
 def next_login_options(wanted: Item) -> str:
@@ -77,3 +94,12 @@ def ssh_trial_files(wanted: Item) -> list[Item]:
     settings = re.sub(r"(?m)^Port .*\n", "", text_of(wanted["sshd_file"]))
     text = "".join(f"Port {port}\n" for port in ports) + settings
     return [root_file(wanted["sshd_file"], text, "0600"), socket_file(ports)]
+
+
+def ssh_waiting_files(wanted: Item) -> list[Item]:
+    """The trial's files, for as long as the owner takes to confirm the new login. sshd then tells how a user has
+    logged in."""
+    own, socket = ssh_trial_files(wanted)
+    if "ExposeAuthInfo" not in own["content"]:
+        own["content"] += "ExposeAuthInfo yes\n"
+    return [own, socket]

@@ -8,6 +8,7 @@ import sys
 import time
 from typing import Any
 
+from .consul import consul_refusals, pending
 from .existing import inspect
 from .facts import (
     Item,
@@ -26,6 +27,7 @@ from .facts import (
 from .firewalls import (
     firewall_files,
     firewall_trial_files,
+    firewall_waiting_files,
     in_charge,
     is_interrupted,
     is_loaded,
@@ -33,9 +35,9 @@ from .firewalls import (
 )
 from .neighbours import dropped_peers, merge
 from .private import notes
-from .record import made, outdated, read, settled
+from .record import SUDO, made, outdated, read, settled
 from .refusals import refusals, sudo_file
-from .sshd import present_login, ssh_files, ssh_trial_files
+from .sshd import is_new_login, present_login, ssh_files, ssh_trial_files, ssh_waiting_files
 
 UNIT_FACTS = ("ActiveState", "SubState", "UnitFileState", "ActiveEnterTimestampMonotonic", "ConditionResult",
               "ConditionTimestampMonotonic", "NRestarts")  # fmt: skip
@@ -144,6 +146,22 @@ def guard_needed(wanted: Item, firewall: str, guarded: list[Item]) -> bool:
     return not (listening and starts_at_boot(firewall) and is_loaded(wanted, firewall))
 
 
+def needs_certificate(certificate: Item) -> bool:
+    """True if the gateway has no certificate, or certbot renews none for its domain."""
+    if not certificate:
+        return False
+    renewals = (
+        f"/etc/letsencrypt/renewal/{certificate['domain']}{suffix}.conf" for suffix in ("", "-nodegate")
+    )
+    return not text_of(certificate["file"]) or not any(map(text_of, renewals))
+
+
+def awaits_login(wanted: Item, gone: Item) -> bool:
+    """True if a local run must not close the old way in, because the owner has not yet come in by the new one."""
+    closes = any(map(differs, ssh_files(wanted))) or gone["keys"] or gone["administrators"]
+    return bool(wanted["local"] and closes and not is_new_login(wanted))
+
+
 def differences(wanted: Item) -> Item:
     """The role's pending work as lists of names; `steps` names the non-empty ones."""
     before = read()
@@ -161,11 +179,22 @@ def differences(wanted: Item) -> Item:
     units = {item["name"]: unit_steps(item, facts.get(item["name"], {}), changed, edited) for item in needed}
     present = keys_of(wanted["admin"])
     gone = outdated(wanted, ours)
+    is_waiting = awaits_login(wanted, gone)
     firewall = in_charge()
     packages = missing_packages(wanted["packages"])
     homes = waiting_homes(wanted)
     login = present_login()
     guarded = ssh_files(wanted) + firewall_files(wanted, firewall)
+    trial = ssh_trial_files(wanted) + firewall_trial_files(wanted, firewall, login)
+    after = settled(wanted, ours)
+    if is_waiting:
+        guarded = trial = ssh_waiting_files(wanted) + firewall_waiting_files(wanted, firewall, login)
+        gone.update(
+            keys=[], administrators=[], files=[path for path in gone["files"] if not path.startswith(SUDO)]
+        )
+        after["administrators"] = ours["administrators"]
+    # Consul goes before the other services, because a gateway does not start without it.
+    starts_consul, restarts_consul = units.pop(wanted["consul"].get("unit"), (False, False))
     existing = inspect(wanted, before, [*files, *wanted["uploads"]], firewall, guarded, gone["keys"])
     # Once they are recorded, the run after an interrupted one removes them too.
     ours["files"] += existing["drop_ins"]
@@ -191,16 +220,20 @@ def differences(wanted: Item) -> Item:
         "guard": guard_needed(wanted, firewall, guarded) or bool(gone["keys"] or gone["administrators"]),
         "start": [name for name, (start, restart) in units.items() if start and not restart],
         "restart": [name for name, (_, restart) in units.items() if restart],
-        "record": json.dumps(ours) if settled(wanted, ours) != before else "",
+        "consul_action": "restart" if restarts_consul else "start" if starts_consul else "",
+        "consul": pending(wanted["consul"]),
+        "certificate": needs_certificate(wanted["certificate"]),
+        "record": json.dumps(ours) if after != before else "",
     }
     steps = [name for name, value in found.items() if value and name != "admin_home"]
     details = {
         "gone": gone,
         "notes": notes([*files, *wanted["uploads"]]),
-        "settled": json.dumps(settled(wanted, ours)),
+        "settled": json.dumps(after),
+        "awaits_login": is_waiting,
         "firewall": firewall,
         "guarded": guarded,
-        "trial": ssh_trial_files(wanted) + firewall_trial_files(wanted, firewall, login),
+        "trial": trial,
         "login_port": login.port,
         "interrupted": is_interrupted(),
         "copies": existing["copies"],
@@ -211,7 +244,11 @@ def differences(wanted: Item) -> Item:
     return {
         **found,
         **details,
-        "refusals": [*refusals(wanted, packages), *existing["questions"]],
+        "refusals": [
+            *refusals(wanted, packages, is_waiting=is_waiting),
+            *consul_refusals(wanted, restarts=restarts_consul),
+            *existing["questions"],
+        ],
         "steps": steps,
     }
 

@@ -178,6 +178,20 @@
     daemon_reload: true
   when: nodehost_state.files | select('match', '/etc/systemd/system/') | length > 0
 
+- name: Run Consul
+  ansible.builtin.command:
+    argv: "{{ nodehost_services + [nodehost_state.consul_action, nodehost_consul.unit] }}"
+  changed_when: true
+  when: nodehost_state.consul_action | length > 0
+
+# Also after a restart, so that the next server restarts only when this one votes again.
+- name: Wait for Consul
+  ansible.builtin.command:
+    argv: "{{ nodehost_settle }}"
+    stdin: "{{ nodehost_consul | to_json }}"
+  changed_when: true
+  when: nodehost_state.consul_action | length > 0 or nodehost_state.consul | length > 0
+
 - name: Forget earlier failures
   ansible.builtin.command:
     argv: "{{ ['sh', '-c', 'systemctl reset-failed \"$@\" 2> /dev/null; date +%s.%6N', 'forget']
@@ -210,3 +224,9 @@
     argv: "{{ nodehost_put }}"
     stdin: "{{ nodehost_put_how | combine({'items': [nodehost_record | combine({'content': nodehost_state.settled})]}) | to_json }}"
   changed_when: false
+
+- name: Get a certificate
+  ansible.builtin.command:
+    argv: "{{ nodehost_certificate.command }}"
+  changed_when: true
+  when: nodehost_state.certificate

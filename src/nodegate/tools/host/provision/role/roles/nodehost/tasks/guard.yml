@@ -1,5 +1,6 @@
 # Changes SSH and the firewall in two stages. The first opens the new way in beside the old one, and the second closes
 # the old one. Unless a new login works after each, the host rolls back by itself, even after a reboot.
+# A local run cannot log in from outside. Until the owner has done so, both of its stages leave the old way open.
 - name: Remember the way in
   ansible.builtin.set_fact:
     nodehost_ssh_arguments: "{{ ansible_ssh_extra_args | default('') }}"
@@ -64,7 +65,7 @@
 
     - name: Load SSH and firewall
       ansible.builtin.command:
-        argv: ["{{ nodehost_guard }}", apply, "{{ nodehost_ssh_port }}"]
+        argv: ["{{ nodehost_guard }}", "{{ 'trial' if nodehost_state.awaits_login else 'apply' }}", "{{ nodehost_ssh_port }}"]
       changed_when: true
 
     - name: Try the only way in

@@ -19,6 +19,9 @@
        + (nodehost_state.directories | map('regex_replace', '^', 'make directory ') | list)
        + (nodehost_state.homeless | map('regex_replace', '^', 'write ') | list)
        + (['install nodegate'] if nodehost_state.pip else [])
+       + ([nodehost_state.consul_action + ' ' + nodehost_consul.unit] if nodehost_state.consul_action else [])
+       + nodehost_state.consul
+       + (['get a certificate'] if nodehost_state.certificate else [])
        + (nodehost_state.start | map('regex_replace', '^', 'start ') | list)
        + (nodehost_state.restart | map('regex_replace', '^', 'restart ') | list)
        + (['load SSH and firewall (' + nodehost_state.firewall + ') under the rollback timer'] if nodehost_state.guard else []) }}

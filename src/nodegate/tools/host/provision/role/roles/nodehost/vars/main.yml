@@ -133,11 +133,14 @@ nodehost_look:
   - "{{ lookup('ansible.builtin.file', 'existing.py') }}"
   - refusals
   - "{{ lookup('ansible.builtin.file', 'refusals.py') }}"
+  - consul
+  - "{{ lookup('ansible.builtin.file', 'consul.py') }}"
   - state
   - "{{ lookup('ansible.builtin.file', 'state.py') }}"
 
 # Creates directories and writes files; reads the items from `stdin`.
 nodehost_put: "{{ nodehost_look[:6] + ['put', lookup('ansible.builtin.file', 'put.py')] }}"
+nodehost_settle: "{{ nodehost_look[:6] + ['consul', lookup('ansible.builtin.file', 'consul.py')] }}"
 nodehost_services: [sh, -c, "{{ lookup('ansible.builtin.file', 'services.sh') }}", services]
 nodehost_put_how:
   texts: "{{ nodehost_state.texts }}"
@@ -175,3 +178,6 @@ nodehost_wanted:
   units: "{{ nodehost_own_units + (nodehost_upgrade_units if nodehost_system.upgrades else []) + nodehost_part_units }}"
   pip: "{{ nodehost_pip }}"
   pip_mark: /opt/nodegate/.provisioned
+  local: "{{ nodehost_local }}"
+  consul: "{{ nodehost_consul }}"
+  certificate: "{{ nodehost_certificate }}"

@@ -1,0 +1,145 @@
+"""Role variables for a host's Consul: an agent of an existing cluster, or a member of one that provisioning builds. Pure."""
+
+from __future__ import annotations
+
+import json
+
+from nodegate.tools.host.provision import acl
+from nodegate.tools.host.provision.firewall import consul_ports
+from nodegate.tools.host.provision.kinds import KINDS
+from nodegate.tools.host.provision.node import Build
+from nodegate.tools.host.provision.reading import required_address
+from nodegate.tools.host.provision.secrets import MANAGEMENT, Secrets
+from nodegate.tools.render.consul import ConsulHost, render_consul
+
+UNIT = "nodehost-consul.service"
+FOLDER = "/etc/consul.d"
+TLS = f"{FOLDER}/tls"
+AUTHORITY = f"{TLS}/ca.pem"
+
+
+def add_consul(build: Build) -> None:
+    fleet, host = build.fleet, build.host
+    table = fleet.consul
+    assert table is not None
+    secrets = build.inputs.secrets
+    agent = ConsulHost(
+        node=acl.member_name(host),
+        bind=required_address(host),
+        join=table.join if secrets is None else None,
+        key=build.inputs.gossip_key if secrets is None else secrets.gossip_key,
+        servers=len(fleet.servers) if host in fleet.servers else 0,
+        datacenter=table.datacenter,
+        tls=TLS if table.ca or secrets else None,
+        modern=table.modern,
+    )
+    build.user("consul", "/var/lib/consul", "Consul agent")
+    for port in consul_ports(fleet, host):
+        build.bind(agent.bind, port)
+    build.directory("/var/lib/consul", owner="consul", mode="0700")
+    build.directory(FOLDER, owner="consul", mode="0750")
+    if agent.tls is not None:
+        build.directory(TLS, owner="consul", mode="0750")
+    if table.ca is not None:
+        build.upload(table.ca, AUTHORITY, owner="consul")
+    if table.binary is not None:
+        build.upload(table.binary, table.program, mode="0755")
+    elif table.package:
+        build.variables["nodehost_packages"].append(table.package)
+    paths = build.rendered(build.render("consul", lambda: render_consul(agent)), owner="consul")
+    if secrets is not None:
+        paths += _add_membership(build, secrets, modern=table.modern)
+    unit = f"/etc/systemd/system/{UNIT}"
+    build.file(unit, CONSUL_UNIT.format(program=table.program))
+    binaries = [table.program] if table.binary else []
+    build.unit(UNIT, unit, *paths, *binaries)
+
+
+def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str]:
+    """Add the files of a member of the fleet's own cluster. Returns those whose change needs a restart."""
+    fleet, host = build.fleet, build.host
+    tokens = {"agent": secrets.tokens[acl.agent_policy(host)].secret}
+    files = {AUTHORITY: secrets.authority.certificate}
+    cluster: dict[str, object] = {"unit": UNIT, "authority": AUTHORITY}
+    if host in fleet.servers:
+        management = secrets.tokens[MANAGEMENT].secret
+        tokens["initial_management" if modern else "master"] = management
+        files[f"{TLS}/cert.pem"] = secrets.servers[host.name].certificate
+        files[f"{TLS}/key.pem"] = secrets.servers[host.name].key
+        cluster["server"] = {
+            "name": acl.member_name(host),
+            "count": len(fleet.servers),
+            "token": management,
+            "policies": {
+                name: {"rules": rules, **secrets.tokens[name].model_dump()}
+                for name, rules in acl.policies(fleet).items()
+            },
+        }
+    files[f"{FOLDER}/tokens.json"] = _json({"acl": {"tokens": tokens}})
+    # Always there, so that Consul restarts and deregisters a node that the host no longer runs.
+    files[f"{FOLDER}/node.json"] = _json({"services": _node_services(build, secrets)})
+    for path, text in files.items():
+        build.file(path, text, owner="consul", mode="0600")
+    # Consul reads this only at its start. While a lost server is replaced, a restart of another would cost the majority.
+    servers = {"retry_join": [required_address(each) for each in fleet.servers]}
+    build.file(f"{FOLDER}/join.json", _json(servers), owner="consul", mode="0640")
+    build.variables["nodehost_consul"] = cluster
+    return list(files)
+
+
+def _node_services(build: Build, secrets: Secrets) -> list[dict[str, object]]:
+    """The registration of the host's node. There is none for the kind `command`, whose API is unknown."""
+    node, host = build.fleet.node, build.host
+    if node is None or node.kind == "command" or "node" not in build.fleet.parts(host):
+        return []
+    service = {
+        "id": acl.member_name(host),
+        "name": acl.NODE_SERVICE,
+        "port": node.port,
+        "meta": {"nodegate-kind": KINDS[node.kind].gateway if node.kind in KINDS else node.kind},
+        "token": secrets.tokens[acl.node_policy(host)].secret,
+    }
+    return [service]
+
+
+def _json(document: object) -> str:
+    return json.dumps(document, indent=2) + "\n"
+
+
+CONSUL_UNIT = """\
+# Written by `nodegate provision`: Consul's agent. The name is its own, so that a package's unit stays as it is.
+[Unit]
+Description=Consul agent
+After=network-online.target
+Wants=network-online.target
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+User=consul
+ExecStart={program} agent -config-dir=/etc/consul.d -data-dir=/var/lib/consul
+ExecReload=/bin/kill -HUP $MAINPID
+KillSignal=SIGTERM
+Restart=always
+RestartSec=2
+LimitNOFILE=16384
+NoNewPrivileges=yes
+CapabilityBoundingSet=
+ProtectSystem=strict
+ReadWritePaths=/var/lib/consul
+ProtectHome=yes
+PrivateTmp=yes
+PrivateDevices=yes
+ProtectKernelTunables=yes
+ProtectKernelModules=yes
+ProtectControlGroups=yes
+RestrictSUIDSGID=yes
+RestrictNamespaces=yes
+LockPersonality=yes
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX AF_NETLINK
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+
+[Install]
+WantedBy=multi-user.target
+"""

@@ -1,0 +1,61 @@
+"""Completes a gateway's nodegate.toml with the settings that follow from the fleet file. Pure.
+
+A key that the operator has set is never changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import tomlkit
+
+from nodegate.common.addresses import host_port
+from nodegate.tools.host.provision.document import Fleet, Host
+from nodegate.tools.host.provision.reading import own_address
+
+HTTPS_PORT = 443
+ACME_PORT = 80
+PEERS_PORT = 14268
+TOKEN_FILE = "consul-token"  # noqa: S105  # a file's name
+CERTIFICATE_FILE = "certificate.pem"
+
+
+def is_completed(fleet: Fleet) -> bool:
+    """Whether the fleet file implies settings. Otherwise hosts get nodegate.toml exactly as it is."""
+    return fleet.gateway is not None and bool(fleet.servers or fleet.gateway.domain)
+
+
+def completed(text: str, fleet: Fleet, host: Host) -> str:
+    """Add one host's settings for the cluster and for HTTPS to the valid TOML `text`."""
+    assert fleet.gateway is not None
+    if fleet.gateway.domain is not None:
+        text = with_https(text)
+        others = (own_address(each) for each in fleet.running("gateway") if each is not host)
+        if peers := [host_port(address, ACME_PORT) for address in others if address]:
+            text = with_defaults(text, "gateway", {"acme_peers": peers})
+    if fleet.servers and (address := own_address(host)):
+        text = with_defaults(text, "registry", {"url": "consul://127.0.0.1:8500", "token_file": TOKEN_FILE})
+        text = with_defaults(text, "cluster", {"address": address, "peers": host_port(address, PEERS_PORT)})
+    return text
+
+
+def with_https(text: str) -> str:
+    """Add HTTPS with a certificate from Let's Encrypt. Existing plain listeners stay, because clients may use them."""
+    given = tomlkit.parse(text).get("gateway", {})
+    added: dict[str, object] = {}
+    if "tls_certificate" not in given:
+        https = host_port("::", HTTPS_PORT)
+        has_plain = "listen" in given and https not in given["listen"]
+        added["tls_listen" if has_plain else "listen"] = [https]
+    added |= {"acme": host_port("::", ACME_PORT), "tls_certificate": CERTIFICATE_FILE}
+    return with_defaults(text, "gateway", added)
+
+
+def with_defaults(text: str, table: str, values: Mapping[str, object]) -> str:
+    """Add those of `values` that the table lacks. Comments stay."""
+    document = tomlkit.parse(text)
+    if table not in document:
+        document[table] = tomlkit.table()
+    for key, value in values.items():
+        document[table].setdefault(key, value)
+    return tomlkit.dumps(document)

@@ -1,0 +1,123 @@
+"""The secrets of a Consul cluster that provisioning builds. They stay in one private file beside the fleet file."""
+
+from __future__ import annotations
+
+import base64
+import os
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Literal
+from uuid import uuid4
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID
+from pydantic import BaseModel, Field, ValidationError
+
+from nodegate.common.errors import BadDocument
+from nodegate.common.systemfile.private import read_private, write_private
+
+MANAGEMENT = "management"
+"""The name of the token that may do everything. Only the servers get it."""
+
+LIFETIME = timedelta(days=20 * 365)
+"""Of the certificates. Nothing renews them, and an expired one would stop the cluster."""
+
+
+class KeyPair(BaseModel):
+    """A certificate and its private key, as PEM."""
+
+    certificate: str
+    key: str = Field(repr=False)
+
+
+class Token(BaseModel):
+    """An ACL token. Only `secret` grants access; `accessor` names it."""
+
+    accessor: str = Field(default_factory=lambda: str(uuid4()))
+    secret: str = Field(default_factory=lambda: str(uuid4()), repr=False)
+
+
+class Secrets(BaseModel):
+    """The file's content."""
+
+    format: Literal[1] = 1
+    gossip_key: str = Field(repr=False)
+    authority: KeyPair
+    servers: dict[str, KeyPair] = {}
+    """By host name."""
+    tokens: dict[str, Token] = {}
+    """By the name of their policy."""
+
+
+def secrets_path(fleet_file: Path) -> Path:
+    return fleet_file.with_suffix(".secrets.json")
+
+
+def load_secrets(
+    path: Path, *, datacenter: str, servers: Iterable[str], tokens: Iterable[str], save: bool
+) -> Secrets:
+    """Read the file, and add the server certificates and tokens that it lacks. With `save`, store the result.
+
+    Those that are no longer named are dropped, so that a later host of the same name does not inherit them.
+    Raises BadDocument for a damaged file, and Unavailable."""
+    stored = _read(path)
+    known = stored or Secrets(
+        gossip_key=base64.b64encode(os.urandom(32)).decode(), authority=_issue("nodegate Consul CA")
+    )
+    secrets = Secrets(
+        gossip_key=known.gossip_key,
+        authority=known.authority,
+        servers={
+            name: known.servers.get(name) or _issue(f"server.{datacenter}.consul", known.authority)
+            for name in servers
+        },
+        tokens={name: known.tokens.get(name) or Token() for name in (MANAGEMENT, *tokens)},
+    )
+    if save and secrets != stored:
+        write_private(path, secrets.model_dump_json(indent=2) + "\n")
+    return secrets
+
+
+def _read(path: Path) -> Secrets | None:
+    if not os.path.lexists(path):
+        return None
+    try:
+        return Secrets.model_validate_json(read_private(path, errors="replace") or "")
+    except ValidationError:  # its message would quote the secrets
+        raise BadDocument.at(str(path), "is damaged: restore it from your backup") from None
+
+
+def _issue(name: str, authority: KeyPair | None = None) -> KeyPair:
+    """Make a server's certificate, or without an `authority` that of a new CA."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    issuer, signer = subject, key
+    if authority is not None:
+        issuer = x509.load_pem_x509_certificate(authority.certificate.encode()).subject
+        loaded = serialization.load_pem_private_key(authority.key.encode(), None)
+        assert isinstance(loaded, ec.EllipticCurvePrivateKey)
+        signer = loaded
+    start = datetime.now(UTC) - timedelta(days=1)  # a new host's clock may be wrong
+    builder = x509.CertificateBuilder(
+        issuer_name=issuer,
+        subject_name=subject,
+        public_key=key.public_key(),
+        serial_number=x509.random_serial_number(),
+        not_valid_before=start,
+        not_valid_after=start + LIFETIME,
+    )
+    builder = builder.add_extension(
+        x509.BasicConstraints(ca=authority is None, path_length=None), critical=True
+    )
+    if authority is not None:
+        usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+        builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
+    pem = serialization.Encoding.PEM
+    return KeyPair(
+        certificate=builder.sign(signer, hashes.SHA256()).public_bytes(pem).decode(),
+        key=key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode(),
+    )

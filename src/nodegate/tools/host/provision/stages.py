@@ -1,0 +1,59 @@
+"""The order in which a fleet's hosts are provisioned, so that Consul keeps its majority. Pure.
+
+It follows from a preview of all hosts. The role names the two steps that depend on other hosts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from nodegate.tools.host.provision.document import Fleet, Host
+from nodegate.tools.host.provision.events import HostOutcome, HostReport
+
+JOIN = "Would do: join the Consul cluster"
+CERTIFY = "Would do: get a certificate"
+
+
+class Stage(NamedTuple):
+    """Hosts that are provisioned at the same time."""
+
+    hosts: tuple[Host, ...]
+    gets_certificates: bool = False
+    is_required: bool = False
+    """If a host fails, the later stages must not run."""
+
+
+def needs_stages(fleet: Fleet) -> bool:
+    return bool(fleet.servers) or (fleet.gateway is not None and fleet.gateway.domain is not None)
+
+
+def why_no_cluster(fleet: Fleet, preview: Mapping[str, HostReport]) -> str | None:
+    """The reason not to start at all: the cluster does not run, and only some of its servers can be provisioned."""
+    ready = [host.name for host in fleet.servers if host.name in preview and preview[host.name].is_well]
+    joining = [name for name in ready if JOIN in preview[name].changes]
+    absent = [host.name for host in fleet.servers if host.name not in ready]
+    if joining and joining == ready and absent:
+        return (
+            f"Consul has no working cluster yet, and a new one also needs {', '.join(absent)} in the same run"
+        )
+    return None
+
+
+def stages(fleet: Fleet, hosts: Sequence[Host], preview: Mapping[str, HostReport]) -> list[Stage]:
+    """The stages for those `hosts` that have changes.
+
+    Running servers go first and one at a time, because their firewalls must admit a new one. Certificates come last,
+    because any gateway can receive a challenge."""
+    changing = [host for host in hosts if preview[host.name].outcome is HostOutcome.CHANGED]
+    servers = [host for host in changing if host in fleet.servers]
+    joining = tuple(host for host in servers if JOIN in preview[host.name].changes)
+    found = [
+        *(Stage((host,), is_required=True) for host in servers if host not in joining),
+        Stage(joining, is_required=True),
+        Stage(tuple(host for host in changing if host not in servers)),
+        Stage(
+            tuple(host for host in changing if CERTIFY in preview[host.name].changes), gets_certificates=True
+        ),
+    ]
+    return [stage for stage in found if stage.hosts]

@@ -1,0 +1,191 @@
+"""A fleet file with `consul.servers`: what each host gets, the secrets, and the order of the hosts."""
+
+import json
+import stat
+import tomllib
+
+import pytest
+
+from nodegate.common.errors import BadDocument
+from nodegate.tools.host.provision import acl, stages
+from nodegate.tools.host.provision.events import HostOutcome, HostReport
+from nodegate.tools.host.provision.inputs import read_inputs
+from nodegate.tools.host.provision.reading import read_fleet
+from nodegate.tools.host.provision.variables import host_variables
+from support.hosts.rolefiles import FILES
+from support.manual import Page
+
+FLEET = """\
+hosts = [
+    {name = "a", address = "192.0.2.1", runs = ["gateway", "consul"]},
+    {name = "b", address = "192.0.2.2", runs = ["gateway", "consul"]},
+    {name = "c", address = "2001:db8::3", runs = ["gateway", "consul"]},
+    {name = "n.example", address = "192.0.2.4", runs = ["node", "consul"]},
+]
+[ssh]
+user = "ops"
+[node]
+kind = "geth"
+command = ["/usr/bin/geth"]
+[gateway]
+program = "/usr/bin/nodegate"
+domain = "RPC.example.org"
+[consul]
+servers = ["a", "b", "c"]
+"""
+
+
+def source_of(folder, text=FLEET):
+    (folder / "fleet.toml").write_text(text)
+    return read_fleet(folder / "fleet.toml")
+
+
+def variables_of(folder, text=FLEET, *, check=False):
+    source = source_of(folder, text)
+    (folder / "work").mkdir(exist_ok=True)
+    inputs = read_inputs(source, folder / "work", check=check)
+    return {host.name: host_variables(source, inputs, host) for host in source.fleet.hosts}
+
+
+def files_of(variables):
+    return {each["path"]: each for each in variables["nodehost_part_files"]}
+
+
+def secrets_of(folder):
+    return json.loads((folder / "fleet.secrets.json").read_text())
+
+
+def test_secrets_are_made_once_and_privately_but_not_by_a_check(tmp_path):
+    variables_of(tmp_path, check=True)
+    assert not (tmp_path / "fleet.secrets.json").exists()
+    assert variables_of(tmp_path) == variables_of(tmp_path)
+    assert stat.S_IMODE((tmp_path / "fleet.secrets.json").stat().st_mode) == 0o600
+
+
+def test_a_damaged_file_of_secrets_is_neither_replaced_nor_quoted(tmp_path):
+    (tmp_path / "fleet.secrets.json").write_text('{"gossip_key": "s3cret"}')
+    with pytest.raises(BadDocument, match="is damaged") as raised:
+        variables_of(tmp_path)
+    assert "s3cret" not in str(raised.value)
+    assert secrets_of(tmp_path) == {"gossip_key": "s3cret"}
+
+
+def test_a_host_gets_only_its_own_secrets_and_only_in_private_files(tmp_path):
+    variables = variables_of(tmp_path)
+    secrets = secrets_of(tmp_path)
+    tokens = {name: each["secret"] for name, each in secrets["tokens"].items()}
+    on_node = json.dumps(variables["n.example"])
+    assert {name for name, secret in tokens.items() if secret in on_node} == {
+        "agent-n-example",
+        "node-n-example",
+    }
+    assert "PRIVATE KEY" not in on_node
+    assert secrets["authority"]["key"].splitlines()[1] not in json.dumps(variables)
+    hidden = [*tokens.values(), secrets["gossip_key"], "PRIVATE KEY"]
+    for host in variables.values():
+        modes = {
+            each["mode"]
+            for each in files_of(host).values()
+            if any(text in each["content"] for text in hidden)
+        }
+        assert modes == {"0600"}
+
+
+def test_the_policy_of_a_gateway_is_the_documented_one(tmp_path):
+    (documented,) = Page.read("guides/service-discovery.md").section("ACL policy").blocks("hcl")
+    assert acl.policies(source_of(tmp_path).fleet)["gateway-a"] == documented
+
+
+def test_each_gateway_names_itself_and_the_others_and_keeps_the_operators_settings(tmp_path):
+    (tmp_path / "own.toml").write_text(
+        '# mine\n[gateway]\nlisten = ["[::]:8545"]\n[cluster]\npeers = "*:9999"\n'
+    )
+    variables = variables_of(tmp_path, FLEET.replace("[gateway]", '[gateway]\nconfig = "own.toml"'))["b"]
+    text = files_of(variables)["/etc/nodegate/nodegate.toml"]["content"]
+    settings = tomllib.loads(text)
+    assert text.startswith("# mine\n")
+    assert settings["gateway"]["acme_peers"] == ["192.0.2.1:80", "[2001:db8::3]:80"]
+    assert (settings["gateway"]["listen"], settings["gateway"]["tls_listen"]) == (["[::]:8545"], ["[::]:443"])
+    assert settings["cluster"] == {"peers": "*:9999", "address": "192.0.2.2"}
+    assert variables["nodehost_certificate"]["file"] == "/etc/nodegate/certificate.pem"
+    assert variables["nodehost_certificate"]["domain"] == "rpc.example.org"
+
+
+def test_only_the_fleet_reaches_consul_and_only_gateways_reach_a_node(tmp_path):
+    variables = variables_of(tmp_path)
+    server, node = (
+        {each["port"]: each["sources"] for each in variables[name]["nodehost_openings"]}
+        for name in ("a", "n.example")
+    )
+    assert (
+        server[8300] == server[8301] == node[8301] == ["192.0.2.1", "192.0.2.2", "192.0.2.4", "2001:db8::3"]
+    )
+    assert 8300 not in node
+    assert node[8545] == ["192.0.2.1", "192.0.2.2", "2001:db8::3"]
+
+
+def test_replacing_a_server_changes_nothing_that_restarts_the_others_consul(tmp_path):
+    before = variables_of(tmp_path)["a"]
+    after = variables_of(tmp_path, FLEET.replace('"b"', '"d"').replace("192.0.2.2", "192.0.2.9"))["a"]
+    (unit,) = (each for each in after["nodehost_part_units"] if "consul" in each["name"])
+    assert [files_of(before)[path] for path in unit["restart_on"]] == [
+        files_of(after)[path] for path in unit["restart_on"]
+    ]
+    assert "gateway-b" not in secrets_of(tmp_path)["tokens"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ('["a", "b", "c"]', '["a", "b"]', r":16: consul.servers: name 3, 5 or 7"),
+        ('["a", "b", "c"]', '["a", "b", "x"]', "'x' is none of the hosts"),
+        ('["a", "b", "c"]', '["a", "b", "b"]', "named twice"),
+        ("[consul]", '[consul]\njoin = ["192.0.2.9"]', "is for an existing cluster"),
+        ('servers = ["a", "b", "c"]', "", "consul.join: is missing"),
+        ('["node", "consul"]', '["node"]', "add consul"),
+        ("RPC.example.org", "https://rpc.example.org", "is not a domain"),
+    ],
+)
+def test_a_mistake_is_reported_before_any_host_is_touched(tmp_path, old, new, message):
+    with pytest.raises(BadDocument, match=message):
+        source_of(tmp_path, FLEET.replace(old, new))
+
+
+def preview(**changes):
+    """None is an unreachable host."""
+    outcomes = {
+        name: HostOutcome.UNREACHABLE if each is None else HostOutcome.CHANGED if each else HostOutcome.SAME
+        for name, each in changes.items()
+    }
+    reports = {name: HostReport(name, outcomes[name], changes=list(changes[name] or ())) for name in changes}
+    return {"n.example" if name == "n" else name: report for name, report in reports.items()}
+
+
+NEW = (stages.JOIN, stages.CERTIFY)
+EDIT = ("Compare files: /etc/x",)
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"a": NEW, "b": NEW, "c": NEW, "n": (stages.JOIN,)}, ["a b c", "n.example", "a b c"]),
+        ({"a": EDIT, "b": EDIT, "c": EDIT, "n": EDIT}, ["a", "b", "c", "n.example"]),
+        ({"a": NEW, "b": EDIT, "c": EDIT, "n": ()}, ["b", "c", "a", "a"]),
+        ({"a": None, "b": EDIT, "c": (), "n": ()}, ["b"]),
+    ],
+)
+def test_running_servers_change_singly_and_new_ones_together(tmp_path, changes, expected):
+    fleet = source_of(tmp_path).fleet
+    found = stages.stages(fleet, fleet.hosts, preview(**changes))
+    assert [" ".join(host.name for host in stage.hosts) for stage in found] == expected
+    assert stages.why_no_cluster(fleet, preview(**changes)) is None
+
+
+def test_a_new_cluster_is_not_begun_without_all_its_servers(tmp_path):
+    fleet = source_of(tmp_path).fleet
+    assert "also needs b, c" in stages.why_no_cluster(fleet, preview(a=NEW, b=None))
+
+
+def test_the_role_names_the_steps_that_decide_the_order(state):
+    assert f"Would do: {state.JOIN}" == stages.JOIN
+    assert stages.CERTIFY.removeprefix("Would do: ") in (FILES.parent / "tasks/preview.yml").read_text()
