@@ -38,6 +38,7 @@ GC_THRESHOLD = 20_000
 COMMAND_GROUPS = {
     "Get started": {
         "demo": "See failover at work, with five simulated nodes.",
+        "setup": "Make this server a public node, with HTTPS and a firewall.",
         "init": "Write a first nodegate.toml.",
         "up": "Run the gateway in the foreground.",
         "down": "Stop the gateway and its HAProxy.",

@@ -65,9 +65,7 @@ def init(
         )
         alerts = ask("Webhook URL for alerts, such as a Slack webhook (empty for none)", _Webhook, alerts)
     chains = mixed_chains(nodes)
-    listeners = [listen]
-    if ipv4_part(listen) != listen and separates_families():
-        listeners.append(ipv4_part(listen))
+    listeners = listeners_for(listen)
     settings = settings_for(None, {}, nodes=[each.text for each in nodes], listen=listeners, chains=chains)
     if chains:
         pools = (
@@ -84,6 +82,13 @@ def init(
     else:
         write(file, text)
     note(f"Wrote {file}. Start the gateway with: nodegate up -c {file}")
+
+
+def listeners_for(listen: str) -> list[str]:
+    """The addresses that serve all of `listen`. On some hosts, `[::]` alone leaves out IPv4."""
+    if ipv4_part(listen) != listen and separates_families():
+        return [listen, ipv4_part(listen)]
+    return [listen]
 
 
 def document(settings: Settings, alerts: str) -> str:

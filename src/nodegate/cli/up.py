@@ -237,12 +237,12 @@ def install(
         replace=force,
         answers=Answers(adopt=adopt or (), give_up=give_up or ()),
         report=note,
-        responds=partial(_wait_for, DaemonOptions(state=SERVICE_STATE)),
+        responds=partial(wait_until_healthy, DaemonOptions(state=SERVICE_STATE)),
     )
     status(options=JsonOptions(state=SERVICE_STATE))
 
 
-def _wait_for(gateway: DaemonOptions) -> bool:
+def wait_until_healthy(gateway: DaemonOptions) -> bool:
     """Wait until the gateway is healthy and has no pending changes, or until the timeout. False if it never responded."""
     deadline = time.monotonic() + READY_TIMEOUT
     status = None

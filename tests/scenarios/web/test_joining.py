@@ -146,7 +146,7 @@ async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(mails
         guide = Page.read("guides/public-iota-node.md").replace(
             places | {"nodegate.toml": str(volunteer.config)}
         )
-        init, install, join, status, change, rotate, leave = (
+        _, init, install, join, status, change, rotate, leave = (
             shlex.split(line.removeprefix("sudo "))[1:] for line in guide.commands()
         )
         assert (await run(*init)).code == 0

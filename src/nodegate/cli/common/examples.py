@@ -11,6 +11,12 @@ $ nodegate demo --kind evm
 # Show failover to a paid provider, and what it costs
 $ nodegate demo --story providers
 
+# Answer a few questions, and make this server a public node
+$ sudo nodegate setup
+
+# The same without questions
+$ sudo nodegate setup --domain rpc.example.org --email you@example.org --yes
+
 # Enter the nodes at a prompt, and write nodegate.toml
 $ nodegate init
 

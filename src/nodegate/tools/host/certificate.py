@@ -12,7 +12,10 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
+
+from cryptography import x509
 
 from nodegate.common.errors import BadDocument, Refused, Unavailable, Unsafe
 from nodegate.common.families import loopback
@@ -52,11 +55,12 @@ class GatewayPaths:
 
 
 def request(
-    names: Sequence[str], paths: GatewayPaths, *, email: str | None, server: str | None
+    names: Sequence[str], paths: GatewayPaths, *, email: str | None, server: str | None, quiet: bool = False
 ) -> Instant | None:
     """Obtain a certificate for `names` with certbot, set up renewal, and return the expiry time.
 
-    `server` is the ACME directory URL (None: Let's Encrypt). certbot writes directly to the terminal.
+    `server` is the ACME directory URL (None: Let's Encrypt). certbot writes directly to the terminal; if
+    `quiet`, its output only becomes the message of an error.
     Raises BadDocument for missing settings, Refused unless run as root, and Unavailable if certbot fails.
     """
     paths.files(acme=True)
@@ -91,14 +95,29 @@ def request(
         f"--deploy-hook={shlex.join(install_again)} $RENEWED_LINEAGE/fullchain.pem $RENEWED_LINEAGE/privkey.pem",
     ]
     try:
-        process = subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
+        process = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=quiet, text=True, check=False
+        )
     except FileNotFoundError as error:
         raise Unavailable("certbot is not installed: apt install certbot") from error
     if process.returncode != 0:
-        raise Unavailable("certbot got no certificate; see its output above")
+        raise Unavailable(
+            process.stdout + process.stderr if quiet else "certbot got no certificate; see its output above"
+        )
     # certbot runs its hook only for a new certificate, and may have kept one that was never installed.
     folder = CERTBOT / lineage
     return install([folder / "fullchain.pem", folder / "privkey.pem"], paths)
+
+
+def covers(file: Path, name: str) -> bool:
+    """Whether the file has an unexpired certificate that names `name`."""
+    with suppress(OSError, ValueError, x509.ExtensionNotFound):
+        certificate = x509.load_pem_x509_certificates(file.read_bytes())[0]
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return name in names.get_values_for_type(
+            x509.DNSName
+        ) and certificate.not_valid_after_utc > datetime.now(UTC)
+    return False
 
 
 def _lineage(name: str) -> str:

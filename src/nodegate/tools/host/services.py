@@ -216,21 +216,8 @@ def _install_haproxy(report: Callable[[str], None]) -> None:
         return
     was_masked = _unit_property("haproxy.service", "UnitFileState") == "masked"
     _run("systemctl", "mask", "haproxy.service")  # or the package would start an HAProxy of its own
-    apt = (
-        "env",
-        "DEBIAN_FRONTEND=noninteractive",
-        "apt-get",
-        "--quiet",
-        "--yes",
-        "-o",
-        "DPkg::Lock::Timeout=60",
-        "-o",
-        "DPkg::Options::=--force-confold",
-    )
     try:
-        with suppress(Unavailable):  # the failing source may be an unrelated one
-            _run(*apt, "update")
-        _run(*apt, "install", "--no-install-recommends", "--no-remove", "haproxy")
+        install_package("haproxy")
     except Unavailable as error:
         if not was_masked:
             _run("systemctl", "unmask", "haproxy.service")
@@ -239,6 +226,19 @@ def _install_haproxy(report: Callable[[str], None]) -> None:
         )
     else:
         report("the package haproxy is installed; its own haproxy.service is masked")
+
+
+def install_package(name: str) -> None:
+    """Install a Debian package, without removing any other. Raises Unavailable."""
+    options = ("-o", "DPkg::Lock::Timeout=60", "-o", "DPkg::Options::=--force-confold")
+    apt = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "--quiet", "--yes", *options)
+    with suppress(Unavailable):  # the failing source may be an unrelated one
+        _run(*apt, "update")
+    _run(*apt, "install", "--no-install-recommends", "--no-remove", name)
+
+
+def services_run() -> bool:
+    return all(_unit_property(unit, "ActiveState") == "active" for unit in (TRAFFIC, CONTROL))
 
 
 def _unit_property(unit: str, name: str) -> str:

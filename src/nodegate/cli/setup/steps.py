@@ -1,0 +1,211 @@
+"""The steps of `nodegate setup`. Each runs another command's code, and only if its result is still missing."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import typer
+
+from nodegate.cli.common.options import DaemonOptions
+from nodegate.cli.common.output import note
+from nodegate.cli.doctor import doctor
+from nodegate.cli.join import join
+from nodegate.cli.provision import show_progress
+from nodegate.cli.setup.drafts import FLEET, Draft
+from nodegate.cli.up import wait_until_healthy
+from nodegate.common.errors import NodegateError, Unavailable, Unsafe
+from nodegate.common.families import loopback
+from nodegate.common.model import Failure, Node, Reading
+from nodegate.common.settings import ProbeSettings, load_settings
+from nodegate.common.systemfile import write
+from nodegate.common.systemfile.private import write_private
+from nodegate.core.views.formats import plural
+from nodegate.core.views.state_index import SNAPSHOT_ADVICE
+from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.gateway.daemon.state import SERVICE_STATE
+from nodegate.nodes.probe.detect import detect
+from nodegate.tools.host import certificate, services
+from nodegate.tools.host.provision import run
+from nodegate.tools.host.provision.downloads import CACHE, pin_checksums
+from nodegate.tools.host.provision.events import HostOutcome
+from nodegate.tools.host.provision.reading import read_fleet
+from nodegate.tools.host.services import CONFIG
+from nodegate.tools.host.setup import machine, plan
+from nodegate.tools.host.setup.answers import Answers, read_answers, write_answers
+
+GATEWAY = DaemonOptions(state=SERVICE_STATE)
+DOWNLOADS = Path("/var/cache/nodegate-downloads")
+CALL_TIMEOUT = 30.0
+"""Seconds until the gateway must serve. It loads a new certificate within ten."""
+AGAIN = "sudo nodegate setup"
+
+
+def carry_out(draft: Draft, answers: Answers) -> bool:
+    """Do what is still missing, and report the result. Returns False if the node is not public yet.
+
+    Raises the errors of `install` and `provision`, which must be put right before anything else can follow."""
+    is_changed = _write_files(draft, answers)
+    for package in machine.missing_packages(with_certbot=answers.domain is not None):
+        note(f"Installing the package {package}")
+        services.install_package(package)
+    # Before the firewall closes the node's own port.
+    _heading("Service")
+    if is_changed or not services.services_run():
+        services.install(None, replace=False, report=note, responds=partial(wait_until_healthy, GATEWAY))
+    else:
+        note("The gateway runs.")
+    _heading("Firewall and hardening")
+    _harden()
+    problem = _certify(answers) or _call(draft.url) or _join(answers, draft.url)
+    _heading("Security check")
+    with suppress(typer.Exit):  # its findings are shown, and are the owner's to weigh
+        doctor()
+    _heading("Result")
+    if problem:
+        note(f"{problem}\nThen run `{AGAIN}` again.")
+    else:
+        print(f"Your node is public at {draft.url}", flush=True)
+    _explain_login()
+    return not problem
+
+
+def _heading(title: str) -> None:
+    note(f"\n== {title}")
+
+
+def _write_files(draft: Draft, answers: Answers) -> bool:
+    """Write the files that differ. Returns True if the gateway's is among them."""
+    CONFIG.parent.mkdir(exist_ok=True)
+    if not FLEET.exists() or FLEET.read_text() != draft.fleet:
+        write(FLEET, draft.fleet)
+    if read_answers() != answers:
+        write_answers(answers)
+    if not CONFIG.exists():
+        write_private(CONFIG, draft.config)
+    elif CONFIG.read_text() != draft.config:
+        write(CONFIG, draft.config)
+    else:
+        return False
+    return True
+
+
+def _harden() -> None:
+    """Provision this host. Raises Unsafe if it is refused, and Unavailable if a step fails."""
+    source = read_fleet(FLEET)
+    if any(not download.sha256 for download in source.fleet.downloads):
+        if not (link := FLEET.with_name(CACHE)).exists():  # they are too large for /etc
+            DOWNLOADS.mkdir(exist_ok=True)
+            link.symlink_to(DOWNLOADS)
+        pin_checksums(source, FLEET, note)
+        note(" ".join(SNAPSHOT_ADVICE))
+        source = read_fleet(FLEET)
+    with show_progress(check=False) as show:
+        (report,) = run.provision(source, run.Options(), show, note)
+    if not report.is_well:
+        error = Unsafe if report.outcome is HostOutcome.REFUSED else Unavailable
+        raise error(f"{report.message}\nThe fleet file is {FLEET}. Afterwards, run `{AGAIN}` again.")
+    if machine.share_root_keys(source.fleet.ssh.user):
+        note(f"{source.fleet.ssh.user} has got root's keys.")
+    note(
+        f"Done, with {plural(len(report.changes), 'change')}." if report.changes else "Nothing has to change."
+    )
+
+
+def _certify(answers: Answers) -> str | None:
+    """Get the certificate, unless the gateway has one. Returns an explanation if that is not possible yet."""
+    gateway = load_settings(CONFIG, {}, try_files=False).gateway
+    if answers.domain is None or gateway.acme is None or gateway.tls_certificate is None:
+        return None
+    _heading("Certificate")
+    if certificate.covers(gateway.tls_certificate, answers.domain):
+        note(f"The gateway has a certificate for {answers.domain}.")
+        return None
+    advice = partial(
+        plan.certificate_advice, answers.domain, machine.addresses_of(answers.domain), machine.own_addresses()
+    )
+    if not machine.addresses_of(answers.domain):  # Let's Encrypt limits failed attempts
+        note("There is none yet.")
+        return advice("")
+    paths = certificate.GatewayPaths(config=CONFIG, state=SERVICE_STATE)
+    try:
+        certificate.request([answers.domain], paths, email=answers.email, server=None, quiet=True)
+    except Unavailable as error:
+        note("There is none yet.")
+        return advice(str(error))
+    note(f"The gateway has got a certificate for {answers.domain}. certbot renews it.")
+    return None
+
+
+def _call(url: str) -> str | None:
+    """Call the node through the public URL, as a client would. Returns an explanation if that fails."""
+    _heading("A call through the gateway")
+    with GATEWAY.client() as daemon:
+        nodes = daemon.nodes().nodes
+    if not any(node.serving for node in nodes):
+        note("No node serves yet.")
+        reasons = "; ".join(reason for node in nodes for reason in node.reasons) or "the gateway has no node"
+        return (
+            f"Your node does not serve yet: {reasons}. A new node can take hours to sync, and then serves by itself. "
+            "`sudo nodegate nodes list` shows its progress."
+        )
+    # Over loopback, because a host behind NAT often cannot reach its own public address.
+    client = Node(id=url, url=url, kind=nodes[0].kind, address=loopback())
+    deadline = time.monotonic() + CALL_TIMEOUT
+    while isinstance(outcome := _probe(client), Failure) and time.monotonic() < deadline:
+        time.sleep(1)
+    if isinstance(outcome, Failure):
+        return f"A call to {url} has failed: {outcome.text}. `sudo nodegate status` may say why."
+    note(f"{url} responds" + ("." if outcome.height is None else f" with height {outcome.height:,}."))
+    return None
+
+
+def _probe(client: Node) -> Reading | Failure:
+    _, observation = asyncio.run(detect([client], ProbeSettings(timeout=CALL_TIMEOUT), SteadyClock()))
+    return observation.outcome
+
+
+def _join(answers: Answers, url: str) -> str | None:
+    """Join the pool, unless the gateway is a member. Returns an explanation if that fails."""
+    if answers.pool is None or answers.email is None:
+        return None
+    _heading("Pool")
+    with GATEWAY.client() as daemon:
+        pages = [membership.page.rstrip("/") for membership in daemon.status().memberships]
+    if answers.pool.rstrip("/") in pages:
+        note(f"The gateway is a member of {answers.pool}")
+        return None
+    try:
+        join(answers.pool, answers.email, url=url if answers.domain else None, options=GATEWAY)
+    except NodegateError as error:
+        return f"Your node is public at {url}, but has not joined the pool: {error}"
+    return None
+
+
+def _explain_login() -> None:
+    fleet = read_fleet(FLEET).fleet
+    user, address = fleet.ssh.user, fleet.hosts[0].address
+    login = f"ssh -p {fleet.ssh.port} {user}@{address}"
+    if not machine.awaits_login():
+        note(f"SSH accepts only keys. Log in with: {login}")
+        return
+    note("\nOne step is left: SSH still accepts your old login. To close it:")
+    lines = [f"Allow TCP port {fleet.ssh.port} in your hosting provider's firewall, if it has one."]
+    if not machine.has_key(user):
+        is_new = user != machine.sudo_user()
+        old_port = min(machine.ssh_ports() - {fleet.ssh.port}, default=fleet.ssh.port)
+        target = f"-p {old_port} {'root' if is_new else user}@{address}"
+        lines.append(
+            f"On your own computer, make a key if you have none, and send it: ssh-keygen; ssh-copy-id {target}"
+        )
+        if is_new:
+            lines.append(f"Here, give that key to {user} too: {AGAIN}")
+    lines += [
+        f"In a new terminal on your own computer, log in with your key: {login}",
+        f"There, run: {AGAIN}",
+    ]
+    for number, line in enumerate(lines, start=1):
+        note(f"  {number}. {line}")

@@ -1,0 +1,116 @@
+"""What `nodegate setup` needs to know about its own host, and the administrator's first keys.
+
+The facts come from the modules with which provisioning inspects a host, so that both agree.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+import shutil
+import socket
+import subprocess
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from nodegate.common.addresses import is_loopback
+from nodegate.common.errors import Unavailable
+from nodegate.tools.host.provision.role.roles.nodehost.files import facts, firewalls, listeners, sshd
+from nodegate.tools.host.provision.run import playbook_program
+
+SSHD_FILE = "/etc/ssh/sshd_config.d/00-nodehost.conf"
+ANSIBLE_SYSTEMS = ("debian 13",)
+"""Systems whose own Ansible is new enough for provisioning."""
+
+ssh_ports = sshd.present_ports
+
+
+def local_ports() -> set[int]:
+    """The TCP ports on which a program of this host can be reached over loopback."""
+    found = (each for each in listeners.listeners() if each.protocol == "tcp")
+    return {
+        each.port
+        for each in found
+        if listeners.is_wildcard(each.address) or listeners.is_loopback(each.address)
+    }
+
+
+def ports_at_risk(gateway_ports: Collection[int]) -> list[str]:
+    """The ports that other hosts can reach now, and that a new firewall would close.
+
+    There are none if the owner's own ufw or firewalld goes on deciding."""
+    if not firewalls.closes_ports(firewalls.in_charge()):
+        return []
+    opened = {f"{port}/tcp" for port in (*gateway_ports, *ssh_ports())}
+    return [
+        each.name
+        for each in listeners.listeners()
+        if listeners.needs_opening(each) and each.name not in opened
+    ]
+
+
+def own_addresses() -> list[str]:
+    """The host's addresses, that of the present SSH login first."""
+    listed = re.findall(
+        r"inet6? ([0-9a-f.:]+)", facts.output("ip", "-oneline", "address", "show", "scope", "global")
+    )
+    server = sshd.present_login().server
+    return [each for each in dict.fromkeys((server, *listed)) if each and not is_loopback(each)]
+
+
+def addresses_of(domain: str) -> list[str]:
+    """The domain's addresses. /etc/hosts often maps the host's own name to loopback, which then stands for this host."""
+    with suppress(OSError):
+        found = {str(each[4][0]) for each in socket.getaddrinfo(domain, None)}
+        return own_addresses() if any(map(is_loopback, found)) else sorted(found)
+    return []
+
+
+def awaits_login() -> bool:
+    """Whether SSH still accepts the old way in."""
+    return "ExposeAuthInfo" in facts.text_of(SSHD_FILE)
+
+
+def has_key(user: str) -> bool:
+    return bool(facts.keys_of(user))
+
+
+def share_root_keys(admin: str) -> bool:
+    """Give root's keys to an administrator that provisioning has made, and that has none. Returns True if it has.
+
+    The lines keep their options, so that a restricted key gains no shell."""
+    source = Path(facts.home_of("root"), ".ssh/authorized_keys")
+    if not Path(f"/etc/sudoers.d/nodehost-{admin}").exists() or has_key(admin) or not has_key("root"):
+        return False
+    account = pwd.getpwnam(admin)
+    # As that user, because root must not follow links in another user's home.
+    subprocess.run(
+        ["sh", "-c", "umask 077 && mkdir -p .ssh && cat >> .ssh/authorized_keys"],
+        input=facts.text_of(str(source)).encode(),
+        cwd=account.pw_dir,
+        user=account.pw_uid,
+        group=account.pw_gid,
+        extra_groups=[],
+        check=True,
+    )
+    return True
+
+
+def missing_packages(*, with_certbot: bool) -> list[str]:
+    """The Debian packages that the steps need and this host lacks. Raises Unavailable if Ansible is no such package."""
+    missing = ["certbot"] if with_certbot and shutil.which("certbot") is None else []
+    try:
+        playbook_program()
+    except Unavailable:
+        if facts.needless({"systems": ANSIBLE_SYSTEMS}):
+            raise
+        missing += ["ansible-core"] if shutil.which("ssh") else ["ansible-core", "openssh-client"]
+    return missing
+
+
+def sudo_user() -> str | None:
+    """The user who has run sudo; None if root has logged in."""
+    user = os.environ.get("SUDO_USER", "root")
+    return None if user == "root" else user

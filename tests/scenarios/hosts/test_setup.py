@@ -1,0 +1,142 @@
+"""`nodegate setup` on a booted Debian 13 with a running node. certbot is real, and Pebble stands in for Let's Encrypt."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from nodegate.tools.host.provision.wheel import own_wheel
+from support import until_sync
+from support.hosts import hostimage, hostlab, netlab
+from support.hosts.acme import AcmeServer, needs_pebble
+from support.hosts.provisionbed import snapshot
+from support.hosts.wayout import way_out
+from support.manual import Page
+from support.nodes.rebased_pool import rpc
+
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(2400), needs_pebble]
+
+DOMAIN = "rpc.example.org"
+SSH_PORT = 19522
+OTHER_SERVICE, METRICS = 8899, 9184
+AGAIN = "sudo nodegate setup"
+UNIT = """\
+[Service]
+DynamicUser=yes
+LimitNOFILE=16384
+Restart=always
+ExecStart={command}
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def start_service(host: hostlab.Debian, name: str, command: str) -> None:
+    host.put(f"/etc/systemd/system/{name}.service", UNIT.format(command=command))
+    host.must("systemctl", "enable", "--now", name)
+
+
+def prepare(host: hostlab.Debian) -> None:
+    """Install nodegate as the guide does, and start a node and two other public services."""
+    home = host.root / "home" / hostimage.USER
+    wheel = own_wheel(home, releases=home).name
+    for command in (
+        "sudo apt-get update && sudo apt-get --yes --no-install-recommends install curl pipx",
+        "pipx install uv && pipx ensurepath",
+        f"uv tool install ./{wheel}",
+        "sudo cp -a ~/.local/share/uv/tools/nodegate /opt/simulator",
+    ):
+        done = host.as_user(command)
+        assert done.returncode == 0, done.stderr
+    start_service(
+        host,
+        "iota-node",
+        "/opt/simulator/bin/python -m nodegate lab nodes --kind=rebased --count=1 --base-port=9000",
+    )
+    for port in (OTHER_SERVICE, METRICS):
+        start_service(host, f"other-{port}", f"/usr/bin/python3 -m http.server {port}")
+    until_sync(lambda: ":9000" in host.must("ss", "-ltn"), within=120, what="the node listens")
+
+
+def typed(
+    host: hostlab.Debian, command: str, *, port: int = 22, answers: str | None = None
+) -> tuple[int, str]:
+    """Run a command in a new SSH login. With `answers`, it has a terminal."""
+    argv = ["ssh", *host.ssh_options(port), *(["-tt"] if answers else []), f"{hostimage.USER}@{host.address}"]
+    done = subprocess.run(
+        [*argv, f"bash -lc {shlex.quote(command)} 2>&1"],
+        input=answers or "",
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=hostlab.INSTALLS,
+    )
+    # A terminal's progress line is redrawn many times.
+    text = re.sub(r"\x1b\[[?\d;]*[a-zA-Z]", "", done.stdout + done.stderr)
+    text = "".join(
+        line for line in text.splitlines(keepends=True) if not re.search(r"\d+ changes?\) \d|━", line)
+    )
+    print(f"$ {command}\n{text}")
+    return done.returncode, text
+
+
+def login_methods(host: hostlab.Debian, port: int) -> str:
+    options = ("-o", "PubkeyAuthentication=no", *host.ssh_options(port))
+    return subprocess.run(
+        ["ssh", *options, f"nobody@{host.address}"], capture_output=True, text=True, check=False
+    ).stderr
+
+
+def serves(host: hostlab.Debian) -> bool:
+    call = ("--silent", "--json", json.dumps(rpc("iota_getChainIdentifier")), f"https://{DOMAIN}/")
+    return '"result"' in host.inside("curl", *call).stdout
+
+
+def test_from_a_running_node_to_a_hardened_public_one(tmp_path: Path) -> None:
+    (command,) = Page.read("guides/public-iota-node.md").section("Set up the server").commands()
+    with (
+        netlab.network(2) as net,
+        way_out(net.address) as way,
+        hostlab.host(net.hosts[0], tmp_path, suite=hostimage.NEXT) as host,
+    ):
+        way.show(host.root)
+        prepare(host)
+        acme = AcmeServer(net.hosts[1], tmp_path, names_at=net.hosts[1].address)
+        acme.start()
+        acme.be_asked_by(host)
+        acme.be_trusted_by(host)
+
+        code, text = typed(host, command, answers=f"{DOMAIN}\n\nyou@example.org\ny\n")
+        assert (code, f"{DOMAIN} has no address yet" in text) == (1, True)
+        assert "password" in login_methods(host, 22)
+        assert (host.answers(OTHER_SERVICE), host.answers(METRICS)) == (True, False)
+
+        host.must("sh", "-c", f"echo {host.address} {DOMAIN} >> /etc/hosts")
+        code, text = typed(host, AGAIN)
+        assert (code, f"cannot reach port 80 of {DOMAIN}" in text) == (1, True)
+
+        acme.resolve_to(host.address)
+        code, text = typed(host, AGAIN)
+        assert (code, f"public at https://{DOMAIN}/" in text, "One step is left" in text) == (0, True, True)
+        assert "password" in login_methods(host, 22)
+
+        code, text = typed(host, AGAIN, port=SSH_PORT)
+        assert (code, "SSH accepts only keys" in text) == (0, True)
+        assert not host.answers(22)
+        assert "password" not in login_methods(host, SSH_PORT)
+        assert host.inside("nodegate", "doctor").returncode != 2
+
+        before = snapshot(host, "/etc"), host.must("systemctl", "show", "nodegate", "--property=MainPID")
+        assert typed(host, AGAIN, port=SSH_PORT)[0] == 0
+        assert (
+            snapshot(host, "/etc"),
+            host.must("systemctl", "show", "nodegate", "--property=MainPID"),
+        ) == before
+
+        booted = host.reboot(SSH_PORT)
+        until_sync(lambda: serves(booted), within=120, every=1, what="it serves after the reboot")
