@@ -47,7 +47,7 @@ from support.manual import Page
 CLUSTER_TIMEOUT = 2 * support.TEST_TIMEOUT
 """Seconds within which all three must have heard of something; a machine with two cores runs 18 programs here."""
 
-GUIDE = Page.read("guides/high-availability.md")
+GUIDE = Page.read("guides/high-availability.md").section("With your own Consul")
 
 POOL = """kind = "iri"
 checks = "none"  # each machine's lab has its own tangle

@@ -87,7 +87,7 @@ class PoolSettings(Section):
     sees the chain go backwards. If unset, they are on, except for the kind `http` and when `balance` is not
     `leastconn`."""
     prefer_near: bool = False
-    """Send clients to the [nodes nearest to this gateway](guides/high-availability.md#prefer-near-nodes) while those
+    """Send clients to the [nodes nearest to this gateway](guides/geodns.md#prefer-near-nodes) while those
     have capacity. Without sticky sessions, `roundrobin` then replaces `leastconn`."""
     websocket: bool = True
     """Allow WebSocket upgrades."""
