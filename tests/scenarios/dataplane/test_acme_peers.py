@@ -16,15 +16,15 @@ pytestmark = pytest.mark.scenario
 CHALLENGE = "/.well-known/acme-challenge/"
 
 
-def peer(token):
-    """Another gateway, whose ACME client has this token."""
+def peer(token, otherwise):
+    """Another gateway, whose ACME client has this token. It responds to others with the status `otherwise`."""
 
     async def respond(request):
         assert FORWARDED_HEADER in request.headers
         return (
             web.Response(text=f"{token}.key")
             if request.path == CHALLENGE + token
-            else web.Response(status=404)
+            else web.Response(status=otherwise)
         )
 
     return RawTestServer(respond)
@@ -32,7 +32,7 @@ def peer(token):
 
 async def test_concurrent_challenges_find_their_gateways_past_a_dead_one_and_are_forwarded_only_once():
     acme = f"127.0.0.1:{free_port()}"
-    async with peer("one") as first, peer("two") as second, aiohttp.ClientSession() as session:
+    async with peer("one", 404) as first, peer("two", 502) as second, aiohttp.ClientSession() as session:
         peers = [f"127.0.0.1:{port}" for port in (first.port, free_port(), second.port)]
 
         async def fetch(base, token, headers=None):

@@ -94,7 +94,8 @@ def backends(gateway: GatewaySettings) -> tuple[Backend, ...]:
             "option", "http-server-close"
         ),  # after a kept connection, a failure would drop the client's too
         words("retries", SEARCH_ROUNDS * (len(client) + len(gateway.acme_peers))),
-        words("retry-on", "conn-failure", "empty-response", "response-timeout", 404, 503),
+        # certbot closes the connection if it lacks the challenge, which another gateway reports as 502.
+        words("retry-on", "conn-failure", "empty-response", "response-timeout", 404, 502, 503, 504),
         words("timeout", "connect", "1s"),
         words("timeout", "server", "3s"),
         words("http-request", "set-header", FORWARDED_HEADER, "forwarded"),
