@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import astuple
@@ -81,9 +82,10 @@ def total(sample: Sample) -> int:
 
 def file_sizes(state: Path) -> dict[str, int]:
     sizes = {}
-    for path in state.rglob("*"):
-        with suppress(FileNotFoundError):
-            sizes[str(path.relative_to(state))] = path.lstat().st_size
+    for folder, _, names in os.walk(state):  # unlike `rglob`, it skips a folder that has just been deleted
+        for path in (Path(folder, name) for name in names):
+            with suppress(FileNotFoundError):
+                sizes[str(path.relative_to(state))] = path.lstat().st_size
     return sizes
 
 
