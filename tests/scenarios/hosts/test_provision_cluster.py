@@ -11,6 +11,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -89,6 +90,11 @@ def node_ids(host: hostlab.Debian) -> str:
     return host.inside("nodegate", "nodes", "list").stdout
 
 
+def has_all_nodes_and_serves(station: Workstation, host: hostlab.Debian) -> bool:
+    """Each simulated node has its own chain, so only one of them is up."""
+    return len(re.findall(r"(?m)^gate\d ", node_ids(host))) == 3 and station.serves(host)
+
+
 def consul_start(host: hostlab.Debian) -> int:
     return int(
         host.must(
@@ -161,7 +167,7 @@ def nodes_register_and_servers_restart_in_turn(station: Workstation, hosts: list
     order = re.findall(r"(?m)^(gate\d): (?!log in)", said)
     assert order == sorted(order)
     for host in hosts:
-        until_sync(lambda: node_ids(host).count(":8545") == 3 and station.serves(host), within=120, every=2)  # noqa: B023
+        until_sync(partial(has_all_nodes_and_serves, station, host), within=120, every=2)
     print(node_ids(hosts[0]))
 
 
@@ -171,8 +177,7 @@ def the_others_serve_and_accept_a_node(
     add = ("nodegate", "nodes", "add", f"http://127.0.0.1:9545/{name}", "--kind", "evm", "--id", name)
     until_sync(lambda: first.inside(*add).returncode == 0, within=60, every=2, what="a node is accepted")
     until_sync(lambda: name in node_ids(second), within=60, every=2)
-    assert station.serves(first)
-    assert station.serves(second)
+    until_sync(lambda: station.serves(first) and station.serves(second), within=60, every=2)
 
 
 def the_lost_server_is_replaced(

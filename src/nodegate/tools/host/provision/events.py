@@ -30,7 +30,9 @@ EXIT_CODES: Mapping[HostOutcome, int] = {
 
 REFUSAL_TASK = "Refuse what would lock the operator out"
 ROLLBACK_TASK = "Say so"
-"""The task that reports a rollback; its message is shown without the task name."""
+"""The task that reports a rollback, or a missing certificate."""
+SELF_EXPLAINING = (ROLLBACK_TASK, "Wait for Consul")
+"""Tasks whose message is written for the operator. It is shown as it is, without the task's name."""
 UNDONE = ("SSH and firewall", "Remove keys")
 """Substrings of the names of tasks that are rolled back unless the timer is stopped."""
 COMMIT_TASK = "Stop the timer"
@@ -155,7 +157,7 @@ def _record_failure(host: HostReport, event: Mapping[str, Any]) -> None:
         host.message = message
     else:
         host.outcome = HostOutcome.FAILED
-        if task == ROLLBACK_TASK:
+        if task in SELF_EXPLAINING:
             host.message = message
         else:
             host.message = f"{task}: {_explained(message)}"

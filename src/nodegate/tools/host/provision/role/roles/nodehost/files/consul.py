@@ -61,7 +61,8 @@ def has_joined(cluster: Item) -> bool:
     server = cluster.get("server")
     if server is None:
         return bool(request("/status/leader"))
-    voters = [each["Name"] for each in health(server)["Servers"] if each["Healthy"] and each["Voter"]]
+    servers = health(server)["Servers"] or ()  # a new leader has no report yet
+    voters = [each["Name"] for each in servers if each["Healthy"] and each["Voter"]]
     return server["name"] in voters
 
 

@@ -225,8 +225,19 @@
     stdin: "{{ nodehost_put_how | combine({'items': [nodehost_record | combine({'content': nodehost_state.settled})]}) | to_json }}"
   changed_when: false
 
-- name: Get a certificate
-  ansible.builtin.command:
-    argv: "{{ nodehost_certificate.command }}"
-  changed_when: true
+- name: Serve HTTPS
   when: nodehost_state.certificate
+  block:
+    - name: Get a certificate
+      ansible.builtin.command:
+        argv: "{{ nodehost_certificate.command }}"
+      changed_when: true
+
+  rescue:
+    - name: Say so
+      ansible.builtin.fail:
+        msg: >-
+          There is no certificate for {{ nodehost_certificate.domain }} yet. All its addresses must be gateways whose
+          port 80 is open; then run the command again.
+          {{ ansible_failed_result.stdout | default('') | regex_findall('Detail: .*') | join(' ')
+             or ansible_failed_result.stderr_lines | default([]) | join(' ') }}
