@@ -28,9 +28,12 @@ def fleet_cache(function: Callable[Arguments, Value]) -> Callable[Arguments, Val
 
 
 def trim_fleet_caches(servers: int) -> None:
-    """Empty the caches that have mostly entries of former nodes and states. They would fill up on the smallest gateway."""
-    for cached in _fleet_caches:
-        if cached.cache_info().currsize > MIN_FLEET_ENTRIES + ENTRIES_PER_SERVER * servers:
+    """Empty the caches once one has mostly entries of former nodes and states. They would fill up on the smallest gateway.
+
+    All are emptied together: those with one entry per node fill far more slowly, but with the same former nodes."""
+    limit = MIN_FLEET_ENTRIES + ENTRIES_PER_SERVER * servers
+    if any(cached.cache_info().currsize > limit for cached in _fleet_caches):
+        for cached in _fleet_caches:
             cached.cache_clear()
 
 

@@ -34,3 +34,12 @@ def test_a_fleet_cache_is_emptied_once_it_is_far_larger_than_the_fleet() -> None
     assert cached(0) is first
     trim_fleet_caches(servers=10)
     assert cached(0) is not first
+
+
+def test_a_slowly_filling_cache_is_emptied_with_one_that_overflows() -> None:
+    per_node, per_server = (fleet_cache(lambda number: [number]) for _ in range(2))
+    first = per_node(0)
+    for number in range(2000):
+        per_server(number)
+    trim_fleet_caches(servers=10)
+    assert per_node(0) is not first

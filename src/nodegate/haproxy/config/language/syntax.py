@@ -11,9 +11,9 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 
 from nodegate.common.errors import Unsafe
+from nodegate.common.memo import fleet_cache
 
 Words = tuple[str, ...]
 
@@ -155,7 +155,7 @@ def to_text(config: Config) -> str:
     return "\n".join(blocks)
 
 
-@lru_cache(maxsize=16_384)  # the backends of a thousand pools have nearly the same lines
+@fleet_cache  # the backends of a thousand pools have nearly the same lines
 def line_text(directive: Words) -> str:
     """Render one indented directive, without a newline."""
     if not 0 < len(directive) <= MAX_WORDS:
