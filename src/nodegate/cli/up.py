@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import logging
 import os
 import shlex
@@ -104,6 +105,7 @@ def up(
     from nodegate.gateway.wiring import run
 
     use_one_arena()
+    faulthandler.enable(STDERR_DESCRIPTOR)  # a crash of the interpreter would otherwise leave no trace
     queue_stderr()
     if any(shown_url(text) != text for text in node or []):
         note(
@@ -192,6 +194,8 @@ def down(state: State = None) -> None:
 
     print(asyncio.run(shut_down(state or default_state_dir(os.environ))))
 
+
+STDERR_DESCRIPTOR = 2
 
 READY_TIMEOUT = 30.0
 """Seconds to wait for the gateway to become healthy before its status is shown anyway."""
