@@ -5,15 +5,18 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from nodegate.common.errors import NotFound
 from nodegate.tools.host.provision.wheel import own_wheel
 from support import until_sync
 from support.hosts import hostimage, hostlab, netlab
 from support.hosts.acme import AcmeServer, needs_pebble
+from support.hosts.iota_release import published, with_server
 from support.hosts.provisionbed import snapshot
 from support.hosts.wayout import way_out
 from support.manual import Page
@@ -41,8 +44,8 @@ def start_service(host: hostlab.Debian, name: str, command: str) -> None:
     host.must("systemctl", "enable", "--now", name)
 
 
-def prepare(host: hostlab.Debian) -> None:
-    """Install nodegate as the guide does, and start a node and two other public services."""
+def install_nodegate(host: hostlab.Debian) -> None:
+    """Install it as the guide does, and a copy that services can run as a simulated node."""
     home = host.root / "home" / hostimage.USER
     wheel = own_wheel(home, releases=home).name
     for command in (
@@ -53,6 +56,10 @@ def prepare(host: hostlab.Debian) -> None:
     ):
         done = host.as_user(command)
         assert done.returncode == 0, done.stderr
+
+
+def start_services(host: hostlab.Debian) -> None:
+    """Start a node and two other public services."""
     start_service(
         host,
         "iota-node",
@@ -64,10 +71,15 @@ def prepare(host: hostlab.Debian) -> None:
 
 
 def typed(
-    host: hostlab.Debian, command: str, *, port: int = 22, answers: str | None = None
+    host: hostlab.Debian,
+    command: str,
+    *,
+    user: str = hostimage.USER,
+    port: int = 22,
+    answers: str | None = None,
 ) -> tuple[int, str]:
     """Run a command in a new SSH login. With `answers`, it has a terminal."""
-    argv = ["ssh", *host.ssh_options(port), *(["-tt"] if answers else []), f"{hostimage.USER}@{host.address}"]
+    argv = ["ssh", *host.ssh_options(port), *(["-tt"] if answers else []), f"{user}@{host.address}"]
     done = subprocess.run(
         [*argv, f"bash -lc {shlex.quote(command)} 2>&1"],
         input=answers or "",
@@ -105,7 +117,8 @@ def test_from_a_running_node_to_a_hardened_public_one(tmp_path: Path) -> None:
         hostlab.host(net.hosts[0], tmp_path, suite=hostimage.NEXT) as host,
     ):
         way.show(host.root)
-        prepare(host)
+        install_nodegate(host)
+        start_services(host)
         acme = AcmeServer(net.hosts[1], tmp_path, names_at=net.hosts[1].address)
         acme.start()
         acme.be_asked_by(host)
@@ -140,3 +153,40 @@ def test_from_a_running_node_to_a_hardened_public_one(tmp_path: Path) -> None:
 
         booted = host.reboot(SSH_PORT)
         until_sync(lambda: serves(booted), within=120, every=1, what="it serves after the reboot")
+
+
+def test_root_installs_a_node_behind_ufw_without_a_domain(tmp_path: Path) -> None:
+    with (
+        netlab.network(1) as net,
+        way_out(net.address) as way,
+        published(tmp_path / "release"),
+        hostlab.host(net.hosts[0], tmp_path, suite=hostimage.NEXT) as host,
+    ):
+        way.show(host.root)
+        install_nodegate(host)
+        host.put("/root/.ssh/authorized_keys", host.key.with_suffix(".pub").read_text(), 0o600)
+        firewall = "sudo apt-get --yes install ufw && sudo ufw allow 22/tcp && sudo ufw --force enable"
+        assert host.as_user(firewall).returncode == 0
+        shutil.copytree(tmp_path / "release", host.root / "srv/release")
+        start_service(
+            host, "release", "/usr/bin/python3 -m http.server --bind 127.0.0.1 --directory /srv/release 8000"
+        )
+        setup = f"/home/{hostimage.USER}/.local/bin/nodegate setup --yes"
+
+        code, text = typed(host, setup, user="root")
+        assert (code, "--install-node VERSION" in text) == (NotFound.exit_code, True)
+        assert not (host.root / "etc/nodegate").exists()
+
+        # The host has no way to IOTA's servers, so the download fails until the fleet file names the stand-in.
+        assert "the download failed" in typed(host, f"{setup} --install-node 1.36.2", user="root")[1]
+        fleet = host.root / "etc/nodegate/fleet.toml"
+        fleet.write_text(with_server(fleet.read_text(), "http://127.0.0.1:8000"))
+        url = f"public at http://{host.address}:14267/"
+        until_sync(lambda: url in typed(host, setup, user="root")[1], within=600, every=1)
+        assert host.answers(14267)
+
+        code, text = typed(host, AGAIN, user="root", port=SSH_PORT)
+        assert "One step is left" in text, "root's login confirms nothing"
+        code, text = typed(host, AGAIN, user="admin", port=SSH_PORT)
+        assert (code, "SSH accepts only keys" in text) == (0, True)
+        assert "Permission denied" in host.ssh("true", user="root", port=SSH_PORT).stderr

@@ -48,13 +48,13 @@ def carry_out(draft: Draft, answers: Answers) -> bool:
     """Do what is still missing, and report the result. Returns False if the node is not public yet.
 
     Raises the errors of `install` and `provision`, which must be put right before anything else can follow."""
-    is_changed = _write_files(draft, answers)
+    _write_files(draft, answers)
     for package in machine.missing_packages(with_certbot=answers.domain is not None):
         note(f"Installing the package {package}")
         services.install_package(package)
     # Before the firewall closes the node's own port.
     _heading("Service")
-    if is_changed or not services.services_run():
+    if not services.services_are_current():
         services.install(None, replace=False, report=note, responds=partial(wait_until_healthy, GATEWAY))
     else:
         note("The gateway runs.")
@@ -77,8 +77,8 @@ def _heading(title: str) -> None:
     note(f"\n== {title}")
 
 
-def _write_files(draft: Draft, answers: Answers) -> bool:
-    """Write the files that differ. Returns True if the gateway's is among them."""
+def _write_files(draft: Draft, answers: Answers) -> None:
+    """Write the files that differ."""
     CONFIG.parent.mkdir(exist_ok=True)
     if not FLEET.exists() or FLEET.read_text() != draft.fleet:
         write(FLEET, draft.fleet)
@@ -88,9 +88,6 @@ def _write_files(draft: Draft, answers: Answers) -> bool:
         write_private(CONFIG, draft.config)
     elif CONFIG.read_text() != draft.config:
         write(CONFIG, draft.config)
-    else:
-        return False
-    return True
 
 
 def _harden() -> None:
@@ -124,10 +121,9 @@ def _certify(answers: Answers) -> str | None:
     if certificate.covers(gateway.tls_certificate, answers.domain):
         note(f"The gateway has a certificate for {answers.domain}.")
         return None
-    advice = partial(
-        plan.certificate_advice, answers.domain, machine.addresses_of(answers.domain), machine.own_addresses()
-    )
-    if not machine.addresses_of(answers.domain):  # Let's Encrypt limits failed attempts
+    resolved = machine.addresses_of(answers.domain)
+    advice = partial(plan.certificate_advice, answers.domain, resolved, machine.own_addresses())
+    if not resolved:  # Let's Encrypt limits failed attempts
         note("There is none yet.")
         return advice("")
     paths = certificate.GatewayPaths(config=CONFIG, state=SERVICE_STATE)

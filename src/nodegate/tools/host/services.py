@@ -237,8 +237,12 @@ def install_package(name: str) -> None:
     _run(*apt, "install", "--no-install-recommends", "--no-remove", name)
 
 
-def services_run() -> bool:
-    return all(_unit_property(unit, "ActiveState") == "active" for unit in (TRAFFIC, CONTROL))
+def services_are_current() -> bool:
+    """Whether both services run, and the daemon has started after the last change of its configuration."""
+    if any(_unit_property(unit, "ActiveState") != "active" for unit in (TRAFFIC, CONTROL)):
+        return False
+    started = int(_unit_property(CONTROL, "ActiveEnterTimestampMonotonic")) / 1e6
+    return time.time() - CONFIG.stat().st_mtime > time.monotonic() - started
 
 
 def _unit_property(unit: str, name: str) -> str:
