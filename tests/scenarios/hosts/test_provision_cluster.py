@@ -155,7 +155,7 @@ def test_a_cluster_is_built_changed_and_repaired(tmp_path: Path) -> None:
         the_lost_server_is_replaced(station, [first, second], lost=third, new=spare)
 
         (tmp_path / "fleet.secrets.json").rename(tmp_path / "elsewhere.json")
-        assert "is that of another Consul cluster" in " ".join(station.provision(code=9).split())
+        assert "is that of another Consul cluster" in " ".join(station.provision(code=4).split())
 
 
 def nodes_register_and_servers_restart_in_turn(station: Workstation, hosts: list[hostlab.Debian]) -> None:
