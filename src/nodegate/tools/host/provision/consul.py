@@ -15,7 +15,7 @@ from nodegate.tools.render.consul import ConsulHost, render_consul
 UNIT = "nodehost-consul.service"
 FOLDER = "/etc/consul.d"
 TLS = f"{FOLDER}/tls"
-AUTHORITY = f"{TLS}/ca.pem"
+CA_FILE = f"{TLS}/ca.pem"
 
 
 def add_consul(build: Build) -> None:
@@ -41,7 +41,7 @@ def add_consul(build: Build) -> None:
     if agent.tls is not None:
         build.directory(TLS, owner="consul", mode="0750")
     if table.ca is not None:
-        build.upload(table.ca, AUTHORITY, owner="consul")
+        build.upload(table.ca, CA_FILE, owner="consul")
     if table.binary is not None:
         build.upload(table.binary, table.program, mode="0755")
     elif table.package:
@@ -59,8 +59,8 @@ def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str
     """Add the files of a member of the fleet's own cluster. Returns those whose change needs a restart."""
     fleet, host = build.fleet, build.host
     tokens = {"agent": secrets.tokens[acl.agent_policy(host)].secret}
-    files = {AUTHORITY: secrets.authority.certificate}
-    cluster: dict[str, object] = {"unit": UNIT, "authority": AUTHORITY}
+    files = {CA_FILE: secrets.ca.certificate}
+    cluster: dict[str, object] = {"unit": UNIT, "ca_file": CA_FILE}
     if host in fleet.servers:
         management = secrets.tokens[MANAGEMENT].secret
         tokens["initial_management" if modern else "master"] = management

@@ -134,14 +134,15 @@ def _completed_settings(source: FleetFile, text: str, folder: Path) -> Settings:
     fleet = source.fleet
     host = next(iter(fleet.running("gateway")), fleet.hosts[0])
     file = folder / "nodegate.toml"
-    file.write_text(completed(text, fleet, host))
+    file.write_text(completed(text, fleet, host), "utf-8")
     try:
-        gateway = (settings := load_settings(file, {}, try_files=False)).gateway
+        settings = load_settings(file, {}, try_files=False)
     except BadDocument as error:
         problems = "; ".join(f"{fault.key}: {fault.message}" for fault in error.faults)
         raise source.fault(
             ("gateway", "config"), f"conflicts with what this file implies: {problems}"
         ) from error
+    gateway = settings.gateway
     if gateway.tls_certificate is not None and gateway.tls_certificate.is_relative_to(folder):
         on_host = "/etc/nodegate" / gateway.tls_certificate.relative_to(folder)
         gateway = gateway.model_copy(update={"tls_certificate": on_host})

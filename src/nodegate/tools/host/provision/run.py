@@ -112,9 +112,8 @@ class _Run:
                 continue
             extra: dict[str, Any] = {} if stage.gets_certificates else {"nodehost_certificate": {}}
             reports |= self.together(ready, {host.name: reports[host.name] for host in ready}, extra)
-            if stage.is_required and (
-                failed := [host.name for host in ready if not reports[host.name].is_well]
-            ):
+            failed = [host.name for host in ready if not reports[host.name].is_well]
+            if stage.is_required and failed:
                 obstacle = f"waits until the Consul server {failed[0]} is provisioned"
         return reports
 

@@ -45,7 +45,7 @@ class Secrets(BaseModel):
 
     format: Literal[1] = 1
     gossip_key: str = Field(repr=False)
-    authority: KeyPair
+    ca: KeyPair
     servers: dict[str, KeyPair] = {}
     """By host name."""
     tokens: dict[str, Token] = {}
@@ -65,13 +65,13 @@ def load_secrets(
     Raises BadDocument for a damaged file, and Unavailable."""
     stored = _read(path)
     known = stored or Secrets(
-        gossip_key=base64.b64encode(os.urandom(32)).decode(), authority=_issue("nodegate Consul CA")
+        gossip_key=base64.b64encode(os.urandom(32)).decode(), ca=_issue("nodegate Consul CA")
     )
     secrets = Secrets(
         gossip_key=known.gossip_key,
-        authority=known.authority,
+        ca=known.ca,
         servers={
-            name: known.servers.get(name) or _issue(f"server.{datacenter}.consul", known.authority)
+            name: known.servers.get(name) or _issue(f"server.{datacenter}.consul", known.ca)
             for name in servers
         },
         tokens={name: known.tokens.get(name) or Token() for name in (MANAGEMENT, *tokens)},
@@ -90,14 +90,14 @@ def _read(path: Path) -> Secrets | None:
         raise BadDocument.at(str(path), "is damaged: restore it from your backup") from None
 
 
-def _issue(name: str, authority: KeyPair | None = None) -> KeyPair:
-    """Make a server's certificate, or without an `authority` that of a new CA."""
+def _issue(name: str, ca: KeyPair | None = None) -> KeyPair:
+    """Make a server's certificate, or without a `ca` that of a new CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     issuer, signer = subject, key
-    if authority is not None:
-        issuer = x509.load_pem_x509_certificate(authority.certificate.encode()).subject
-        loaded = serialization.load_pem_private_key(authority.key.encode(), None)
+    if ca is not None:
+        issuer = x509.load_pem_x509_certificate(ca.certificate.encode()).subject
+        loaded = serialization.load_pem_private_key(ca.key.encode(), None)
         assert isinstance(loaded, ec.EllipticCurvePrivateKey)
         signer = loaded
     start = datetime.now(UTC) - timedelta(days=1)  # a new host's clock may be wrong
@@ -109,10 +109,8 @@ def _issue(name: str, authority: KeyPair | None = None) -> KeyPair:
         not_valid_before=start,
         not_valid_after=start + LIFETIME,
     )
-    builder = builder.add_extension(
-        x509.BasicConstraints(ca=authority is None, path_length=None), critical=True
-    )
-    if authority is not None:
+    builder = builder.add_extension(x509.BasicConstraints(ca=ca is None, path_length=None), critical=True)
+    if ca is not None:
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)

@@ -80,7 +80,7 @@ def test_a_host_gets_only_its_own_secrets_and_only_in_private_files(tmp_path):
         "node-n-example",
     }
     assert "PRIVATE KEY" not in on_node
-    assert secrets["authority"]["key"].splitlines()[1] not in json.dumps(variables)
+    assert secrets["ca"]["key"].splitlines()[1] not in json.dumps(variables)
     hidden = [*tokens.values(), secrets["gossip_key"], "PRIVATE KEY"]
     for host in variables.values():
         modes = {

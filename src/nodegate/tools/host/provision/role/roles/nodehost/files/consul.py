@@ -1,6 +1,6 @@
 """Inspects a member of a Consul cluster that provisioning builds, and brings the cluster's ACLs up to date.
 
-The `cluster` has Consul's `unit` and the path of its `authority` (CA). On a server, `server` has its `name`, the `count`
+The `cluster` has Consul's `unit` and its `ca_file`. On a server, `server` has its `name`, the `count`
 of servers, the management `token`, and the `policies` by name, each with `rules` and its token's `accessor` and `secret`.
 """
 
@@ -106,10 +106,10 @@ def consul_refusals(wanted: Item, *, restarts: bool) -> Iterator[str]:
     cluster = wanted["consul"]
     if not cluster:
         return
-    (authority,) = (item for item in wanted["files"] if item["path"] == cluster["authority"])
-    if text_of(authority["path"]) and has_other_content(authority):
+    (ca,) = (item for item in wanted["files"] if item["path"] == cluster["ca_file"])
+    if text_of(ca["path"]) and has_other_content(ca):
         yield (
-            f"{authority['path']} is that of another Consul cluster: restore the file *.secrets.json beside the fleet "
+            f"{ca['path']} is that of another Consul cluster: restore the file *.secrets.json beside the fleet "
             "file, with which this host was provisioned"
         )
     server = cluster.get("server")
