@@ -6,6 +6,7 @@ import asyncio
 import time
 from contextlib import suppress
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 
 import typer
@@ -17,6 +18,7 @@ from nodegate.cli.join import join
 from nodegate.cli.provision import show_progress
 from nodegate.cli.setup.drafts import FLEET, Draft
 from nodegate.cli.up import wait_until_healthy
+from nodegate.common.addresses import is_address, url_host_port
 from nodegate.common.errors import NodegateError, Unavailable, Unsafe
 from nodegate.common.families import loopback
 from nodegate.common.model import Failure, Node, Reading
@@ -69,7 +71,11 @@ def carry_out(draft: Draft, answers: Answers) -> bool:
         note(f"{problem}\nThen run `{AGAIN}` again.")
     else:
         print(f"Your node is public at {draft.url}", flush=True)
-    _explain_login()
+        if is_address(host := url_host_port(draft.url)[0]) and not ip_address(host).is_global:
+            note(
+                f"{host} is a private address. From the internet, use your server's public one, also for SSH."
+            )
+    _explain_login(answers.domain)
     return not problem
 
 
@@ -181,9 +187,11 @@ def _join(answers: Answers, url: str) -> str | None:
     return None
 
 
-def _explain_login() -> None:
+def _explain_login(domain: str | None) -> None:
+    """Say how to log in, and what is left to do until SSH is hardened."""
     fleet = read_fleet(FLEET).fleet
-    user, address = fleet.ssh.user, fleet.hosts[0].address
+    user = fleet.ssh.user
+    address = domain if domain and machine.addresses_of(domain) else fleet.hosts[0].address
     login = f"ssh -p {fleet.ssh.port} {user}@{address}"
     if not machine.awaits_login():
         note(f"SSH accepts only keys. Log in with: {login}")
