@@ -27,6 +27,7 @@ from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.registry.records.lists.read import read_list
 from nodegate.tools.host.doctor.document import DoctorDocument
 from nodegate.tools.host.provision.document import Fleet
+from nodegate.tools.host.provision.reading import read_fleet
 from support.manual import Page
 
 ROOT = Path(__file__).parents[2]
@@ -103,6 +104,17 @@ def test_the_kind_files_on_a_page_are_valid(page: str) -> None:
             validate(Policy, file_kind("example", parse(text, file=page)).policy)
 
 
+def is_fleet_file(document: dict[str, Any]) -> bool:
+    return {"hosts", "ssh"} <= document.keys()
+
+
+@pytest.mark.parametrize("page", [page for page, each in tables().items() if any(map(is_fleet_file, each))])
+def test_the_fleet_files_on_a_page_are_valid(page: str, tmp_path: Path) -> None:
+    for document in filter(is_fleet_file, tables()[page]):
+        (tmp_path / "fleet.toml").write_text(tomlkit.dumps(document), "utf-8")
+        read_fleet(tmp_path / "fleet.toml")
+
+
 def test_no_toml_block_escapes_validation() -> None:
     """A mistyped table name would otherwise exempt its block. Host tools, node lists and plug-ins have other formats."""
     unknown = [
@@ -110,7 +122,11 @@ def test_no_toml_block_escapes_validation() -> None:
         for page, documents in tables().items()
         for document in documents
         if not (
-            is_settings(document) or is_policy(document) or is_kind_file(document) or "project" in document
+            is_settings(document)
+            or is_policy(document)
+            or is_kind_file(document)
+            or is_fleet_file(document)
+            or "project" in document
         )
         and not page.startswith(("docs/tools/", "docs/reference/node-lists.md"))
     ]
@@ -167,8 +183,9 @@ def test_every_anchor_leads_to_a_heading() -> None:
     assert not dead, "\n".join(dead)
 
 
-def test_contributing_names_files_that_are_there() -> None:
-    text = (ROOT / "CONTRIBUTING.md").read_text("utf-8")
+def test_the_developers_pages_name_files_that_are_there() -> None:
+    pages = (ROOT / "CONTRIBUTING.md", *(ROOT / "docs/developers").glob("*.md"))
+    text = "\n".join(page.read_text("utf-8") for page in pages)
     named = set(re.findall(r"\b(?:src|tests|docs)/[\w/.-]*\w", text))
     assert named
     assert sorted(path for path in named if not (ROOT / path).exists()) == []
