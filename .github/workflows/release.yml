@@ -1,4 +1,4 @@
-# Publishes the wheels, the sdist, the image, the Helm chart and the manual. CONTRIBUTING.md describes the repository
+# Publishes the wheels, the sdist, the image, the Helm chart and the manual. docs/developers/release.md describes the repository
 # settings that it needs.
 name: Release
 
