@@ -40,7 +40,7 @@ async def test_concurrent_challenges_find_their_gateways_past_a_dead_one_and_are
                 return await response.text() if response.status == 200 else None
 
         async with Gateway(toml=f'[gateway]\nacme = "{acme}"\nacme_peers = {peers}\n{QUICK}') as gateway:
-            for base in (f"http://{acme}", gateway.url):
+            for base in (f"http://{acme}", gateway.url) * 10:
                 tokens = ["one", "two"] * 5
                 assert await asyncio.gather(*(fetch(base, each) for each in tokens)) == [
                     f"{each}.key" for each in tokens

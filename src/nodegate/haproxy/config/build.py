@@ -70,6 +70,7 @@ def _frontends(gateway: GatewaySpec) -> Iterator[Frontend]:
     yield listeners.exporter(gateway)
     yield from health.frontends(gateway)
     yield from acme.listener(gateway.settings.gateway)
+    yield from acme.search_frontend(gateway.settings.gateway, gateway.paths)
 
 
 def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
@@ -82,7 +83,7 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
     yield from forwarding.backends(gateway)
     yield from health.backends(gateway)
     yield from registration.backends(gateway.settings)
-    yield from acme.backends(gateway.settings.gateway)
+    yield from acme.backends(gateway.settings.gateway, gateway.paths)
     yield from subscriptions.backends(gateway)
     yield from events.backends(gateway)
     yield from large_bodies.backends(gateway)

@@ -73,6 +73,8 @@ class Paths:
     """HTTP on a UNIX socket: `/metrics` for Prometheus, `/healthz`."""
     health_socket = _File("health.sock")
     """HTTP on a UNIX socket: health checks, each with a PROXY header."""
+    challenges_socket = _File("challenges.sock")
+    """HTTP on a UNIX socket: ACME challenges, one at a time, that may be another gateway's."""
     calls_socket = _File("calls.sock")
     """HTTP on a UNIX socket: requests that the relay sends back on behalf of clients."""
     subscriptions_socket = _File("subscriptions.sock")

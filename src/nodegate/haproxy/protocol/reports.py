@@ -31,7 +31,6 @@ is made ready; the file sets 0x01 along with it."""
 _NON_NODE_BACKENDS = (
     registration.BACKEND,
     acme.BACKEND,
-    acme.SEARCH_BACKEND,
     health.BACKEND,
     forwarding.BACKEND,
     peers_port.BACKEND,

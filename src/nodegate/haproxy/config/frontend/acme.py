@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from nodegate.common.addresses import ipv4_part
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.frontend.client_address import proxy_protocol_lines
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "challenges"
 """Its server is the ACME client, not a node, so the planner ignores it."""
 
-SEARCH_BACKEND = "challenge-search"
+QUEUE_BACKEND = f"{BACKEND}-queue"
+"""Lets one challenge at a time search. Concurrent ones would share the round robin, and so skip servers."""
+
+SEARCH_BACKEND = f"{BACKEND}-search"
 """Tries the local client and the other gateways in turn, until one of them has the challenge."""
 
 FORWARDED_HEADER = "X-Nodegate-Challenge"
 """Marks a challenge that another gateway has forwarded. It is not forwarded again."""
-
-SEARCH_ROUNDS = 5
-"""How often each server may be tried. Concurrent challenges share the round robin, so one round can skip a server."""
 
 ACME_CLIENT_PORT = 1002
 """Where the client listens on loopback while it requests a certificate. Only root can bind ports below 1024; with a higher port, any
@@ -58,7 +61,7 @@ def search_lines(gateway: GatewaySettings) -> tuple[Words, ...]:
     if not gateway.acme_peers:
         return ()
     is_new = ("!", *cond(f"req.hdr({FORWARDED_HEADER})", "-m", "found"))
-    return (words("use_backend", SEARCH_BACKEND, "if", *IS_CHALLENGE, *is_new),)
+    return (words("use_backend", QUEUE_BACKEND, "if", *IS_CHALLENGE, *is_new),)
 
 
 def frontend_lines(gateway: GatewaySettings) -> tuple[Words, ...]:
@@ -71,8 +74,20 @@ def frontend_lines(gateway: GatewaySettings) -> tuple[Words, ...]:
     )
 
 
-def backends(gateway: GatewaySettings) -> tuple[Backend, ...]:
-    """The ACME client's backend. It uses `server-template`, because `server` lines are reserved for nodes."""
+def search_frontend(gateway: GatewaySettings, paths: Paths) -> tuple[Frontend, ...]:
+    """The frontend between `QUEUE_BACKEND` and `SEARCH_BACKEND`, if there are other gateways."""
+    if not gateway.acme_peers:
+        return ()
+    lines = (
+        words("bind", paths.challenges_socket, "mode", "600"),
+        words("timeout", "client", "5s"),
+        words("default_backend", SEARCH_BACKEND),
+    )
+    return (Frontend(name="acme-search", lines=lines),)
+
+
+def backends(gateway: GatewaySettings, paths: Paths) -> tuple[Backend, ...]:
+    """The backends for challenges. They use `server-template`, because `server` lines are reserved for nodes."""
     if gateway.acme is None:
         return ()
     # The client listens on one of the two, so a refused connection is retried at the other.
@@ -83,23 +98,30 @@ def backends(gateway: GatewaySettings) -> tuple[Backend, ...]:
     local = Backend(name=BACKEND, lines=(words("balance", "roundrobin"), words("retries", 1), *client))
     if not gateway.acme_peers:
         return (local,)
-    peers = (
-        words("server-template", f"peer{number}-", 1, address, "maxconn", MAX_CONNECTIONS // 2)
-        for number, address in enumerate(gateway.acme_peers)
+    queue = (
+        words("option", "http-server-close"),
+        words("timeout", "queue", "10s"),
+        words("timeout", "server", "30s"),
+        words("server-template", "search", 1, f"unix@{paths.challenges_socket}", "maxconn", 1),
     )
-    search = (
-        words("balance", "roundrobin"),
+    peers = [
+        words("server-template", f"peer{number}-", 1, address)
+        for number, address in enumerate(gateway.acme_peers)
+    ]
+    return local, Backend(name=QUEUE_BACKEND, lines=queue), _search_backend([*client, *peers])
+
+
+def _search_backend(servers: Sequence[Words]) -> Backend:
+    lines = (
+        words("balance", "static-rr"),
         words("option", "redispatch", 1),
-        words(
-            "option", "http-server-close"
-        ),  # after a kept connection, a failure would drop the client's too
-        words("retries", SEARCH_ROUNDS * (len(client) + len(gateway.acme_peers))),
+        words("option", "http-server-close"),
+        words("retries", len(servers) - 1),
         # certbot closes the connection if it lacks the challenge, which another gateway reports as 502.
         words("retry-on", "conn-failure", "empty-response", "response-timeout", 404, 502, 503, 504),
         words("timeout", "connect", "1s"),
         words("timeout", "server", "3s"),
         words("http-request", "set-header", FORWARDED_HEADER, "forwarded"),
-        *client,
-        *peers,
+        *servers,
     )
-    return local, Backend(name=SEARCH_BACKEND, lines=search)
+    return Backend(name=SEARCH_BACKEND, lines=lines)
