@@ -143,9 +143,7 @@ async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(mails
     async with calm_lab() as lab:
         [node] = await lab.start(1, "rebased")
         places = {"http://127.0.0.1:9000": node.url, "https://pool.example.org/join": pool.page}
-        guide = Page.read("guides/join-a-pool.md").replace(
-            places | {"nodegate.toml": str(volunteer.config)}
-        )
+        guide = Page.read("guides/join-a-pool.md").replace(places | {"nodegate.toml": str(volunteer.config)})
         init, install, join, status, change, rotate, leave = (
             shlex.split(line.removeprefix("sudo "))[1:] for line in guide.commands()
         )
