@@ -53,6 +53,7 @@ ALERT_EVENTS = (
     "change-at-risk", "change-lost",
     "key-changed", "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
+    "neighbour-added", "neighbour-removed",
     "node-changed", "token-changed", "password-changed", "cache-purged", "silence", "registration-ban", "loss-resolved",
     "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted", "cache-mismatch",
     "connections-refused",

@@ -96,6 +96,7 @@ def test_only_operators_can_change_something(pages: Pages) -> None:
         "Clients",
         "Bans",
         "Alerts",
+        "Neighbours",
         "Silences",
         "Methods",
         "Waiting registrations",
