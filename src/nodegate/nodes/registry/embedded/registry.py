@@ -10,10 +10,11 @@ from __future__ import annotations
 import os
 import sqlite3
 import tempfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import TypeVar
 
 from nodegate.common.errors import Conflict, NotFound, Unavailable
 from nodegate.common.memo import Memo
@@ -30,6 +31,8 @@ from nodegate.common.systemfile.sqlite import (
     open_database,
 )
 from nodegate.nodes.registry.records.node import conflict_message, read_records, write_record
+
+T = TypeVar("T")
 
 SCHEMA = 1
 
@@ -72,6 +75,26 @@ class DatabaseFile(SqliteFile):
         has_backup = self._form.application == _FORM.application
         self._cost_of_new_file = (
             "its nodes are kept until you confirm" if has_backup else "what only it holds is then lost"
+        )
+
+    def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
+        """As `SqliteFile.transact`. A read also works while another program has locked the file without changing it."""
+        try:
+            return super().transact(work, write=write)
+        except Unavailable as error:
+            if write or code_of(error.__cause__) != sqlite3.SQLITE_BUSY or not self._is_unchanged():
+                raise
+            unlocked = f"{self._path.as_uri()}?immutable=1"
+            with suppress(sqlite3.Error), closing(sqlite3.connect(unlocked, uri=True)) as db:
+                result = work(db)
+                if self._is_unchanged():  # otherwise the read may have seen half of a commit
+                    return result
+            raise
+
+    def _is_unchanged(self) -> bool:
+        """Whether the file alone holds all data, and is as this connection has last seen it."""
+        return (
+            self._db is not None and fingerprint(self._path) == self._last_fingerprint and not self._has_wal()
         )
 
     def copy(self, target: Path) -> None:

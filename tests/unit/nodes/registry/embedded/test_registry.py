@@ -262,6 +262,20 @@ async def test_a_file_that_another_holds_for_itself_is_unavailable_until_it_is_f
     assert [node.id for node in (await registry.read()).nodes] == ["n1"]
 
 
+async def test_a_locked_file_is_read_unless_it_has_changed_since(
+    registry: SqliteRegistry, path: Path
+) -> None:
+    node = await registry.put(a_node())
+    with closing(sqlite3.connect(path, isolation_level=None)) as holder:
+        holder.execute("BEGIN EXCLUSIVE")
+        holder.execute("DELETE FROM nodes")
+        assert (await registry.read()).nodes == (node,)
+        holder.execute("COMMIT")
+        holder.execute("BEGIN EXCLUSIVE")
+        with pytest.raises(Unavailable, match="locked by another program"):
+            await registry.read()
+
+
 async def test_a_write_waits_for_a_reader_in_another_program(registry: SqliteRegistry, path: Path) -> None:
     node = await registry.put(a_node())
     with closing(sqlite3.connect(path, isolation_level=None)) as reader:
