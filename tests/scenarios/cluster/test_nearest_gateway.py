@@ -131,7 +131,7 @@ async def test_clients_get_the_nearest_gateway_that_serves(tmp_path: Path) -> No
 
 def test_consul_names_the_gateways_of_another_datacenter_when_there_are_none_here() -> None:
     """By the query that the manual has."""
-    page = Path(__file__).parents[3] / "docs" / "guides/high-availability.md"
+    page = Path(__file__).parents[3] / "docs" / "guides/geodns.md"
     query = json.loads(page.read_text().partition("--data '")[2].partition("'")[0])
     consul_binary()
     with ConsulAgent(config={"datacenter": "eu"}) as eu, ConsulAgent(config={"datacenter": "us"}) as us:
