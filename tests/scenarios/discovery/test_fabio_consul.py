@@ -118,7 +118,7 @@ async def test_the_guide_migrates_a_service_from_fabio_and_then_off_consul(
     section = Page.read("guides/migrate.md").section("From Fabio")
     guide = section.replace(
         {
-            "*:9990": f"127.0.0.1:{port}",
+            "[::]:9990": f"127.0.0.1:{port}",
             ":9990": f":{port}",
             ":9998": f":{fabio.port}",
             ":8500": f":{agent.ports.http}",
