@@ -58,12 +58,12 @@ def test_an_installed_gateway_is_waited_for_until_haproxy_has_every_change(
     change = Change(kind=ChangeKind.SET_WEIGHT, why="", server=a_server("a", weight=10))
     daemon.plan = Plan(changes=(change,))
     daemon.refresh()
-    up._wait_for(DaemonOptions(state=state))
+    assert up.wait_until_healthy(DaemonOptions(state=state))
     assert naps == 2
-    up._wait_for(DaemonOptions(state=state))
+    assert up.wait_until_healthy(DaemonOptions(state=state))
     assert naps == 2
     monkeypatch.setattr(up, "READY_TIMEOUT", 0.0)
-    up._wait_for(DaemonOptions(state=state / "none"))
+    assert not up.wait_until_healthy(DaemonOptions(state=state / "none"))
 
 
 def test_a_running_gateway_is_reported_with_the_options_for_a_second_one(
