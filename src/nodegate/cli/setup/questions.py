@@ -1,4 +1,4 @@
-"""The questions of `nodegate setup`, and the search for the node that makes one of them needless."""
+"""The prompts of `nodegate setup`, and the detection of a local node."""
 
 from __future__ import annotations
 

@@ -72,7 +72,7 @@ def provision(
         if needs_stages(source.fleet) and not options.check:
             reports = run.in_stages(hosts)
         else:
-            reports = run.together(hosts, {host.name: HostReport(host.name) for host in hosts})
+            reports = run.together(hosts)
     for host in hosts:
         report = reports[host.name]
         if report.message == KEY_REJECTED and (key := locked_key(source, run.in_agent)):
@@ -97,7 +97,7 @@ class _Run:
     def in_stages(self, hosts: Sequence[Host]) -> dict[str, HostReport]:
         """Preview all hosts, and then change them in a safe order. Returns the reports by host name."""
         silent = replace(self, options=replace(self.options, check=True, diff=False), watch=lambda _: None)
-        preview = silent.together(hosts, {host.name: HostReport(host.name) for host in hosts})
+        preview = silent.together(hosts)
         reports = {
             name: HostReport(name, login=each.login) if each.is_well else each
             for name, each in preview.items()
@@ -118,12 +118,15 @@ class _Run:
         return reports
 
     def together(
-        self, hosts: Sequence[Host], reports: Mapping[str, HostReport], extra: Mapping[str, Any] | None = None
+        self,
+        hosts: Sequence[Host],
+        earlier: Mapping[str, HostReport] | None = None,
+        extra: Mapping[str, Any] | None = None,
     ) -> dict[str, HostReport]:
-        """Play the role on these hosts at the same time, with `extra` variables. Continues and returns their `reports`."""
+        """Play the role on these hosts at the same time, with `extra` variables. Their reports continue the `earlier` ones."""
         source = self.source
-        progress = Progress(())
-        progress.hosts.update(reports)
+        progress = Progress(tuple(host.name for host in hosts))
+        progress.hosts.update(earlier or {})
         reached = {}
         for host, login in zip(hosts, asyncio.run(find_logins(source.fleet, hosts)), strict=True):
             report = progress.hosts[host.name]

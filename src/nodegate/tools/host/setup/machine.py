@@ -17,7 +17,7 @@ from pathlib import Path
 
 from nodegate.common.addresses import is_loopback
 from nodegate.common.errors import Unavailable
-from nodegate.tools.host.provision.role.roles.nodehost.files import facts, firewalls, listeners, sshd
+from nodegate.tools.host.provision.role.roles.nodehost.files import facts, firewalls, listeners, record, sshd
 from nodegate.tools.host.provision.run import playbook_program
 
 SSHD_FILE = "/etc/ssh/sshd_config.d/00-nodehost.conf"
@@ -82,7 +82,7 @@ def share_root_keys(admin: str) -> bool:
 
     The lines keep their options, so that a restricted key gains no shell."""
     source = Path(facts.home_of("root"), ".ssh/authorized_keys")
-    if not Path(f"/etc/sudoers.d/nodehost-{admin}").exists() or has_key(admin) or not has_key("root"):
+    if not Path(record.SUDO + admin).exists() or has_key(admin) or not has_key("root"):
         return False
     account = pwd.getpwnam(admin)
     # As that user, because root must not follow links in another user's home.

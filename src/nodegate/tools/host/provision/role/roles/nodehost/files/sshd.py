@@ -97,8 +97,8 @@ def ssh_trial_files(wanted: Item) -> list[Item]:
 
 
 def ssh_waiting_files(wanted: Item) -> list[Item]:
-    """The trial's files, for as long as the owner takes to confirm the new login. sshd then tells how a user has
-    logged in."""
+    """The trial's files, for as long as the owner takes to confirm the new login. sshd then reports each
+    session's authentication method."""
     own, socket = ssh_trial_files(wanted)
     if "ExposeAuthInfo" not in own["content"]:
         own["content"] += "ExposeAuthInfo yes\n"
