@@ -28,7 +28,7 @@ from nodegate.core.health.consensus.pool import PoolState, Round
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.gateway.daemon.consensus import TICK_INTERVAL
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks import evm
+from nodegate.nodes.kinds.evm import checks as evm
 from support.daemon.consensus import PROBE_INTERVAL, converse
 
 DURATION = 30.0

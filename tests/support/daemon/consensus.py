@@ -20,7 +20,7 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.pool import PoolState
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks import evm
+from nodegate.nodes.kinds.evm import checks as evm
 from nodegate.tools.lab.chain import Chain
 from nodegate.tools.lab.evm import EvmNode
 from nodegate.tools.lab.faults import fault

@@ -12,8 +12,8 @@ from support.policy_calls import open_methods
 
 FILES = {
     file.name.removesuffix(".toml").replace("_", "-"): file
-    for file in resources.files("nodegate.nodes.kinds").iterdir()
-    if file.name.endswith(".toml")
+    for folder in resources.files("nodegate.nodes.kinds").iterdir()
+    if (file := folder / f"{folder.name}.toml").is_file()
 }
 
 _WITH_REASON = re.compile(r"^# Not repeated: \S.*\n\[methods\.([\w-]+)\]", re.MULTILINE)

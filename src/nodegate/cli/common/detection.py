@@ -22,7 +22,7 @@ from nodegate.core.health.rules import sync_progress
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.detect import candidates, description
-from nodegate.nodes.kinds.mistakes import setup_advice
+from nodegate.nodes.kinds.url_hints import setup_advice
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.registry.keys import read_key
 

@@ -49,7 +49,8 @@ from nodegate.gateway.daemon import object_checks
 from nodegate.gateway.daemon.chains import MAX_FORMER_POOLS
 from nodegate.nodes.kinds import adapter_of, adapters, conventions_of
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks import evm, evm_capabilities
+from nodegate.nodes.kinds.evm import capabilities as evm_capabilities
+from nodegate.nodes.kinds.evm import checks as evm
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import converse
 from nodegate.nodes.probe.target import Subject

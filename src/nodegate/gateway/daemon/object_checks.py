@@ -15,7 +15,9 @@ from nodegate.core.health.consensus.owner_indexes import IndexTest
 from nodegate.core.health.consensus.pool import Round
 from nodegate.core.health.consensus.schedule import Candidate, witnesses
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks import rebased_owners, rebased_reads, rebased_state
+from nodegate.nodes.kinds.rebased import check_reads as rebased_reads
+from nodegate.nodes.kinds.rebased import owner_checks as rebased_owners
+from nodegate.nodes.kinds.rebased import state_checks as rebased_state
 
 KIND = "rebased"
 

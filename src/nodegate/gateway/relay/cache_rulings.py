@@ -16,8 +16,8 @@ import msgspec
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.trust import Trust
-from nodegate.nodes.kinds import evm_proofs
 from nodegate.nodes.kinds.differences import Differences
+from nodegate.nodes.kinds.evm import proofs as evm_proofs
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.cache import evidence, logs, roots
 from nodegate.relay.cache.calls import is_empty

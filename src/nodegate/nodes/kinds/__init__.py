@@ -1,7 +1,10 @@
 """Adapters for the kinds of node: which probe requests to send, and how to parse the responses. Pure.
 
 They are loaded from the entry point group `nodegate.protocols` (the name is the kind), so plug-ins can add kinds, and
-from kind files (`nodegate.common.kind_files`)."""
+from kind files (`nodegate.common.kind_files`).
+
+Each built-in kind has a folder of its name, with its policy in `KIND.toml` and its adapter in `__init__.py`. For Bitcoin and
+CometBFT, that TOML file is a kind file, so they need no Python. Everything else here is shared by several kinds."""
 
 from __future__ import annotations
 

@@ -54,10 +54,13 @@ _parse_shipped = lru_cache(parse)
 
 
 def _shipped(kind: str, package: str, name: str) -> Document:
-    folder = "defaults" if package == FALLBACK_POLICY[0] else package
-    document = _parse_shipped(
-        (resources.files(package) / name).read_text(encoding="utf-8"), file=f"{folder}/{name}"
-    )
+    """Read the policy file `name` of a package. A built-in one is in the folder of its kind."""
+    folder = resources.files(package)
+    origin = package
+    if package == FALLBACK_POLICY[0]:
+        folder /= name.removesuffix(".toml")
+        origin = "defaults"
+    document = _parse_shipped((folder / name).read_text(encoding="utf-8"), file=f"{origin}/{name}")
     return Document(file=document.file, data={**document.data, "kind": kind}, lines=document.lines)
 
 

@@ -12,7 +12,7 @@ from nodegate.common.ports import Clock
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.detect import as_failure, candidates, detection_failure, is_node, is_page
-from nodegate.nodes.kinds.mistakes import likely_mistake
+from nodegate.nodes.kinds.url_hints import likely_mistake
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.target import Target

@@ -28,7 +28,7 @@ from nodegate.common.model import Answer, Failure, FailureKind, Question, Second
 from nodegate.common.settings.nodes import KEY
 from nodegate.common.systemfile.pem import system_context
 from nodegate.nodes.kinds.fields import quote
-from nodegate.nodes.kinds.mistakes import PLAIN_HTTP_HINT
+from nodegate.nodes.kinds.url_hints import PLAIN_HTTP_HINT
 from nodegate.nodes.probe.addresses import Addresses
 from nodegate.nodes.probe.connections import MAX_AGE, Connection, Connections, new_session
 from nodegate.nodes.probe.round_trip import MeasuredResponse

@@ -13,7 +13,7 @@ import msgspec
 
 from nodegate.common.model import BlockRef
 from nodegate.common.placeholders import dig, fill
-from nodegate.nodes.kinds.beacon_history import HEADERS
+from nodegate.nodes.kinds.beacon.history import HEADERS
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.cache.evidence import Query, unpack_document
 from nodegate.relay.cache.logs import Span

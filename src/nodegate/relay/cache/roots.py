@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from nodegate.common.offload import offload
-from nodegate.nodes.kinds import evm_proofs
+from nodegate.nodes.kinds.evm import proofs as evm_proofs
 from nodegate.relay.cache.evidence import Query
 
 BLOCKS = frozenset({"eth_getBlockByNumber", "eth_getBlockByHash"})

@@ -31,7 +31,7 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, repeated
-from nodegate.nodes.kinds.rebased_requests import may_read_before
+from nodegate.nodes.kinds.rebased_grpc.requests import may_read_before
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Reply, StreamClient
 from nodegate.relay.http.messages import decode, encode

@@ -9,7 +9,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from nodegate.common.model.trust import Trust
-from nodegate.nodes.kinds.evm_proofs import HEADER_FIELDS
+from nodegate.nodes.kinds.evm.proofs import HEADER_FIELDS
 
 MAX_REMEMBERED = 4096
 """Notifications per node that wait for other nodes."""

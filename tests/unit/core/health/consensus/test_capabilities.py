@@ -13,7 +13,7 @@ from nodegate.common.model import BlockParameter, Instant, LogAbsence, Node, Pro
 from nodegate.core.health.consensus.block_parameter import recent_block
 from nodegate.core.health.consensus.capabilities import Capabilities, NodeCapabilities, max_steps
 from nodegate.core.health.consensus.schedule import Candidate
-from nodegate.nodes.kinds.checks import evm_capabilities
+from nodegate.nodes.kinds.evm import capabilities as evm_capabilities
 from support.daemon.consensus import converse
 
 TOKEN = "0x" + "aa" * 20

@@ -27,8 +27,8 @@ from nodegate.common.model.blooms import bloom_of, entries_of, lacks_logs, parse
 from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.differences import Differences, differences_of
-from nodegate.nodes.kinds.evm_headers import block_call, header_call
-from nodegate.nodes.kinds.evm_proofs import header_matches
+from nodegate.nodes.kinds.evm.headers import block_call, header_call
+from nodegate.nodes.kinds.evm.proofs import header_matches
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity, parse_balance
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 

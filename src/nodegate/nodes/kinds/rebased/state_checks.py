@@ -9,10 +9,10 @@ from typing import Final
 from nodegate.common.model import INDEXES_FEATURE, Reading
 from nodegate.common.model.objects import StateReport, StateSample, Write
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks import rebased_reads as reads
 from nodegate.nodes.kinds.checks.documents import dig
-from nodegate.nodes.kinds.checks.rebased_reads import call, items, listing_of, object_of, objects_of, results
 from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.nodes.kinds.rebased import check_reads as reads
+from nodegate.nodes.kinds.rebased.check_reads import call, items, listing_of, object_of, objects_of, results
 
 CLOCK: Final = f"0x{6:064x}"
 

@@ -16,9 +16,9 @@ from typing import Any, Final
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Seconds, Traffic
 from nodegate.common.ports import Conventions
-from nodegate.nodes.kinds import beacon_history
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
-from nodegate.nodes.kinds.checks import beacon as checks
+from nodegate.nodes.kinds.beacon import checks
+from nodegate.nodes.kinds.beacon import history as beacon_history
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse_object, part, quantity
 from nodegate.nodes.kinds.responses import responses_of
 

@@ -19,8 +19,8 @@ from nodegate.core.planner.holdings import compare
 from nodegate.nodes.kinds.adapter import MAX_REPEATS, TIMED_OUT
 from nodegate.nodes.kinds.probe_errors import classify
 from nodegate.nodes.kinds.rebased import Rebased
-from nodegate.nodes.kinds.rebased_history import RECHECK_SECONDS
-from nodegate.nodes.kinds.rebased_state_index import RELEARN_SECONDS
+from nodegate.nodes.kinds.rebased.history import RECHECK_SECONDS
+from nodegate.nodes.kinds.rebased.state_index import RELEARN_SECONDS
 from nodegate.nodes.probe.once import MAX_REQUESTS
 from nodegate.tools.lab.chain import FIRST_HEIGHT
 from nodegate.tools.lab.faults import fault

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from nodegate.common.model import NO_BLOCK, BlockRef, BlockReport, Node
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.beacon_history import HEADERS
+from nodegate.nodes.kinds.beacon.history import HEADERS
 from nodegate.nodes.kinds.checks.documents import dig, document_of, get
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 

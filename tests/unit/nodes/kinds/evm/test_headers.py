@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Ownership
-from nodegate.nodes.kinds import evm_headers
 from nodegate.nodes.kinds.adapter import ProbeResult
-from nodegate.nodes.kinds.checks import evm_capabilities
 from nodegate.nodes.kinds.evm import Evm
-from nodegate.nodes.kinds.evm_headers import HAS_HEADERS
+from nodegate.nodes.kinds.evm import capabilities as evm_capabilities
+from nodegate.nodes.kinds.evm import headers as evm_headers
+from nodegate.nodes.kinds.evm.headers import HAS_HEADERS
 from support.daemon.consensus import Pool
 
 BLOCK = "eth_getBlockByNumber"

@@ -10,10 +10,10 @@ from typing import Any, Final
 from nodegate.common.model import Reading
 from nodegate.common.model.objects import INDEX_MARGIN, OldObject
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks import rebased_reads as reads
 from nodegate.nodes.kinds.checks.documents import dig
-from nodegate.nodes.kinds.checks.rebased_reads import Age, call, items, listing_of, object_of, results
 from nodegate.nodes.kinds.fields import optional_hash
+from nodegate.nodes.kinds.rebased import check_reads as reads
+from nodegate.nodes.kinds.rebased.check_reads import Age, call, items, listing_of, object_of, results
 
 MAX_OWNERS: Final = 3
 OBJECTS_PER_OWNER: Final = 8

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nodegate.nodes.kinds.protobuf import field, number
-from nodegate.nodes.kinds.rebased_requests import may_read_before
+from nodegate.nodes.kinds.rebased_grpc.requests import may_read_before
 
 CURRENT = field(1, field(1, field(1, b"id")))
 PAST = field(1, field(1, field(1, b"id") + number(2, 7)))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import Answer, Node, Scalar, Seconds
 from nodegate.nodes.kinds.beacon import SYNCING, Beacon
-from nodegate.nodes.kinds.beacon_history import HEADERS, RECENT_SLOTS
+from nodegate.nodes.kinds.beacon.history import HEADERS, RECENT_SLOTS
 from nodegate.nodes.probe.once import MAX_REQUESTS
 
 HEAD = 12_000_000

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.nodes.kinds.evm_proofs import (
+from nodegate.nodes.kinds.evm.proofs import (
     HEADER_FIELDS,
     are_standard,
     header_matches,

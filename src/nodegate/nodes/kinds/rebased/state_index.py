@@ -17,7 +17,7 @@ from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call
-from nodegate.nodes.kinds.rebased_calls import ask
+from nodegate.nodes.kinds.rebased.calls import ask
 
 RELEARN_SECONDS: Final = 3600
 """How often the field is chosen again while a node fails the test, by the chain's clock: the node may have moved to

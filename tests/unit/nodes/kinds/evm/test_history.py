@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Answer, Node, Question, Reading, Scalar, Seconds
-from nodegate.nodes.kinds import evm_history
 from nodegate.nodes.kinds.adapter import TIMED_OUT
 from nodegate.nodes.kinds.evm import Evm
+from nodegate.nodes.kinds.evm import history as evm_history
 
 evm = Evm()
 HEAD = 500_000

@@ -17,7 +17,6 @@ from typing import Any, Final
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Criteria, Instant, Node, Reading, Scalar, Seconds, Traffic
 from nodegate.common.ports import Conventions
-from nodegate.nodes.kinds import rebased_history
 from nodegate.nodes.kinds.adapter import (
     Conversation,
     KindAdapter,
@@ -31,7 +30,8 @@ from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, describe_value, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
-from nodegate.nodes.kinds.rebased_history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
+from nodegate.nodes.kinds.rebased import history as rebased_history
+from nodegate.nodes.kinds.rebased.history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
 from nodegate.nodes.kinds.responses import responses_of
 
 CHAIN_NAMES: Final = {"6364aad5": "IOTA mainnet", "2304aa97": "IOTA testnet"}

@@ -8,9 +8,9 @@ from nodegate.common.model import LOG_WINDOW_BLOCKS, Balances, BlockRef, LogAbse
 from nodegate.common.model.blooms import parse_entry
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
-from nodegate.nodes.kinds.checks.evm import balance_call, is_offered, sample_of, send
-from nodegate.nodes.kinds.evm_headers import block_call, header_call
-from nodegate.nodes.kinds.evm_history import is_conclusive
+from nodegate.nodes.kinds.evm.checks import balance_call, is_offered, sample_of, send
+from nodegate.nodes.kinds.evm.headers import block_call, header_call
+from nodegate.nodes.kinds.evm.history import is_conclusive
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity, parse_balance
 from nodegate.nodes.kinds.jsonrpc import Call, Reply
 

@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Reading, Scalar, Seconds, Traffic
 from nodegate.common.ports import Conventions
-from nodegate.nodes.kinds import evm_history, websocket
+from nodegate.nodes.kinds import websocket
 from nodegate.nodes.kinds.adapter import (
     Conversation,
     KindAdapter,
@@ -31,8 +31,9 @@ from nodegate.nodes.kinds.adapter import (
     boolean,
     is_on,
 )
-from nodegate.nodes.kinds.checks import evm as checks
-from nodegate.nodes.kinds.evm_headers import HAS_HEADERS, block_call, header_call, probe_headers
+from nodegate.nodes.kinds.evm import checks
+from nodegate.nodes.kinds.evm import history as evm_history
+from nodegate.nodes.kinds.evm.headers import HAS_HEADERS, block_call, header_call, probe_headers
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_hash, optional_quantity, parse, quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 
@@ -71,7 +72,7 @@ confirmed (packages/webapi/api.go)."""
 WASP_MAX_IDLE_AGE = Seconds(300.0)
 """Age of the latest block at which a wasp node is deprioritised, not marked down: the chain may be idle."""
 
-_CHAINS = tomllib.loads((resources.files(__package__) / "data/evm_chains.toml").read_text(encoding="utf-8"))
+_CHAINS = tomllib.loads((resources.files(__package__) / "chains.toml").read_text(encoding="utf-8"))
 
 
 class Evm(KindAdapter):

@@ -13,12 +13,12 @@ from typing import Any, Final, NamedTuple
 
 from nodegate.common.model import HISTORY_FEATURE, INDEXES_FEATURE, Reading, Scalar
 from nodegate.common.model.node_errors import ErrorClass
-from nodegate.nodes.kinds import rebased_state_index
 from nodegate.nodes.kinds.adapter import MAX_REPEATS, Conversation, noting_timeouts
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call
-from nodegate.nodes.kinds.rebased_calls import Outcome, ask
+from nodegate.nodes.kinds.rebased import state_index as rebased_state_index
+from nodegate.nodes.kinds.rebased.calls import Outcome, ask
 
 INDEXER_FEATURE: Final = "indexer"
 
