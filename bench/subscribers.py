@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 
 from bench.child import Child
 from nodegate.common.errors import Unavailable
-from nodegate.tools.lab.evm import TRANSFER, token
+from nodegate.tools.lab.evm.node import TRANSFER, token
 
 CONNECT_BATCH_SIZE = 200
 SOCKET_TIMEOUT = 60.0

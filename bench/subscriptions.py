@@ -23,7 +23,7 @@ from nodegate.common.model import Seconds
 from nodegate.gateway.relay.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.subscriptions.topics import parse_filter
-from nodegate.tools.lab.evm import logs_of
+from nodegate.tools.lab.evm.node import logs_of
 from nodegate.tools.lab.lab import Lab, LabOptions
 
 HEADS = 10_000

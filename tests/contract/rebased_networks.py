@@ -19,9 +19,9 @@ from typing import Any
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.rebased import RebasedNode
-from nodegate.tools.lab.rebased_ledger import Ledger
-from nodegate.tools.lab.rebased_releases import DEFAULT_RELEASE, RELEASES
+from nodegate.tools.lab.rebased.ledger import Ledger
+from nodegate.tools.lab.rebased.node import RebasedNode
+from nodegate.tools.lab.rebased.releases import DEFAULT_RELEASE, RELEASES
 from support import until_sync
 from support.nodes.iota_network import KEEP_ALL, PUBLISHED_PRUNING, IotaNetwork
 from support.nodes.iota_wallet import IOTA, Wallet

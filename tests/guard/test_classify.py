@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.model.call_stats import CallOutcome
 from nodegate.haproxy.guard import library
-from nodegate.tools.lab import rpc_errors
+from nodegate.tools.lab.evm import rpc_errors
 from support.dataplane.error_tables import evm_guard
 
 WORDINGS = {

@@ -14,8 +14,8 @@ from consistency.volunteers.iota_lies import FORGED_TRYTES
 from consistency.volunteers.workload import FORGED
 from consistency.workload import Run
 from nodegate.common.model import Instant
+from nodegate.tools.lab.hornet.blocks import Block, TaggedData
 from nodegate.tools.lab.server import NodeServer
-from nodegate.tools.lab.stardust_blocks import Block, TaggedData
 
 
 class _Legacy(LabWorkload):

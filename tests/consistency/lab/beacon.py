@@ -13,8 +13,8 @@ from consistency.lab.client import Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload
 from consistency.schedule import Fault
 from consistency.workload import Run
-from nodegate.tools.lab.beacon import GENESIS_BALANCE, UNFINALIZED_EPOCHS, BeaconChain
-from nodegate.tools.lab.beacon_validators import SLOTS_PER_EPOCH
+from nodegate.tools.lab.beacon.node import GENESIS_BALANCE, UNFINALIZED_EPOCHS, BeaconChain
+from nodegate.tools.lab.beacon.validators import SLOTS_PER_EPOCH
 
 EMPTY_SLOT_SHARE = 0.25
 """While the fault `empty-slots` is active."""

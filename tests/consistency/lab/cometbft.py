@@ -9,7 +9,7 @@ from consistency.history import Read
 from consistency.lab.client import Client, Response
 from consistency.lab.pruned import PrunedPoolWorkload, at
 from consistency.lab.workload import Action
-from nodegate.tools.lab.cometbft import transaction_hash, transaction_of
+from nodegate.tools.lab.cometbft.node import transaction_hash, transaction_of
 
 
 class CometbftWorkload(PrunedPoolWorkload):

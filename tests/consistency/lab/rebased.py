@@ -19,9 +19,9 @@ from consistency.lab.client import CallError, Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload, Write
 from consistency.workload import Run
 from nodegate.common.model import Instant
-from nodegate.tools.lab.rebased_calls import State
-from nodegate.tools.lab.rebased_ledger import GAS_PRICE, Coin, Executed, Ledger, execute, validate_inputs
-from nodegate.tools.lab.rebased_transaction import decode, from_base58, length_prefixed
+from nodegate.tools.lab.rebased.calls import State
+from nodegate.tools.lab.rebased.ledger import GAS_PRICE, Coin, Executed, Ledger, execute, validate_inputs
+from nodegate.tools.lab.rebased.transaction import decode, from_base58, length_prefixed
 from nodegate.tools.lab.server import NodeServer
 
 CLOCK_OWNER = "0x" + "c1" * 32

@@ -26,11 +26,11 @@ from nodegate.common.base58 import base58
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab.chain import ChainNode
 from nodegate.tools.lab.faults import fault
+from nodegate.tools.lab.hornet.blocks import Block, TaggedData
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.iri.transaction import GENESIS, fake_trytes
 from nodegate.tools.lab.outcomes import Reply, Work
 from nodegate.tools.lab.server import NodeServer
-from nodegate.tools.lab.stardust_blocks import Block, TaggedData
-from nodegate.tools.lab.transaction import GENESIS, fake_trytes
 
 CLIENTS_PER_ROLE = 8
 

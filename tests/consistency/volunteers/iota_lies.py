@@ -12,8 +12,8 @@ from typing import Any
 from consistency.volunteers.plan import Lie
 from consistency.volunteers.workload import FORGED
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.iri.transaction import GENESIS
 from nodegate.tools.lab.outcomes import Reply
-from nodegate.tools.lab.transaction import GENESIS
 
 FORGED_TRYTES = "FORGED9FORGED9FORGED9FORGED"
 _FALSE_ID = "0x" + FORGED * 4

@@ -13,7 +13,7 @@ import pytest
 from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 
 from nodegate.core.policy.values import key_hash
-from nodegate.tools.lab.cometbft import MAX_BATCH
+from nodegate.tools.lab.cometbft.node import MAX_BATCH
 from support import TEST_TIMEOUT, running, until
 from support.gateway import ROUND_ROBIN, Gateway, ids, quick_lab
 from support.nodes.cometbft import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.tools.lab.rebased_releases import RELEASES
+from nodegate.tools.lab.rebased.releases import RELEASES
 from support.gateway import Gateway
 from support.nodes.rebased_pool import (
     by_name,

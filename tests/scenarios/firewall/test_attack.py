@@ -9,9 +9,9 @@ import pytest
 from aiohttp import ClientSession
 
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.attack import AttackOptions
-from nodegate.tools.lab.attack import run as attack
-from nodegate.tools.lab.attack_report import AttackReport
+from nodegate.tools.lab.attacks.report import AttackReport
+from nodegate.tools.lab.attacks.runner import AttackOptions
+from nodegate.tools.lab.attacks.runner import run as attack
 from nodegate.tools.lab.load import Load, LoadOptions
 from nodegate.tools.lab.remote import LabNode, LabProcess
 from nodegate.tools.lab.server import WORKERS

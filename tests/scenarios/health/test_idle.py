@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nodegate.core.health.activity import AFTER_CHANGE
-from nodegate.tools.lab.rpc_provider import LabProvider
+from nodegate.tools.lab.evm.rpc_provider import LabProvider
 from support import TEST_TIMEOUT, until
 from support.gateway import Gateway, quick_lab, unharmed
 

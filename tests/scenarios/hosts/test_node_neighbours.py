@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.hornet import HornetNode
+from nodegate.tools.lab.hornet.peers_api import HornetNode
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port, until
 from support.clients.terminal import NEEDS_TMUX, Terminal

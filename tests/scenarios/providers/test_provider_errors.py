@@ -10,8 +10,8 @@ import pytest
 from aiohttp import web
 from eth_utils import keccak
 
+from nodegate.tools.lab.evm.rpc_provider import LabProvider
 from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.rpc_provider import LabProvider
 from support import until
 from support.dataplane.rpc_nodes import ADDRESS, rpc
 from support.gateway import ROUND_ROBIN, Gateway

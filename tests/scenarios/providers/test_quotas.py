@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from nodegate.core.planner.quotas import MAX_RESERVED_CALLS
-from nodegate.tools.lab.rpc_provider import LabProvider, Terms
+from nodegate.tools.lab.evm.rpc_provider import LabProvider, Terms
 from support import until
 from support.clients.programs import needs_npm, output_of
 from support.gateway import ROUND_ROBIN, Gateway, flowing, unharmed

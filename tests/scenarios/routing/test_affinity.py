@@ -12,8 +12,8 @@ import aiohttp
 import pytest
 
 from nodegate.common.model import Seconds
+from nodegate.tools.lab.iri.transaction import TRANSACTION_TRYTES, fake_trytes, with_fields
 from nodegate.tools.lab.lab import Lab, LabOptions
-from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, fake_trytes, with_fields
 from support import until
 from support.gateway import Declared, Gateway, ids, quick_lab, unharmed
 

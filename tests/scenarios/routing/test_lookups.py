@@ -19,7 +19,7 @@ from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.relay.announcements import announce_block
-from nodegate.tools.lab.transaction import GENESIS, with_fields
+from nodegate.tools.lab.iri.transaction import GENESIS, with_fields
 from support import until
 from support.dataplane.dataplane_support import Node, Request, http, resting, server
 from support.dataplane.policy_rig import PolicyRig

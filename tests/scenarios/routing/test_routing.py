@@ -12,7 +12,7 @@ from aiohttp import web
 from nodegate.common.model import Seconds
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, field, number
 from nodegate.relay.grpc.server import count_not_found
-from nodegate.tools.lab.beacon import EVENTS_PATH
+from nodegate.tools.lab.beacon.node import EVENTS_PATH
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until

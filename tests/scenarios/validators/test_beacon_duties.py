@@ -18,8 +18,8 @@ import pytest
 from nodegate.core.policy.values import key_hash
 from nodegate.gateway.relay.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.tools.lab.beacon import GENESIS_BALANCE, BeaconNode
-from nodegate.tools.lab.beacon_validators import error
+from nodegate.tools.lab.beacon.node import GENESIS_BALANCE, BeaconNode
+from nodegate.tools.lab.beacon.validators import error
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.outcomes import Rejected
 from support import TEST_TIMEOUT, until

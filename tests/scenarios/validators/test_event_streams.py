@@ -14,7 +14,7 @@ from aiohttp import web
 
 from nodegate.gateway.relay.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.tools.lab.beacon import EVENTS_PATH, BeaconNode
+from nodegate.tools.lab.beacon.node import EVENTS_PATH, BeaconNode
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.loopback import LoopbackServer
 from support import until

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import ClientSession
 
 from nodegate.relay.validators.formats import FEE_RECIPIENTS
-from nodegate.tools.lab.beacon_validators import PROPOSERS
+from nodegate.tools.lab.beacon.validators import PROPOSERS
 from support import until
 from support.clients.validator_registrations import ALICE, fee_recipient
 from support.gateway import Gateway, quick_lab

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from aiohttp import ClientError, ClientSession, TCPConnector
 
-from nodegate.tools.lab.beacon import EVENTS_PATH
-from nodegate.tools.lab.beacon_validators import PROPOSERS, SLOTS_PER_EPOCH
+from nodegate.tools.lab.beacon.node import EVENTS_PATH
+from nodegate.tools.lab.beacon.validators import PROPOSERS, SLOTS_PER_EPOCH
 from nodegate.tools.lab.lab import Lab
 from support import running, until
 from support.clients.validator_client import ValidatorClient, fee_recipient

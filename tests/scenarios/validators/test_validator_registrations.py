@@ -24,8 +24,8 @@ from nodegate.relay.validators.formats import (
     Topic,
 )
 from nodegate.relay.validators.store import RegistrationStore, Scope
-from nodegate.tools.lab.beacon import BeaconNode
-from nodegate.tools.lab.beacon_validators import PROPOSERS, ZERO_ADDRESS, Registrations
+from nodegate.tools.lab.beacon.node import BeaconNode
+from nodegate.tools.lab.beacon.validators import PROPOSERS, ZERO_ADDRESS, Registrations
 from nodegate.tools.lab.lab import Lab
 from support import free_port, is_running, until
 from support.clients.validator_registrations import (

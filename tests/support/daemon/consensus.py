@@ -22,9 +22,9 @@ from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.evm import checks as evm
 from nodegate.tools.lab.chain import Chain
-from nodegate.tools.lab.evm import EvmNode
+from nodegate.tools.lab.evm.habits import Habit
+from nodegate.tools.lab.evm.node import EvmNode
 from nodegate.tools.lab.faults import fault
-from nodegate.tools.lab.habits import Habit
 
 Result = TypeVar("Result")
 START = Instant(1_800_000_000.0)

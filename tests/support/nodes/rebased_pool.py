@@ -14,8 +14,8 @@ from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.outcomes import Reply
-from nodegate.tools.lab.rebased import METHODS
-from nodegate.tools.lab.rebased_checkpoints import VALIDATOR
+from nodegate.tools.lab.rebased.checkpoints import VALIDATOR
+from nodegate.tools.lab.rebased.node import METHODS
 from nodegate.tools.lab.server import NodeServer
 from support.gateway import Gateway, ids, quick_lab
 from support.nodes.iota_wallet import Wallet

@@ -10,8 +10,8 @@ from typing import Any
 from nodegate.common.model import Instant
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.outcomes import Reply, rpc_response
-from nodegate.tools.lab.rebased import METHODS, RebasedNode
-from nodegate.tools.lab.rebased_calls import State
+from nodegate.tools.lab.rebased.calls import State
+from nodegate.tools.lab.rebased.node import METHODS, RebasedNode
 from support.nodes.iota_wallet import Wallet
 
 OBJECTS = ("iota_getObject", "iota_multiGetObjects")

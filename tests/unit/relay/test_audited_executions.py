@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nodegate.relay.audits import backlog, retries
-from nodegate.tools.lab.rebased_transaction import digest_of
+from nodegate.tools.lab.rebased.transaction import digest_of
 from support import until
 from support.daemon.audits import Pool, sample
 

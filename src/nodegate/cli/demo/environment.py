@@ -26,9 +26,9 @@ from nodegate.common.errors import Conflict, NodegateError, Unavailable
 from nodegate.common.model import Question, Seconds
 from nodegate.core.views.models import NodeDetail, NodeRow, StatusDocument
 from nodegate.nodes.kinds import typical_request
+from nodegate.tools.lab.evm.rpc_provider import LabProvider
 from nodegate.tools.lab.load import Load, LoadOptions
 from nodegate.tools.lab.remote import LabNode, LabProcess
-from nodegate.tools.lab.rpc_provider import LabProvider
 
 T = TypeVar("T")
 

@@ -13,9 +13,9 @@ from nodegate.cli.demo.registration import register
 from nodegate.common.errors import Unavailable
 from nodegate.core.views.models import NodeDetail
 from nodegate.tools.lab.faults import FaultName
+from nodegate.tools.lab.iri.tangle import OLD_REFERENCE
 from nodegate.tools.lab.load import IRI_HEADERS
 from nodegate.tools.lab.remote import LabNode
-from nodegate.tools.lab.tangle import OLD_REFERENCE
 
 WALLET_ADDRESSES = tuple(f"127.0.1.{number}" for number in range(1, 255))
 ATTACKER_ADDRESS = "127.0.2.1"

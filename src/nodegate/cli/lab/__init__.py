@@ -21,8 +21,8 @@ from nodegate.cli.lab.attack import attack, load
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Unavailable
 from nodegate.common.event_loop import EventLoop
 from nodegate.common.model import Seconds
+from nodegate.tools.lab.evm.habits import HABITS
 from nodegate.tools.lab.faults import FaultName, parse_fault
-from nodegate.tools.lab.habits import HABITS
 from nodegate.tools.lab.remote import RemoteLab
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def hornet(
     json_: AsJson = False,
 ) -> None:
     """Run a simulated HORNET peers API on the loopback until Ctrl-C or SIGTERM."""
-    from nodegate.tools.lab.hornet import HornetNode
+    from nodegate.tools.lab.hornet.peers_api import HornetNode
 
     async def run() -> None:
         shutdown = shutdown_event()

@@ -16,9 +16,9 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.event_loop import EventLoop
 from nodegate.common.model import Seconds
 from nodegate.nodes.kinds import typical_request
-from nodegate.tools.lab.attack import AttackOptions, run
-from nodegate.tools.lab.attack_report import AttackReport, Campaign
-from nodegate.tools.lab.attacks import ATTACKS
+from nodegate.tools.lab.attacks.catalogue import ATTACKS
+from nodegate.tools.lab.attacks.report import AttackReport, Campaign
+from nodegate.tools.lab.attacks.runner import AttackOptions, run
 from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
 
 

@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.tools.lab import http1
+from nodegate.tools.lab.evm.websocket import serve_websocket
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.outcomes import Forwarded, Streamed
 from nodegate.tools.lab.server import BaseConnection, NodeServer
-from nodegate.tools.lab.websocket import serve_websocket
 
 _COPY_CHUNK_BYTES: Final = 65_536
 _EVENT_POLL_SECONDS: Final = 0.02

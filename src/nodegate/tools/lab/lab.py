@@ -13,25 +13,27 @@ from typing import Final, Literal, Self, TypeVar, cast
 
 from nodegate.common.errors import Conflict, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab import faults, iri, rebased_releases
-from nodegate.tools.lab.beacon import EVENTS_PATH, BeaconChain, BeaconNode
+from nodegate.tools.lab import faults
+from nodegate.tools.lab.beacon.node import EVENTS_PATH, BeaconChain, BeaconNode
 from nodegate.tools.lab.bitcoin import BitcoinChain, BitcoinNode
 from nodegate.tools.lab.chain import Chain, ChainNode
-from nodegate.tools.lab.cometbft import CometChain, CometNode
+from nodegate.tools.lab.cometbft.node import CometChain, CometNode
 from nodegate.tools.lab.connection import Connection, Listener
-from nodegate.tools.lab.evm import EvmNode
+from nodegate.tools.lab.evm.habits import HABITS, NONE, Habit
+from nodegate.tools.lab.evm.node import EvmNode
 from nodegate.tools.lab.faults import Fault, FaultName
-from nodegate.tools.lab.grpc_connection import GrpcConnection
-from nodegate.tools.lab.habits import HABITS, NONE, Habit
-from nodegate.tools.lab.iri import RELEASES, IriNode, IriProfile
-from nodegate.tools.lab.iri_commands import COMMANDS
+from nodegate.tools.lab.hornet.node import Stardust, StardustNode
+from nodegate.tools.lab.iri import node as iri
+from nodegate.tools.lab.iri.commands import COMMANDS
+from nodegate.tools.lab.iri.node import RELEASES, IriNode, IriProfile
+from nodegate.tools.lab.iri.tangle import Tangle
 from nodegate.tools.lab.loopback import LOOPBACK
-from nodegate.tools.lab.rebased import RebasedNode
-from nodegate.tools.lab.rebased_grpc import RebasedGrpcNode
-from nodegate.tools.lab.rebased_ledger import Ledger
+from nodegate.tools.lab.rebased import releases as rebased_releases
+from nodegate.tools.lab.rebased.grpc import RebasedGrpcNode
+from nodegate.tools.lab.rebased.grpc_connection import GrpcConnection
+from nodegate.tools.lab.rebased.ledger import Ledger
+from nodegate.tools.lab.rebased.node import RebasedNode
 from nodegate.tools.lab.server import WORKERS, NodeServer
-from nodegate.tools.lab.stardust import Stardust, StardustNode
-from nodegate.tools.lab.tangle import Tangle
 
 __all__ = ["KINDS", "LOOPBACK", "Kind", "Lab", "LabOptions", "remote_limited"]
 
@@ -60,7 +62,7 @@ class LabOptions:
     there is something to watch. `spread` is the maximum delay before a node sees a new milestone. `pow` opens
     attachToTangle to all clients and enables remote proof of work on HORNET nodes. `trust_loopback` exempts the
     loopback from the remote limits as real nodes do, which in a lab disables them. `release` is one of
-    `nodegate.tools.lab.iri.RELEASES`. `plugins` maps routes to the URLs that nodes forward them to: a route such as
+    `nodegate.tools.lab.iri.node.RELEASES`. `plugins` maps routes to the URLs that nodes forward them to: a route such as
     `mqtt/v1` for HORNET nodes, the events path for beacon nodes.
     """
 
@@ -174,7 +176,7 @@ class Lab:
         addresses: bool = False,
         habit: str = "",
     ) -> NodeServer:
-        """Start one more node. A node with a habit (see `nodegate.tools.lab.habits`) is named after it by default.
+        """Start one more node. A node with a habit (see `nodegate.tools.lab.evm.habits`) is named after it by default.
 
         Raises Conflict if the name is taken, Unavailable if the port is in use, and Refused for an invalid habit.
         """

@@ -29,7 +29,7 @@ class Forwarded:
 
 @dataclass(frozen=True, slots=True)
 class Upgraded:
-    """The request opens a WebSocket (`nodegate.tools.lab.websocket`)."""
+    """The request opens a WebSocket (`nodegate.tools.lab.evm.websocket`)."""
 
 
 @dataclass(frozen=True, slots=True)

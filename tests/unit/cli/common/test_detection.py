@@ -10,8 +10,8 @@ import pytest
 from nodegate.cli.common.detection import NamedNode, find_node, with_kinds, with_kinds_in
 from nodegate.cli.common.settings import settings_for
 from nodegate.common.errors import BadDocument
+from nodegate.tools.lab.evm.rpc_provider import LabProvider, Terms
 from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.rpc_provider import LabProvider, Terms
 from support import free_port
 
 TYPED = "0123456789abcdef"

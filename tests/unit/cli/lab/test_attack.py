@@ -11,8 +11,8 @@ import pytest
 
 from nodegate.cli.lab.attack import format_outcome
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.attack_report import AttackCounters, AttackReport, Campaign
-from nodegate.tools.lab.attacks import ATTACKS
+from nodegate.tools.lab.attacks.catalogue import ATTACKS
+from nodegate.tools.lab.attacks.report import AttackCounters, AttackReport, Campaign
 from nodegate.tools.lab.load import LoadReport
 from support.daemon.daemon_double import Command
 

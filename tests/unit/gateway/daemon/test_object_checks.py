@@ -20,9 +20,9 @@ from nodegate.gateway.daemon.object_checks import check_owner_index, check_state
 from nodegate.nodes.kinds.checks import iota
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.rebased import RebasedNode
-from nodegate.tools.lab.rebased_documents import clock_reference
-from nodegate.tools.lab.rebased_ledger import Ledger
+from nodegate.tools.lab.rebased.documents import clock_reference
+from nodegate.tools.lab.rebased.ledger import Ledger
+from nodegate.tools.lab.rebased.node import RebasedNode
 from support.nodes.iota_wallet import Wallet
 from support.nodes.rebased_states import INDEXES, OBJECTS, distort, freeze, pay, repair
 

@@ -15,7 +15,7 @@ from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, 
 from nodegate.common.model import Seconds
 from nodegate.nodes.neighbours.clients import Hornet, Iri, node
 from nodegate.nodes.neighbours.values import NodeKind
-from nodegate.tools.lab.hornet import HornetNode, address_of
+from nodegate.tools.lab.hornet.peers_api import HornetNode, address_of
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port, until
 

@@ -15,12 +15,12 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab import http1
 from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.iri import RELEASES, IriNode, IriProfile
-from nodegate.tools.lab.iri_commands import COMMANDS
+from nodegate.tools.lab.iri.commands import COMMANDS
+from nodegate.tools.lab.iri.node import RELEASES, IriNode, IriProfile
+from nodegate.tools.lab.iri.tangle import Tangle
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.outcomes import Reply, Work
 from nodegate.tools.lab.server import NodeServer
-from nodegate.tools.lab.tangle import Tangle
 from support import TEST_TIMEOUT
 
 NOW = Instant(1_600_000_000.0)

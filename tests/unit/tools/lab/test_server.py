@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Seconds
+from nodegate.tools.lab.iri.tangle import OLD_REFERENCE
+from nodegate.tools.lab.iri.transaction import fake_trytes
 from nodegate.tools.lab.lab import Lab, LabOptions
-from nodegate.tools.lab.tangle import OLD_REFERENCE
-from nodegate.tools.lab.transaction import fake_trytes
 from support import until
 
 Connect = Callable[..., Any]

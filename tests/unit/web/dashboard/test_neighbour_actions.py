@@ -10,7 +10,7 @@ from aiohttp.test_utils import RawTestServer
 from nodegate.common.errors import BadDocument, Refused, Unavailable
 from nodegate.common.model import Node, Ownership, Secret, Source
 from nodegate.nodes.neighbours.values import NodeKind, survives_restart
-from nodegate.tools.lab.hornet import HornetNode, address_of
+from nodegate.tools.lab.hornet.peers_api import HornetNode, address_of
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.web.dashboard import neighbour_actions
 from support import free_port

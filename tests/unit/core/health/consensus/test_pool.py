@@ -20,7 +20,7 @@ from nodegate.common.model import (
 from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.pool import PoolState
 from nodegate.core.health.consensus.schedule import MAX_ROUND_NODES
-from nodegate.tools.lab.habits import Habit
+from nodegate.tools.lab.evm.habits import Habit
 from support.daemon.consensus import Pool
 
 

@@ -12,7 +12,7 @@ from nodegate.common.model import Check, Evidence, Instant, Reading, Seconds
 from nodegate.common.model.blooms import bloom_of, entries_of
 from nodegate.core.health.consensus.doubts import FINALITY_GRACE
 from nodegate.nodes.kinds.evm import checks as evm
-from nodegate.tools.lab.evm import logs_of
+from nodegate.tools.lab.evm.node import logs_of
 from support.daemon.consensus import Pool
 from support.daemon.volunteers import with_owners
 

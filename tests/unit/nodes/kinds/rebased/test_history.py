@@ -25,9 +25,9 @@ from nodegate.nodes.probe.once import MAX_REQUESTS
 from nodegate.tools.lab.chain import FIRST_HEIGHT
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.rebased import RebasedNode
-from nodegate.tools.lab.rebased_fields import EXCHANGE_RATES
-from nodegate.tools.lab.rebased_ledger import Ledger
+from nodegate.tools.lab.rebased.fields import EXCHANGE_RATES
+from nodegate.tools.lab.rebased.ledger import Ledger
+from nodegate.tools.lab.rebased.node import RebasedNode
 
 MAX_PROBES = 6
 """Until a search among 19 million checkpoints has ended."""

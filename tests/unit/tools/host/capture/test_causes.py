@@ -10,7 +10,7 @@ from nodegate.nodes.kinds.policies import default_document
 from nodegate.tools.host.capture import causes
 from nodegate.tools.host.capture.causes import APPROVE, LOCKED, findings_of
 from nodegate.tools.host.capture.tally import UnansweredGroup
-from nodegate.tools.lab.iri import SERIALISED
+from nodegate.tools.lab.iri.node import SERIALISED
 
 
 def silence(

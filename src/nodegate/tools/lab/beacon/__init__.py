@@ -1,0 +1,1 @@
+"""A simulated beacon node, with its API for validators."""

@@ -1,0 +1,1 @@
+"""A simulated CometBFT node, with its WebSocket API."""

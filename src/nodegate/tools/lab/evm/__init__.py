@@ -1,0 +1,1 @@
+"""A simulated EVM node, and a simulated RPC provider in front of it."""

@@ -1,0 +1,1 @@
+"""A simulated HORNET node: the REST API of Stardust, and the API for peers."""

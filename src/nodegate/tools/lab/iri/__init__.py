@@ -1,0 +1,1 @@
+"""A simulated IRI node, and the ledger of legacy IOTA."""

@@ -1,0 +1,1 @@
+"""A simulated IOTA Rebased node: its ledger, its JSON-RPC methods and its gRPC API."""

@@ -1,0 +1,150 @@
+"""What the methods of a simulated IOTA Rebased node share: its state at one moment, and a call's parameters. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeVar
+
+from nodegate.common.base58 import base58
+from nodegate.tools.lab.outcomes import Rejected, Reply, rpc_rejection
+from nodegate.tools.lab.rebased.ledger import Executed, Ledger
+from nodegate.tools.lab.rebased.releases import Release
+from nodegate.tools.lab.rebased.transaction import Document, from_base58
+
+CHECKPOINTS_PER_EPOCH: Final = 500
+MAX_PAGE: Final = 50
+
+INVALID_REQUEST: Final = -32600
+INVALID_PARAMS: Final = -32602
+INTERNAL_ERROR: Final = -32603
+CALL_FAILED: Final = -32000
+
+NO_INDEX_STORE: Final = "Index store not available on this Fullnode."
+NO_INDEXING: Final = 'Use of disabled feature: "extended object indexing is not enabled on this server"'
+
+_ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
+_NUMBER: Final = re.compile(r"[0-9]{1,18}")
+
+Value = TypeVar("Value")
+Params = list[Any]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class State:
+    """The node `name` has the checkpoints from `lowest` to `height`, and the very first one. It has the inputs of the
+    transactions from `first_object` on, and index entries from `first_indexed` on, unless that is None."""
+
+    ledger: Ledger
+    release: Release
+    name: str
+    network: str
+    height: int
+    next_checkpoint: int
+    """The network's, into which a new transaction goes."""
+    lowest: int
+    first_object: int
+    first_indexed: int | None
+    first_owned: int
+    """The indexes of owners, coins and dynamic fields have the objects that were written from this checkpoint on."""
+    caches_pruned: bool
+    """Pruned transactions are still in the node's cache, which lacks their checkpoints."""
+    digest_of: Callable[[int], str]
+    time_of: Callable[[int], int]
+
+    def has(self, checkpoint: int) -> bool:
+        return checkpoint == 0 or self.lowest <= checkpoint <= self.height
+
+    def knows(self, executed: Executed) -> bool:
+        """True if the node has seen a transaction: its own immediately, others with their checkpoint."""
+        return executed.node == self.name or executed.checkpoint <= self.height
+
+    def indexed_since(self, message: str = NO_INDEX_STORE) -> int:
+        """Raises Rejected with this message if the node has no indexes."""
+        if self.first_indexed is None:
+            raise rpc_rejection(INVALID_PARAMS, message)
+        return self.first_indexed
+
+    def timestamp(self, checkpoint: int) -> str:
+        return str(self.time_of(checkpoint) * 1000)
+
+
+class Method(NamedTuple):
+    """`run` returns a call's result, or raises Rejected with the error. `names` are those of the parameters."""
+
+    run: Callable[[State, Params], Any]
+    names: str = ""
+
+    def positional(self, params: Any) -> Params:
+        """The node takes each name in snake case and in camel case."""
+        if not isinstance(params, Mapping):
+            return params if isinstance(params, list) else []
+        camel = {name: re.sub("_(.)", lambda found: found[1].upper(), name) for name in self.names.split()}
+        return [params.get(name, params.get(other)) for name, other in camel.items()]
+
+
+def epoch_of(checkpoint: int) -> int:
+    return checkpoint // CHECKPOINTS_PER_EPOCH
+
+
+def invalid(reason: str) -> Rejected:
+    return Rejected(Reply(document={"code": INVALID_PARAMS, "message": "Invalid params", "data": reason}))
+
+
+def optional(params: Params, index: int, kind: type[Value]) -> Value | None:
+    """Raises Rejected if the parameter has the wrong type."""
+    value = params[index] if index < len(params) else None
+    if value is not None and (not isinstance(value, kind) or (kind is int and isinstance(value, bool))):
+        raise invalid(f"invalid type of parameter {index}")
+    return value
+
+
+def required(params: Params, index: int, kind: type[Value]) -> Value:
+    if (value := optional(params, index, kind)) is None:
+        raise invalid("No more params")
+    return value
+
+
+def options_at(params: Params, index: int) -> Document:
+    return optional(params, index, dict) or {}
+
+
+def items_at(params: Params, index: int) -> list[Any]:
+    if len(items := required(params, index, list)) > MAX_PAGE:
+        raise rpc_rejection(INVALID_PARAMS, f"Input exceeds limit of {MAX_PAGE}")
+    return items
+
+
+def page_size(params: Params, index: int) -> int:
+    return min(max(optional(params, index, int) or MAX_PAGE, 1), MAX_PAGE)
+
+
+def is_number(text: object) -> bool:
+    return isinstance(text, str) and _NUMBER.fullmatch(text) is not None
+
+
+def as_number(text: object) -> int:
+    if not is_number(text):
+        raise invalid("invalid digit found in string")
+    return int(str(text))
+
+
+def as_address(text: object) -> str:
+    """An address or an object's id in its full length."""
+    if not isinstance(text, str) or _ADDRESS.fullmatch(text) is None:
+        raise invalid("byte deserialization failed, cause by: AccountAddressParseError")
+    return "0x" + text[2:].lower().zfill(64)
+
+
+def as_digest(text: object) -> str:
+    try:
+        if (
+            isinstance(text, str)
+            and len(text) <= len(base58(b"\xff" * 32))
+            and base58(from_base58(text)) == text
+        ):
+            return text
+    except (ValueError, OverflowError):
+        pass
+    raise invalid("byte deserialization failed, cause by: Invalid value was given to the function")

@@ -1,0 +1,135 @@
+"""The methods of a simulated IOTA Rebased node for checkpoints and the network. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import chain
+from typing import Final
+
+from nodegate.tools.lab.chain import RETAINED_BLOCKS
+from nodegate.tools.lab.outcomes import rpc_rejection
+from nodegate.tools.lab.rebased import documents
+from nodegate.tools.lab.rebased.calls import (
+    CHECKPOINTS_PER_EPOCH,
+    INVALID_PARAMS,
+    INVALID_REQUEST,
+    Method,
+    Params,
+    State,
+    as_digest,
+    as_number,
+    epoch_of,
+    invalid,
+    is_number,
+    optional,
+    required,
+)
+from nodegate.tools.lab.rebased.fields import EXCHANGE_RATES
+from nodegate.tools.lab.rebased.ledger import GAS_PRICE
+from nodegate.tools.lab.rebased.transaction import Document, digest_of
+
+MAX_CHECKPOINTS: Final = 100
+VALIDATOR: Final = "0x" + "7a" * 32
+_NO_SIGNATURE: Final = "A" * 64  # lab checkpoints are not signed
+_NOT_FOUND: Final = "Verified checkpoint not found for"
+
+
+def _checkpoint(state: State, number: int, contents: int) -> Document:
+    """The summary of `number`, with the transactions of `contents`."""
+    ledger = state.ledger
+    end_of_epoch = {"nextEpochCommittee": [], "nextEpochProtocolVersion": "1", "epochCommitments": []}
+    return {
+        "epoch": str(epoch_of(number)),
+        "sequenceNumber": str(number),
+        "digest": state.digest_of(number),
+        "networkTotalTransactions": str(ledger.total(number)),
+        **({"previousDigest": state.digest_of(number - 1)} if number else {}),
+        "epochRollingGasCostSummary": documents.gas(),
+        "timestampMs": state.timestamp(number),
+        **({} if (number + 1) % CHECKPOINTS_PER_EPOCH else {"endOfEpochData": end_of_epoch}),
+        "transactions": [ledger.system_digest(contents), *ledger.included(contents)],
+        "checkpointCommitments": [],
+        "validatorSignature": _NO_SIGNATURE,
+    }
+
+
+def _get_checkpoint(state: State, params: Params) -> Document:
+    wanted = required(params, 0, object)
+    if not isinstance(wanted, str):
+        raise invalid("data did not match any variant of untagged enum CheckpointId")
+    number = int(wanted) if is_number(wanted) else _number_of(state, as_digest(wanted))
+    if number > state.height:
+        raise rpc_rejection(INVALID_REQUEST, f"{_NOT_FOUND} sequence number: {number}")
+    if not state.has(number):
+        contents = digest_of("CheckpointContents", state.digest_of(number).encode())
+        raise rpc_rejection(
+            INVALID_REQUEST, state.release.pruned_checkpoint.format(number=number, contents=contents)
+        )
+    return _checkpoint(state, number, number)
+
+
+def _number_of(state: State, digest: str) -> int:
+    recent = range(state.height, max(state.lowest, state.height - RETAINED_BLOCKS) - 1, -1)
+    for number in chain((0,), recent):
+        if state.digest_of(number) == digest:
+            return number
+    raise rpc_rejection(INVALID_REQUEST, f"{_NOT_FOUND} digest: CheckpointDigest({digest})")
+
+
+def _get_checkpoints(state: State, params: Params) -> Document:
+    """Like the real node, it pairs all summaries with the contents that are left."""
+    cursor = optional(params, 0, str)
+    limit = optional(params, 1, int)
+    limit = MAX_CHECKPOINTS if limit is None else limit
+    if limit > MAX_CHECKPOINTS:
+        raise rpc_rejection(INVALID_PARAMS, f"Page size limit {limit} exceeds max limit {MAX_CHECKPOINTS}")
+    if limit < 1:
+        raise rpc_rejection(INVALID_PARAMS, "Page size limit cannot be smaller than 1")
+    if required(params, 2, bool):
+        start = state.height if cursor is None else min(max(as_number(cursor) - 1, 0), state.height)
+        numbers = range(start, -1, -1)[: limit + 1]
+    else:
+        start = 0 if cursor is None else min(as_number(cursor) + 1, state.height)
+        numbers = range(start, state.height + 1)[: limit + 1]
+    pairs = list(zip(numbers, filter(state.has, numbers), strict=False))
+    has_next = len(pairs) > limit
+    return {
+        "data": [_checkpoint(state, number, contents) for number, contents in pairs[:limit]],
+        "nextCursor": str(numbers[limit - 1]) if has_next else None,
+        "hasNextPage": has_next,
+    }
+
+
+def _total_transactions(state: State, _: Params) -> str:
+    """It counts the node's index entries."""
+    first = state.indexed_since()
+    return str(state.ledger.total(state.height) - (state.ledger.total(first - 1) if first else 0))
+
+
+def _system_state(state: State, _: Params) -> Document:
+    epoch = epoch_of(state.height)
+    return {
+        "epoch": str(epoch),
+        "referenceGasPrice": str(GAS_PRICE),
+        "epochStartTimestampMs": state.timestamp(epoch * CHECKPOINTS_PER_EPOCH),
+        "activeValidators": [
+            {
+                "iotaAddress": VALIDATOR,
+                "name": "lab",
+                "votingPower": "10000",
+                "stakingPoolActivationEpoch": "0",
+                "exchangeRatesId": EXCHANGE_RATES,
+            }
+        ],
+    }
+
+
+METHODS: Final[Mapping[str, Method]] = {
+    "iota_getChainIdentifier": Method(lambda state, _: state.network),
+    "iota_getCheckpoint": Method(_get_checkpoint, "id"),
+    "iota_getCheckpoints": Method(_get_checkpoints, "cursor limit descending_order"),
+    "iota_getLatestCheckpointSequenceNumber": Method(lambda state, _: str(state.height)),
+    "iota_getTotalTransactionBlocks": Method(_total_transactions),
+    "iotax_getLatestIotaSystemState": Method(_system_state),
+    "iotax_getReferenceGasPrice": Method(lambda *_: str(GAS_PRICE)),
+}

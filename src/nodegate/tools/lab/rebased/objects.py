@@ -1,0 +1,202 @@
+"""The methods of a simulated IOTA Rebased node for objects, which are coins and stakes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from itertools import pairwise
+from typing import Any, Final
+
+from nodegate.tools.lab.rebased import documents
+from nodegate.tools.lab.rebased.calls import (
+    Method,
+    Params,
+    State,
+    as_address,
+    as_number,
+    epoch_of,
+    invalid,
+    items_at,
+    optional,
+    options_at,
+    page_size,
+    required,
+)
+from nodegate.tools.lab.rebased.ledger import Coin
+from nodegate.tools.lab.rebased.transaction import Document
+
+_METADATA: Final = {
+    "decimals": 9,
+    "name": "IOTA",
+    "symbol": "IOTA",
+    "description": "",
+    "iconUrl": None,
+    "id": None,
+}
+
+
+def kept_versions(state: State, coin_id: str) -> list[Coin]:
+    """Oldest first. A version is pruned with the checkpoint that has replaced it."""
+    versions = state.ledger.versions(coin_id, state.knows)
+    replaced = pairwise(versions)
+    kept = [coin for coin, later in replaced if _checkpoint_of(state, later) >= state.first_object]
+    return [*kept, *versions[-1:]]
+
+
+def _checkpoint_of(state: State, coin: Coin) -> int:
+    executed = state.ledger.executed.get(coin.transaction)
+    return executed.checkpoint if executed else 0
+
+
+def _is_iota(kind: str | None) -> bool:
+    return (kind or documents.COIN).endswith("::iota::IOTA")
+
+
+def _is_indexed(state: State, coin: Coin) -> bool:
+    return _checkpoint_of(state, coin) >= state.first_owned
+
+
+def _owned(state: State, params: Params) -> list[Coin]:
+    """The indexed objects of the address in the first parameter. A new index of owners starts with the genesis objects,
+    but a new index of coins starts empty."""
+    owner = as_address(required(params, 0, object))
+    state.indexed_since()
+    objects = state.ledger.objects(owner, state.knows)
+    return [each for each in objects if _is_indexed(state, each) or each.transaction == state.ledger.genesis]
+
+
+def _coins(state: State, params: Params, kind: str | None = None) -> list[Coin]:
+    coins = [coin for coin in _owned(state, params) if coin.validator is None and _is_indexed(state, coin)]
+    return coins if _is_iota(kind) else []
+
+
+def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], Any]) -> Document:
+    """Its cursor and its limit are the parameters from `first` on. Any id is a cursor, because the list is sorted by them."""
+    cursor = optional(params, first, str)
+    after = "" if cursor is None else as_address(cursor)
+    rest = sorted((coin for coin in coins if coin.id > after), key=lambda coin: coin.id)
+    shown = rest[: page_size(params, first + 1)]
+    return {
+        "data": [show(coin) for coin in shown],
+        "nextCursor": shown[-1].id if shown else cursor,
+        "hasNextPage": len(shown) < len(rest),
+    }
+
+
+def _get_coins(state: State, params: Params) -> Document:
+    return _page(_coins(state, params, optional(params, 1, str)), params, 2, documents.coin_document)
+
+
+def _get_all_coins(state: State, params: Params) -> Document:
+    return _page(_coins(state, params), params, 1, documents.coin_document)
+
+
+def _get_balance(state: State, params: Params) -> Document:
+    kind = optional(params, 1, str) or documents.COIN
+    found = _coins(state, params, kind)
+    total = str(sum(coin.balance for coin in found))
+    return {"coinType": kind, "coinObjectCount": len(found), "totalBalance": total}
+
+
+def _get_all_balances(state: State, params: Params) -> list[Document]:
+    balance = _get_balance(state, params[:1])
+    return [balance] if balance["coinObjectCount"] else []
+
+
+def _get_owned_objects(state: State, params: Params) -> Document:
+    options = options_at([options_at(params, 1).get("options")], 0)
+    return _page(_owned(state, params), params, 2, lambda coin: documents.object_document(coin, options))
+
+
+def _get_stakes(state: State, params: Params) -> list[Document]:
+    by_validator: dict[str, list[Document]] = {}
+    for stake in _owned(state, params):
+        if stake.validator is not None:
+            requested = epoch_of(_checkpoint_of(state, stake))
+            by_validator.setdefault(stake.validator, []).append(
+                {
+                    "stakedIotaId": stake.id,
+                    "stakeRequestEpoch": str(requested),
+                    "stakeActiveEpoch": str(requested + 1),
+                    "principal": str(stake.balance),
+                    "status": "Active" if epoch_of(state.height) > requested else "Pending",
+                }
+            )
+    return [
+        {"validatorAddress": name, "stakingPool": name, "stakes": each} for name, each in by_validator.items()
+    ]
+
+
+def _object(state: State, name: Any, options: Mapping[str, Any]) -> Document:
+    id_ = as_address(name)
+    coin = state.ledger.coin(id_, state.knows)
+    if coin is None:
+        return {"error": {"code": "notExists", "object_id": id_}}
+    if coin.owner is None:
+        return {
+            "error": {"code": "deleted", "object_id": id_, "version": coin.version, "digest": coin.ref.digest}
+        }
+    return documents.object_document(coin, options)
+
+
+def _past_object(state: State, name: Any, version: int, options: Mapping[str, Any]) -> Document:
+    id_ = as_address(name)
+    versions = kept_versions(state, id_)
+    if not versions:
+        return {"status": "ObjectNotExists", "details": id_}
+    if version > (latest := versions[-1].version):
+        details = {"object_id": id_, "asked_version": version, "latest_version": latest}
+        return {"status": "VersionTooHigh", "details": details}
+    coin = next((each for each in versions if each.version == version), None)
+    if coin is None:
+        return {"status": "VersionNotFound", "details": [id_, version]}
+    if coin.owner is None:
+        return {"status": "ObjectDeleted", "details": coin.ref.document()}
+    return {"status": "VersionFound", "details": documents.object_document(coin, options)["data"]}
+
+
+def _get_past_object(state: State, params: Params) -> Document:
+    return _past_object(state, required(params, 0, str), required(params, 1, int), options_at(params, 2))
+
+
+def _get_object_before(state: State, params: Params) -> Document:
+    """The newest version up to the given one. If there is none, or it is deleted, the real node looks up version 0."""
+    id_ = as_address(required(params, 0, str))
+    limit = required(params, 1, int)
+    earlier = [each for each in kept_versions(state, id_) if each.version <= limit]
+    version = earlier[-1].version if earlier and earlier[-1].owner is not None else 0
+    shown = ("showBcs", "showType", "showOwner", "showPreviousTransaction", "showStorageRebate")
+    return _past_object(state, id_, version, dict.fromkeys(shown, True))
+
+
+def _get_past_objects(state: State, params: Params) -> list[Document]:
+    wanted = items_at(params, 0)
+    if not all(isinstance(each, dict) for each in wanted):
+        raise invalid("invalid type, expected struct GetPastObjectRequest")
+    options = options_at(params, 1)
+    return [
+        _past_object(state, each.get("objectId"), as_number(each.get("version")), options) for each in wanted
+    ]
+
+
+METHODS: Final[Mapping[str, Method]] = {
+    "iota_getObject": Method(
+        lambda state, params: _object(state, required(params, 0, str), options_at(params, 1)),
+        "object_id options",
+    ),
+    "iota_multiGetObjects": Method(
+        lambda state, params: [_object(state, each, options_at(params, 1)) for each in items_at(params, 0)],
+        "object_ids options",
+    ),
+    "iota_tryGetObjectBeforeVersion": Method(_get_object_before, "object_id version"),
+    "iota_tryGetPastObject": Method(_get_past_object, "object_id version options"),
+    "iota_tryMultiGetPastObjects": Method(_get_past_objects, "past_objects options"),
+    "iotax_getAllBalances": Method(_get_all_balances, "owner"),
+    "iotax_getAllCoins": Method(_get_all_coins, "owner cursor limit"),
+    "iotax_getBalance": Method(_get_balance, "owner coin_type"),
+    "iotax_getCoinMetadata": Method(
+        lambda _, params: _METADATA if _is_iota(required(params, 0, str)) else None, "coin_type"
+    ),
+    "iotax_getCoins": Method(_get_coins, "owner coin_type cursor limit"),
+    "iotax_getOwnedObjects": Method(_get_owned_objects, "address query cursor limit"),
+    "iotax_getStakes": Method(_get_stakes, "owner"),
+}

@@ -1,0 +1,136 @@
+"""The methods of a simulated IOTA Rebased node that execute a transaction, or try it out. Pure."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+from nodegate.common.errors import Malformed, Refused
+from nodegate.tools.lab.outcomes import rpc_rejection
+from nodegate.tools.lab.rebased import documents
+from nodegate.tools.lab.rebased.calls import (
+    INVALID_PARAMS,
+    Method,
+    Params,
+    State,
+    epoch_of,
+    invalid,
+    optional,
+    options_at,
+    required,
+)
+from nodegate.tools.lab.rebased.ledger import Coin, Executed, execute, validate_inputs
+from nodegate.tools.lab.rebased.objects import kept_versions
+from nodegate.tools.lab.rebased.releases import INPUT_ERROR
+from nodegate.tools.lab.rebased.transaction import Document, ObjectRef, Transaction, decode
+
+_TRANSACTION_REFUSED: Final = -32002
+_ED25519_BYTES: Final = 97
+"""The scheme's flag, which is 0, the signature and the public key."""
+
+_INTENT: Final = bytes(3)
+
+
+def _execute(state: State, params: Params) -> Document:
+    raw = _bytes(required(params, 0, str))
+    signatures = tuple(required(params, 1, list))
+    transaction = _decoded(raw)
+    for signature in signatures:
+        _verify(_bytes(signature), raw, transaction)
+    options = options_at(params, 2)
+    wait = optional(params, 3, str)
+    executed = state.ledger.executed.get(transaction.digest)
+    if executed is not None:  # validators no longer return its objects
+        options = options | {"showBalanceChanges": False, "showObjectChanges": False}
+    else:
+        try:
+            if not transaction.payment:
+                raise Refused("No gas payment")
+            outcome = execute(transaction, validate_inputs(transaction, state.ledger, release=state.release))
+        except Refused as error:
+            raise rpc_rejection(
+                _TRANSACTION_REFUSED, state.release.execution_refused.format(reason=error)
+            ) from error
+        executed = Executed(
+            transaction=transaction,
+            raw=raw,
+            signatures=signatures,
+            outcome=outcome,
+            node=state.name,
+            checkpoint=state.next_checkpoint,
+        )
+        state.ledger.add(executed)
+    document = documents.transaction_document(executed, options, epoch_of(executed.checkpoint))
+    return document | {"confirmedLocalExecution": wait == "WaitForLocalExecution"}
+
+
+def _verify(signature: bytes, raw: bytes, transaction: Transaction) -> None:
+    """Only Ed25519 is checked. Anything else passes, so that a script needs no key."""
+    if len(signature) != _ED25519_BYTES or signature[0]:
+        return
+    public_key = signature[-32:]
+    try:
+        Ed25519PublicKey.from_public_bytes(public_key).verify(signature[1:-32], _hash(_INTENT + raw))
+    except InvalidSignature:
+        message = "Invalid user signature: Signature is not valid: Fail to verify user sig"
+        raise rpc_rejection(_TRANSACTION_REFUSED, message) from None
+    if "0x" + _hash(public_key).hex() not in (transaction.sender, transaction.payer):
+        message = f"Invalid user signature: Required Signature from {transaction.sender} is absent"
+        raise rpc_rejection(_TRANSACTION_REFUSED, message)
+
+
+def _dry_run(state: State, params: Params) -> Document:
+    """It needs only the node's own copies of the inputs, so a spent coin will do."""
+    transaction = _decoded(_bytes(required(params, 0, str)))
+    try:
+        outcome = execute(transaction, validate_inputs(transaction, state.ledger, partial(_version, state)))
+    except Refused as error:
+        raise rpc_rejection(INVALID_PARAMS, f"{INPUT_ERROR}{error}") from error
+    epoch = epoch_of(state.height)
+    return {
+        "effects": documents.effects(transaction, outcome, epoch),
+        "events": documents.events(transaction, outcome, epoch),
+        "objectChanges": documents.object_changes(transaction, outcome),
+        "balanceChanges": documents.balance_changes(outcome),
+        "input": transaction.document(),
+    }
+
+
+def _version(state: State, ref: ObjectRef) -> Coin:
+    versions = kept_versions(state, ref.id)
+    for coin in versions:
+        if coin.ref == ref:
+            return coin
+    if versions and ref.version < versions[-1].version:
+        raise Refused(state.release.dry_run_spent_object.format(ref=ref, current=versions[-1].version))
+    raise Refused(state.release.dry_run_unknown_object.format(ref=ref))
+
+
+def _hash(data: bytes) -> bytes:
+    return hashlib.blake2b(data, digest_size=32).digest()
+
+
+def _bytes(text: object) -> bytes:
+    try:
+        return base64.b64decode(text if isinstance(text, str) else "-", validate=True)
+    except ValueError as error:
+        raise invalid("Invalid value was given to the function") from error
+
+
+def _decoded(raw: bytes) -> Transaction:
+    try:
+        return decode(raw)
+    except Malformed as error:
+        raise rpc_rejection(INVALID_PARAMS, f"Deserialization error: {error}") from error
+
+
+METHODS: Final[Mapping[str, Method]] = {
+    "iota_dryRunTransactionBlock": Method(_dry_run, "tx_bytes"),
+    "iota_executeTransactionBlock": Method(_execute, "tx_bytes signatures options request_type"),
+}
