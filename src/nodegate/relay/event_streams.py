@@ -30,10 +30,10 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.relay.http.client import Client, Reply
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import MemoryBudget, Reservation
-from nodegate.relay.requests.bodies import CHUNK_BYTES, REQUEST_BYTES
-from nodegate.relay.requests.executor import decision_header
-from nodegate.relay.requests.sender import call_headers, policy_of
-from nodegate.relay.requests.validation import attached_decision
+from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, REQUEST_BYTES
+from nodegate.relay.requests.sending.executor import decision_header
+from nodegate.relay.requests.sending.sender import call_headers, policy_of
+from nodegate.relay.requests.sending.validation import attached_decision
 from nodegate.relay.subscriptions.admission import is_same_kind
 
 MAX_EVENT_BYTES = 4 * 2**20

@@ -16,7 +16,7 @@ from nodegate.haproxy.contract.decision import TrustNeed
 from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.guard.library import Guard, key_refusal, refresh_keys
 from nodegate.relay.http.messages import encode
-from nodegate.relay.requests.results import Pools
+from nodegate.relay.requests.results.pools import Pools
 
 CHECK_INTERVAL = 0.2
 """Seconds. A check takes about 5 µs for each key in use."""

@@ -70,11 +70,11 @@ from nodegate.relay.jsonrpc import (
 )
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation, total_for
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
-from nodegate.relay.requests.block_ranges import TOO_LARGE
-from nodegate.relay.requests.bodies import REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
+from nodegate.relay.requests.calls.range_splitting import TOO_LARGE
 from nodegate.relay.requests.dispatch import Dispatcher
-from nodegate.relay.requests.scanner import is_array
-from nodegate.relay.requests.sender import Sender, call_headers, policy_of
+from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
+from nodegate.relay.requests.messages.scanner import is_array
+from nodegate.relay.requests.sending.sender import Sender, call_headers, policy_of
 from nodegate.relay.revocation import Revocations
 from nodegate.relay.routing.gateway import HaproxyGateway
 from nodegate.relay.routing.handler import Referrals

@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 
 from nodegate.common.model import Heights
-from nodegate.relay.requests.bodies import FREELY_INFLATED_BYTES, MAX_HELD_BYTES
+from nodegate.relay.requests.messages.bodies import FREELY_INFLATED_BYTES, MAX_HELD_BYTES
 from support.dataplane.dataplane_support import CutOff, Request, http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, gzipped, responding, rpc, rpc_pool
 

@@ -15,7 +15,7 @@ from eth_utils import keccak
 
 from nodegate.core.policy.values import key_hash
 from nodegate.haproxy.runtime.key_files import KeyFiles
-from nodegate.relay.requests.bodies import MAX_HELD_BYTES
+from nodegate.relay.requests.messages.bodies import MAX_HELD_BYTES
 from support import until
 from support.dataplane.dataplane_support import CutOff, Request, http
 from support.dataplane.policy_rig import BEHIND, PolicyRig

@@ -24,7 +24,7 @@ from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
-from nodegate.relay.requests.batches import MAX_CONCURRENT_PARTS
+from nodegate.relay.requests.batches.splitting import MAX_CONCURRENT_PARTS
 from nodegate.relay.routing.gateway import HaproxyGateway
 from support import until
 from support.dataplane.dataplane_support import Answer, CutOff, Node, Request, Response, drained, http, server

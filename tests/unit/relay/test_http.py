@@ -21,7 +21,7 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import MAX_HEAD_BYTES, MAX_UNREAD_BYTES, encode_head
 from nodegate.relay.http.server import Handler, HttpServer, Request
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.requests.sender import Sender
+from nodegate.relay.requests.sending.sender import Sender
 from support import until
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}"

@@ -16,7 +16,7 @@ from nodegate.relay.cache.compression import Compressed
 from nodegate.relay.http.server import HttpServer, Request
 from nodegate.relay.memory import budget as budget_module
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.requests.cached_batches import CachedBatch
+from nodegate.relay.requests.caching.batches import CachedBatch
 from support import until
 
 

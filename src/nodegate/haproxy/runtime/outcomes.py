@@ -42,7 +42,7 @@ Row = tuple[str, str, str, str]
 
 
 class Collected(NamedTuple):
-    """The calls at nodes, and how often quorum reads have disagreed, by pool and report (`relay.requests.quorum`)."""
+    """The calls at nodes, and how often quorum reads have disagreed, by pool and report (`relay.requests.fan_out.quorum`)."""
 
     calls: tuple[CallCount, ...]
     disagreements: Mapping[tuple[str, str], int]

@@ -1,6 +1,6 @@
 """The persistent cache of finalized data: keys, validation of results, and storage. See docs/concepts/caching.md.
 
-`nodegate.relay.requests.finalized` serves requests from it. The daemon's part is `nodegate.gateway.relay.cache_service`.
+`nodegate.relay.requests.caching.handler` serves requests from it. The daemon's part is `nodegate.gateway.relay.cache_service`.
 
 An entry outlives its request and is served to all clients, so a miss is always better than a doubtful hit:
 

@@ -37,8 +37,8 @@ from nodegate.relay.http.client import Reply, StreamClient
 from nodegate.relay.http.messages import decode, encode
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
-from nodegate.relay.requests.gaps import NO_HISTORY, kept_by_all
-from nodegate.relay.requests.sender import parse_heights
+from nodegate.relay.requests.results.gaps import NO_HISTORY, kept_by_all
+from nodegate.relay.requests.sending.sender import parse_heights
 
 MAX_MESSAGE_BYTES = 4_194_304
 """The largest message that nodes accept."""

@@ -23,22 +23,22 @@ from nodegate.relay.http.sized import SPOOL_BYTES, SizedRequest
 from nodegate.relay.jsonrpc import parse_batch, parse_call, parsed_size
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
 from nodegate.relay.memory.uploads import read_body
-from nodegate.relay.requests.batches import Batches
-from nodegate.relay.requests.block_ranges import BlockRanges
-from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse
-from nodegate.relay.requests.broadcasts import Broadcasts
-from nodegate.relay.requests.cache_access import for_nodes
-from nodegate.relay.requests.finality import FinalityTags
-from nodegate.relay.requests.finalized import FinalizedRequests
-from nodegate.relay.requests.iri_transactions import handle_get_trytes
-from nodegate.relay.requests.large_batches import LargeBatches
-from nodegate.relay.requests.parsed import ParsedRequest, admitted
-from nodegate.relay.requests.picks import Lanes
-from nodegate.relay.requests.quorum import handle_quorum_read
-from nodegate.relay.requests.rest_broadcasts import RestBroadcasts
-from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
-from nodegate.relay.requests.url_calls import handle_url_call
-from nodegate.relay.requests.validation import Validator, attached_decision
+from nodegate.relay.requests.batches.large import LargeBatches
+from nodegate.relay.requests.batches.splitting import Batches
+from nodegate.relay.requests.caching.access import for_nodes
+from nodegate.relay.requests.caching.handler import FinalizedRequests
+from nodegate.relay.requests.calls.block_tags import FinalityTags
+from nodegate.relay.requests.calls.range_splitting import BlockRanges
+from nodegate.relay.requests.calls.url_calls import handle_url_call
+from nodegate.relay.requests.fan_out.broadcasts import Broadcasts
+from nodegate.relay.requests.fan_out.iri_transactions import handle_get_trytes
+from nodegate.relay.requests.fan_out.quorum import handle_quorum_read
+from nodegate.relay.requests.fan_out.rest_broadcasts import RestBroadcasts
+from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse
+from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.sending.chosen_nodes import Lanes
+from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.requests.sending.validation import Validator, attached_decision
 from nodegate.relay.requests.validators.handler import ValidatorRequests
 from nodegate.relay.requests.validators.lane import RelayRefusal
 

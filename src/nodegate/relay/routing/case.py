@@ -24,9 +24,9 @@ from nodegate.haproxy.contract.headers import BALANCED, CLIENT, SERVER
 from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.jsonrpc import json_field
-from nodegate.relay.requests.executor import inflated
-from nodegate.relay.requests.gaps import Query
-from nodegate.relay.requests.sender import parse_heights
+from nodegate.relay.requests.results.gaps import Query
+from nodegate.relay.requests.sending.executor import inflated
+from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.expected_errors import is_lack_expected
 from nodegate.relay.routing.ports import Gateway, NodeRequest, Response
 from nodegate.relay.routing.probes import block_requests, evidence_in

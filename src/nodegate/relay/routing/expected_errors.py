@@ -11,7 +11,7 @@ from dataclasses import replace
 from nodegate.common.model import Heights, Retention
 from nodegate.haproxy.contract.decision import ANY_BLOCK, Decision
 from nodegate.haproxy.contract.referrals import Referral
-from nodegate.relay.requests.sender import parse_heights
+from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.ports import Gateway
 
 RECENT_STATE = 120

@@ -21,11 +21,11 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields
 from nodegate.relay.members import Members
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
-from nodegate.relay.requests.doubts import Doubts
-from nodegate.relay.requests.executor import Executor, Job
-from nodegate.relay.requests.own_reads import exchange, read_record
-from nodegate.relay.requests.results import Pools, Results
-from nodegate.relay.requests.sender import parse_heights
+from nodegate.relay.requests.results.doubts import Doubts
+from nodegate.relay.requests.results.pools import Pools, Results
+from nodegate.relay.requests.sending.executor import Executor, Job
+from nodegate.relay.requests.sending.own_reads import exchange, read_record
+from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.subscriptions.block_logs import IndexState
 from nodegate.relay.subscriptions.log_index import NodeIndex

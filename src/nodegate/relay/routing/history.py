@@ -22,9 +22,9 @@ from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.headers import PICK, SERVER
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.jsonrpc import is_error
-from nodegate.relay.requests.gaps import NO_HISTORY, Gaps, Worth
-from nodegate.relay.requests.picks import named_pick
-from nodegate.relay.requests.result_items import result_items
+from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, Worth
+from nodegate.relay.requests.results.items import result_items
+from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.routing import faults, floors, heads, iri_transactions, steps
 from nodegate.relay.routing.case import MAX_WAIT, SHORT_WAIT, Case, Unavailable
 from nodegate.relay.routing.ports import NodeRequest, Response

@@ -9,8 +9,8 @@ from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.headers import PICK, SOURCE
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
 from nodegate.relay.jsonrpc import json_object, to_bytes
-from nodegate.relay.requests.iri_transactions import Fetched, completed
-from nodegate.relay.requests.picks import named_pick
+from nodegate.relay.requests.fan_out.iri_transactions import Fetched, completed
+from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.routing import steps
 from nodegate.relay.routing.case import Case
 

@@ -19,7 +19,7 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.limits import MAX_INDEXING_BLOCKS
 from nodegate.relay.block_ids import LATEST
-from nodegate.relay.requests.sender import parse_heights
+from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing import faults, floors
 from nodegate.relay.routing.blocks import lane_nodes
 from nodegate.relay.routing.case import MAX_REMEMBERED, MAX_WAIT, Case, LogCheck, Unavailable

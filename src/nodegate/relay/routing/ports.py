@@ -12,8 +12,8 @@ from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.members import Members
-from nodegate.relay.requests.doubts import Doubts
-from nodegate.relay.requests.executor import Job
+from nodegate.relay.requests.results.doubts import Doubts
+from nodegate.relay.requests.sending.executor import Job
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
 

@@ -35,9 +35,9 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
 from nodegate.haproxy.guard import receipts
-from nodegate.relay.requests.acceptance import UNAVAILABLE_STATUSES
-from nodegate.relay.requests.executor import Job, tried_header
-from nodegate.relay.requests.sender import HOP_HEADERS, call_headers
+from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
+from nodegate.relay.requests.sending.executor import Job, tried_header
+from nodegate.relay.requests.sending.sender import HOP_HEADERS, call_headers
 from nodegate.relay.routing import faults
 from nodegate.relay.routing.case import Case
 from nodegate.relay.routing.ports import Response

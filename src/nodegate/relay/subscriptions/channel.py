@@ -14,7 +14,7 @@ from aiohttp import WSCloseCode
 
 from nodegate.relay.jsonrpc import text_frame
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
-from nodegate.relay.requests.bodies import CHUNK_BYTES
+from nodegate.relay.requests.messages.bodies import CHUNK_BYTES
 
 SOCKET_BUFFER_BYTES = 16_384
 """A connection may buffer this much in each direction outside the budget."""

@@ -19,10 +19,10 @@ from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import NO_RESPONSE, OVER_BUDGET
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
-from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, failure
-from nodegate.relay.requests.executor import Executor, Job
-from nodegate.relay.requests.responses import BrokenResponse, Responses, ids_in
-from nodegate.relay.requests.scanner import is_array
+from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse, failure
+from nodegate.relay.requests.messages.responses import BrokenResponse, Responses, ids_in
+from nodegate.relay.requests.messages.scanner import is_array
+from nodegate.relay.requests.sending.executor import Executor, Job
 from nodegate.relay.subscriptions.channel import MAX_BURST_BYTES, NO_MEMORY, Channel
 from nodegate.relay.subscriptions.feed import Subscription
 

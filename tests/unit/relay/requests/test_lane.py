@@ -23,9 +23,9 @@ from nodegate.haproxy.contract.headers import CLIENT, CLIENT_NETWORK, DECISION, 
 from nodegate.haproxy.contract.referrals import RECORD_PATH, RecordText
 from nodegate.relay.http.client import Client
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.requests.picks import Lanes, named_pick
-from nodegate.relay.requests.rest_broadcasts import RestBroadcasts
-from nodegate.relay.requests.sender import Sender
+from nodegate.relay.requests.fan_out.rest_broadcasts import RestBroadcasts
+from nodegate.relay.requests.sending.chosen_nodes import Lanes, named_pick
+from nodegate.relay.requests.sending.sender import Sender
 from nodegate.relay.requests.validators.lane import NO_NODE, Lane
 from support import until
 

@@ -12,7 +12,7 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import text_frame
 from nodegate.relay.memory import budget
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.requests import responses
+from nodegate.relay.requests.messages import responses
 from nodegate.relay.subscriptions import channel
 from nodegate.relay.subscriptions import connection as module
 from nodegate.relay.subscriptions.channel import MAX_BACKLOG_BYTES

@@ -113,7 +113,7 @@ def _responses(style: errors.Style) -> tuple[Words, ...]:
 
 def _rpc_responses() -> tuple[Words, ...]:
     """JSON-RPC: a response with the call's id, or one per call if a whole batch is refused. A single refused call of a batch
-    arrives here on its own, because the relay splits such batches (`nodegate.relay.requests.batches`)."""
+    arrives here on its own, because the relay splits such batches (`nodegate.relay.requests.batches.splitting`)."""
     style = errors.Style.JSON_RPC
     error = errors.rpc_error(f"%[var({Var.CODE})]", _MESSAGE)
     is_batch = if_equals(Var.ID, BATCH_ID)

@@ -1,5 +1,5 @@
 //! The latest block that each client has received for the tags `safe` and `finalized`. All relay processes share it:
-//! see `relay/requests/finality.py`.
+//! see `relay/requests/calls/block_tags.py`.
 
 const api = @import("../lua.zig");
 const clock = @import("../clock.zig");

@@ -8,9 +8,9 @@ from functools import partial
 from pathlib import Path
 
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.relay.requests.bodies import HttpResponse
-from nodegate.relay.requests.picks import Lanes
-from nodegate.relay.requests.sender import Sender, heights_of
+from nodegate.relay.requests.messages.bodies import HttpResponse
+from nodegate.relay.requests.sending.chosen_nodes import Lanes
+from nodegate.relay.requests.sending.sender import Sender, heights_of
 from nodegate.relay.requests.validators.lane import Lane
 from nodegate.relay.requests.validators.proposals import Proposal
 from nodegate.relay.requests.validators.registrations import Registrar

@@ -12,10 +12,10 @@ from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Decision, Refusal
 from nodegate.haproxy.contract.headers import CLIENT_NETWORK, PICK
 from nodegate.relay.memory.budget import Reservation
-from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse
-from nodegate.relay.requests.parsed import admitted
-from nodegate.relay.requests.picks import Lanes, OneCharge
-from nodegate.relay.requests.sender import Sender
+from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse
+from nodegate.relay.requests.messages.parsed import admitted
+from nodegate.relay.requests.sending.chosen_nodes import Lanes, OneCharge
+from nodegate.relay.requests.sending.sender import Sender
 
 NO_NODE = "no node for validators can take the request now, try again soon"
 

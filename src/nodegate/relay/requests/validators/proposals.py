@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.headers import ANSWERED
 from nodegate.relay.fan_out import fan_out
-from nodegate.relay.requests.bodies import HttpResponse
+from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, error_response
 from nodegate.relay.validators.formats import (
     FEE_RECIPIENTS,

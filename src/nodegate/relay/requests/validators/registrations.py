@@ -10,7 +10,7 @@ from http import HTTPStatus
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.offload import offload
 from nodegate.haproxy.contract.errors import REGISTRATION_ERRORS
-from nodegate.relay.requests.bodies import HttpResponse
+from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response
 from nodegate.relay.tasks import BackgroundTasks
 from nodegate.relay.validators.formats import SSZ, Registration, TooMany, error_message, json_body, parse

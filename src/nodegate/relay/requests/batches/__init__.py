@@ -1,0 +1,1 @@
+"""Handlers for JSON-RPC batches that may have to be split."""

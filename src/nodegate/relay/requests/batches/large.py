@@ -1,0 +1,155 @@
+"""Large batches go to a node whole, and are split only if that node does not take them.
+
+geth takes 1,000 calls, Erigon and Bor 100, and operators change these limits. So the relay tries, and remembers a refusal.
+On the usual path it handles no call by itself: it compares the ids of request and response, and passes the bytes on.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from http import HTTPStatus
+
+from msgspec.structs import replace
+
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.haproxy.contract.decision import PENDING_BLOCK, BatchCall
+from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED, RULE
+from nodegate.haproxy.contract.limits import MAX_PART_CALLS
+from nodegate.relay.jsonrpc import OVER_BUDGET, batch_ids
+from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.batches.splitting import Batches, Paid
+from nodegate.relay.requests.messages.bodies import SMALL_RESPONSE_BYTES, HttpResponse, failure, read_ahead
+from nodegate.relay.requests.messages.parsed import ParsedRequest
+from nodegate.relay.requests.messages.responses import MISSING_RESPONSE, Responses
+from nodegate.relay.requests.sending.batch_parts import BatchWriter
+from nodegate.relay.requests.sending.executor import NO_BLOCK
+from nodegate.relay.requests.sending.sender import Sender
+from nodegate.relay.requests.sending.validation import Validator
+
+REFUSAL_TTL = 600.0
+"""Seconds for which a client's batches are split after its node has refused one."""
+
+MAX_REFUSALS = 10_000
+"""Clients that are remembered."""
+
+MAX_COMPARED_BYTES = 2**20
+"""A longer response is streamed call by call."""
+
+MAX_TIMEOUT_MS = 3_600_000
+
+
+class LargeBatches:
+    """Handles batches that the guard allows as a whole. The relay does not know a request's node in advance, so it
+    remembers refusals by client, who stays with one node."""
+
+    def __init__(self, validator: Validator, batches: Batches) -> None:
+        self._validator = validator
+        self._batches = batches
+        self._refused_until: dict[tuple[str, str], float] = {}
+
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        """Raises like `Batches.serve`."""
+        decision = request.decision
+        body = request.body
+        assert decision.allowed is not None
+        client = sender.pool, sender.request.headers[CLIENT_NETWORK]
+        count = decision.allowed.batch_size
+        # A transaction must not be sent again after a doubtful refusal. Providers count and limit the calls of each part.
+        is_metered = sender.pool in sender.request.headers.get(METERED, "").split(",")
+        may_try = decision.allowed.idempotent and not is_metered
+        if not may_try or self._refused_until.get(client, 0) > time.monotonic():
+            return await self._batches.handle(sender, request)
+        # Each hundred calls get the time that they would have had as a part.
+        timeout = min(MAX_TIMEOUT_MS, decision.allowed.timeout_ms * -(-count // MAX_PART_CALLS))
+        whole = replace(decision, allowed=replace(decision.allowed, timeout_ms=timeout)).uncached()
+        writer = BatchWriter(sender.request)
+        with ExitStack() as stack:
+            try:
+                response = stack.enter_context(await sender.send(body, whole))
+                await read_ahead(response, sender.reservation, MAX_COMPARED_BYTES)
+            except OSError:
+                response = failure(MISSING_RESPONSE)
+            except OverBudget:
+                response = failure(OVER_BUDGET)
+            is_refused = _is_refusal(response, count)
+            # Two nodes' pending nonces can be compared only in short batches (`routing.nonces`).
+            reads_pending = decision.allowed.newest_block == PENDING_BLOCK
+            needs_parts = reads_pending and response.headers.get(RULE) == NO_BLOCK
+            is_served = not is_refused and not needs_parts and _is_complete(response, body)
+            if is_served and not _ends_at_size_limit(sender, response):
+                return await sender.relay(response)
+            calls: Sequence[BatchCall] = await self._validator.validate_calls(sender, body)
+            if response.status == HTTPStatus.TOO_MANY_REQUESTS and RULE in response.headers:
+                paid = Paid.NOTHING  # the client's budget may still cover some parts
+            elif needs_parts:
+                paid = Paid.RATE_LIMITS
+            elif is_refused:
+                paid = Paid.RATE_LIMITS
+                self._remember(client)
+            else:
+                paid = Paid.EVERYTHING
+                sender.bill.check(response.status, response.headers)
+                calls = await _forward_calls(sender, response, calls, writer)
+        if paid is not Paid.EVERYTHING:
+            sender.bill.cancel()
+        await self._batches.serve(sender, calls, writer, paid=paid)
+        return await writer.end()
+
+    def _remember(self, client: tuple[str, str]) -> None:
+        if len(self._refused_until) >= MAX_REFUSALS:
+            self._refused_until.clear()
+        self._refused_until[client] = time.monotonic() + REFUSAL_TTL
+
+
+def _is_complete(response: HttpResponse, request: bytes) -> bool:
+    """True if the response is an array with the request's ids in order. Unusual spelling only costs the slower path."""
+    body = response.body
+    return (
+        response.rest is None
+        and response.status == HTTPStatus.OK
+        and (ids := batch_ids(body)) is not None
+        and ids == batch_ids(request)
+    )
+
+
+def _ends_at_size_limit(sender: Sender, response: HttpResponse) -> bool:
+    """Once a batch's responses exceed its limit, geth returns an error for all further calls."""
+    tail = bytes(response.body[-SMALL_RESPONSE_BYTES:])
+    start = tail.rfind(b'"error"')
+    return start >= 0 and _is_size_limit(sender, b"{" + tail[start:])
+
+
+def _is_size_limit(sender: Sender, response: bytes) -> bool:
+    if b'"error"' not in response:
+        return False
+    return sender.guard.classify(HTTPStatus.OK, response).error_class is ErrorClass.RESULT_LIMIT
+
+
+def _is_refusal(response: HttpResponse, count: int) -> bool:
+    """True if a node has left out calls without failing, or only has errors about the batch. Their wordings vary."""
+    if response.rest is not None or RULE in response.headers:
+        return False
+    is_short = response.status < HTTPStatus.INTERNAL_SERVER_ERROR and response.body.count(b'"id"') < count
+    return is_short or (
+        b"batch" in response.body[:SMALL_RESPONSE_BYTES].lower() and b'"result"' not in response.body
+    )
+
+
+async def _forward_calls(
+    sender: Sender, response: HttpResponse, calls: Sequence[BatchCall], writer: BatchWriter
+) -> Sequence[BatchCall]:
+    """Write one response for each call. Returns the calls that exceeded the node's limit on response size."""
+    responses = Responses(response, [call.id for call in calls], sender.reservation)
+    for number, call in enumerate(calls):
+        chunks = responses.for_call(call.id)
+        first = await anext(chunks)
+        if _is_size_limit(sender, bytes(first[:SMALL_RESPONSE_BYTES])):
+            await responses.finish()
+            return calls[number:]
+        await writer.add(first)
+        async for chunk in chunks:
+            await writer.body.write(chunk)
+    await responses.finish()
+    return ()

@@ -1,0 +1,206 @@
+"""Split batches: each part is served like a request of its own.
+
+A batch is split when a call is refused, counted or rate limited separately, when it is too large for a node (`large_batches`), or to
+spare a paid provider the cached calls. Responses keep the order of the calls, which some libraries rely on. A part
+that writes runs alone, so that a later read in the batch sees the write."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Iterable, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from enum import Enum, auto
+from itertools import groupby
+from operator import attrgetter
+
+from nodegate.common.offload import offload
+from nodegate.haproxy.contract.decision import NO_ID, BatchCall, Decision, Route
+from nodegate.haproxy.contract.headers import CACHED_CALLS
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES, MAX_WHOLE_CALLS
+from nodegate.relay.billing import Bill, billed_only
+from nodegate.relay.http.client import Client
+from nodegate.relay.jsonrpc import OVER_BUDGET, call_texts, join_batch, parse_call
+from nodegate.relay.memory.budget import OverBudget, Reservation
+from nodegate.relay.requests.caching.handler import FinalizedRequests
+from nodegate.relay.requests.calls.block_tags import FinalityTags
+from nodegate.relay.requests.calls.range_splitting import BlockRanges, RangeSender
+from nodegate.relay.requests.messages.bodies import HttpResponse, failure
+from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.messages.responses import MISSING_RESPONSE
+from nodegate.relay.requests.messages.scanner import is_array
+from nodegate.relay.requests.sending.batch_parts import BatchWriter, NodePart, Part
+from nodegate.relay.requests.sending.sender import Sender
+from nodegate.relay.requests.sending.validation import Validator
+from nodegate.relay.tasks import cancel_all
+
+MAX_CONCURRENT_PARTS = 3
+"""Per batch, and only for read-only parts."""
+
+_BYTES_PER_TEXT = 64
+"""Of a call that is only a view into its batch."""
+
+_IN_PLACE = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY})
+"""The routes whose handlers serve a part without a further pass through HAProxy. A broadcast, a quorum read or a notification
+needs that pass: HAProxy has to admit it before several nodes get it, and to record a write for read-your-writes."""
+
+
+class Paid(Enum):
+    """What the calls of a batch have already counted for."""
+
+    NOTHING = auto()
+    RATE_LIMITS = auto()
+    EVERYTHING = auto()  # also their API key's bill
+
+
+def group_by_cache(calls: Iterable[BatchCall], hits: str) -> tuple[BatchCall, ...]:
+    """Regroup calls into cache hits (marked in `hits`, from a header), cacheable misses, and all others. A miss is
+    cached only if no uncacheable call goes with it."""
+    return tuple(
+        replace(call, group=_cache_group(call, mark)) for call, mark in zip(calls, hits, strict=True)
+    )
+
+
+def _cache_group(call: BatchCall, mark: str) -> int:
+    if mark == "1":
+        return 0
+    return 1 if call.is_cacheable else 2
+
+
+class Batches:
+    """`gateway` is the client for HAProxy."""
+
+    def __init__(
+        self,
+        gateway: Client,
+        validator: Validator,
+        finalized: FinalizedRequests,
+        ranges: BlockRanges,
+        finality: FinalityTags,
+    ) -> None:
+        self._gateway = gateway
+        self._validator = validator
+        self._finalized = finalized
+        self._ranges = ranges
+        self._finality = finality
+
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        """Raises like `serve`."""
+        writer = BatchWriter(sender.request)
+        for body in await _slices(request.body, sender.reservation):
+            reserved = sender.reservation.size
+            calls = await self._validator.validate_calls(sender, body)
+            if request.decision.allowed and (hits := sender.request.headers.get(CACHED_CALLS)):
+                calls = group_by_cache(calls, hits)
+            await self.serve(sender, calls, writer)
+            sender.reservation.try_resize(reserved)
+        await writer.end()
+
+    async def serve(
+        self, sender: Sender, calls: Sequence[BatchCall], writer: BatchWriter, *, paid: Paid = Paid.NOTHING
+    ) -> None:
+        """Write one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
+        if a node fails during a response that was too large to buffer; only then is the body cut off."""
+        groups: dict[int, list[BatchCall]] = {}
+        for call in calls:
+            groups.setdefault(call.group, []).append(call)
+        waiting = list(groups.values())
+        positions = {group: index for index, group in enumerate(groups)}
+        parts: dict[int, asyncio.Task[Part]] = {}  # by index in `waiting`, until they are forwarded
+        resources: list[ExitStack] = []  # of each part that has started
+        with ExitStack() as stack:
+            try:
+                for group, run in groupby(calls, key=attrgetter("group")):
+                    index = positions[group]
+                    while _may_start(waiting, following := len(resources), index):
+                        resources.append(stack.enter_context(ExitStack()))
+                        opening = self._open(sender, waiting[following], resources[following], paid)
+                        parts[following] = asyncio.create_task(opening)
+                    adjacent = list(run)
+                    await (await parts[index]).forward(len(_ids(adjacent)), writer)
+                    if adjacent[-1] is waiting[index][-1]:
+                        await parts.pop(index).result().finish()
+                        resources[index].close()
+            finally:
+                await cancel_all(parts.values())
+
+    async def _open(
+        self, batch: Sender, calls: Sequence[BatchCall], resources: ExitStack, paid: Paid
+    ) -> Part:
+        """Begin to serve a part. Its memory and its connection are released with `resources`."""
+        reservation = resources.enter_context(batch.reservation.budget.reserve(batch.reservation.client))
+        with Bill(batch.pool) as bill:
+            sender = Sender(self._gateway, batch.request, reservation, batch.guards, bill)
+            part = await self._send(sender, calls, resources, paid)
+            if paid is not Paid.EVERYTHING:
+                batch.bill.merge(bill)
+        return part
+
+    async def _send(
+        self, sender: Sender, calls: Sequence[BatchCall], resources: ExitStack, paid: Paid
+    ) -> Part:
+        text = join_batch(call.text for call in calls) if len(calls) > 1 else calls[0].text
+        decision = await self._decide(sender, calls, text, paid)
+        try:
+            if decision and decision.route is Route.FINALIZED and len(calls) > 1:
+                parsed = ParsedRequest(decision, text, [parse_call(call.text) for call in calls])
+                return await self._finalized.open_part(sender, parsed, resources)
+            response = resources.enter_context(await self._respond(sender, decision, text))
+        except OSError:
+            response = failure(MISSING_RESPONSE)
+        except OverBudget:
+            response = failure(OVER_BUDGET)
+        sender.bill.check(response.status, response.headers)
+        return NodePart(response, _ids(calls), sender.reservation)
+
+    async def _decide(
+        self, sender: Sender, calls: Sequence[BatchCall], text: bytes, paid: Paid
+    ) -> Decision | None:
+        """The decision on a part. None leaves it to HAProxy, whose guard also knows what clients have sent and seen."""
+        # Without a decision, HAProxy would return a body that exceeds its buffer to the relay.
+        needs_decision = paid is not Paid.NOTHING or len(text) > MAX_BUFFERED_BODY_BYTES
+        if not needs_decision and not any(call.route in _IN_PLACE for call in calls):
+            return None
+        decision = await self._validator.validate(sender.request, text)
+        if decision.route in _IN_PLACE:
+            return decision
+        if not needs_decision or not decision.allowed or decision.route is not Route.NODE:
+            return None
+        if paid is Paid.RATE_LIMITS:
+            return billed_only(decision.uncached())
+        if paid is Paid.EVERYTHING:
+            return decision.uncached().without_cost()
+        return decision.uncached()
+
+    def _respond(self, sender: Sender, decision: Decision | None, text: bytes) -> Awaitable[HttpResponse]:
+        if decision is None or decision.route is Route.NODE:
+            return sender.send(text, decision)
+        call = parse_call(text)
+        if decision.route is Route.FINALIZED:
+            return self._finalized.respond(sender, decision, call, is_part=True)
+        decision = admitted(decision, sender.request)
+        if decision.route is Route.FINALITY:
+            return self._finality.respond(sender, decision, call)
+        return self._ranges.respond(RangeSender(sender), decision, call)
+
+
+async def _slices(body: bytes, reservation: Reservation) -> Iterable[bytes]:
+    """A validated batch as batches of at most `MAX_WHOLE_CALLS`, whose decisions fit into memory. Raises OverBudget."""
+    if body.count(b",") < MAX_WHOLE_CALLS or not is_array(body):
+        return (body,)
+    texts = await offload(len(body), call_texts, body)
+    await reservation.grow(_BYTES_PER_TEXT * len(texts))
+    starts = range(0, len(texts), MAX_WHOLE_CALLS)
+    return (join_batch(texts[start : start + MAX_WHOLE_CALLS]) for start in starts)
+
+
+def _may_start(parts: Sequence[Sequence[BatchCall]], index: int, current: int) -> bool:
+    """Whether the part at `index` may start while the responses of the part at `current` are due."""
+    if index >= min(len(parts), current + MAX_CONCURRENT_PARTS):
+        return False
+    return index == current or all(call.is_read_only for part in parts[current : index + 1] for call in part)
+
+
+def _ids(calls: Iterable[BatchCall]) -> list[str]:
+    """The ids of the calls that get a response; null for an invalid call."""
+    return [call.id or "null" for call in calls if call.id != NO_ID]

@@ -1,0 +1,172 @@
+"""What single calls, batches and log ranges share when they use the persistent cache: reads within the memory budget, and
+what HAProxy needs to know about a miss."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping, Sequence
+from http import HTTPStatus
+
+from msgspec import Struct
+from multidict import CIMultiDict
+
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import RATED, SOURCE, UNFINALIZED
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.relay.cache import logs
+from nodegate.relay.cache.admission import Admission
+from nodegate.relay.cache.calls import CacheableCall, as_cacheable
+from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
+from nodegate.relay.cache.envelopes import Envelopes
+from nodegate.relay.cache.evidence import Query
+from nodegate.relay.cache.rechecks import Rechecks
+from nodegate.relay.cache.store import PoolCache
+from nodegate.relay.jsonrpc import Buffer, Call, result_start
+from nodegate.relay.memory.budget import OverBudget, Reservation
+from nodegate.relay.requests.messages.bodies import SMALL_RESPONSE_BYTES, HttpResponse, read_ahead
+from nodegate.relay.requests.sending.sender import Sender, heights_of
+
+MAX_REPORTED_HASHES = 32
+"""Per response, in the header `UNFINALIZED`."""
+
+
+class CacheAccess(Struct):
+    """A pool's cache as one request sees it, with the ways in and out. `finalized` is the highest cacheable block.
+    `path` is as in `Query`."""
+
+    cache: PoolCache
+    finalized: int
+    admission: Admission
+    rechecks: Rechecks
+    envelopes: Envelopes
+    path: str = ""
+
+    def as_cacheable(self, call: Call) -> CacheableCall | None:
+        if self.path and call.method == logs.METHOD:  # the keys of log segments have no path
+            return None
+        state = self.cache.state
+        return as_cacheable(call, state.methods, self.finalized, state.rules.get(call.method), self.path)
+
+    def can_hit(self, call: Call) -> bool:
+        """False while it is unknown which envelope a node would give the call's result."""
+        return (
+            not self.cache.state.jsonrpc_1 or self.envelopes.result_start(self.cache.name, call) is not None
+        )
+
+    def hit_start(self, call: Call) -> bytes:
+        """A hit up to its result, after which a closing brace follows."""
+        if self.cache.state.jsonrpc_1 and (start := self.envelopes.result_start(self.cache.name, call)):
+            return start
+        return result_start(call.id)
+
+    def hit(self, call: Call, result: Buffer) -> bytes:
+        return b"".join((self.hit_start(call), result, b"}"))
+
+    def learn_envelope(self, node: str, call: Call, response: Buffer) -> None:
+        """Other clients' hits get this envelope, so a third party must not choose it."""
+        state = self.cache.state
+        if state.jsonrpc_1 and (node in state.sources or not state.has_third_parties):
+            self.envelopes.learn(self.cache.name, call, response)
+
+    async def load(self, call: CacheableCall, reservation: Reservation) -> Buffer | None:
+        """The call's result. None on a miss, and if there is no memory for it: a node's response can be streamed."""
+        entry = await self.reserved_entry(call.key, reservation)
+        if entry is None:
+            return None
+        return self.result_in(entry, call)
+
+    async def reserved_entry(self, key: str, reservation: Reservation) -> Compressed | None:
+        """The entry, if there is one or a second node now confirms it, and memory for its value."""
+        entry = await self.cache.get_one(key)
+        if entry is None and await self.admission.confirm(self.cache, [key]):
+            entry = await self.cache.get_one(key)
+        if entry is not None and entry.size > SMALL_RESPONSE_BYTES:
+            try:
+                await reservation.grow(entry.size)
+            except OverBudget:
+                return None
+        return entry
+
+    def result_in(self, entry: Compressed, call: CacheableCall) -> Buffer | None:
+        """The result that is about to be served from the call's entry, which may be rechecked. None if it is damaged."""
+        value = entry.decompress()
+        if value is not None and self.rechecks.is_due(self.cache):
+            self._recheck(call, entry, value)
+        return value
+
+    def hits(self, calls: Sequence[CacheableCall], entries: Sequence[Compressed]) -> bytes | None:
+        """The comma-separated responses from these calls' entries. None if one is damaged."""
+        values = [value for entry in entries if (value := entry.decompress()) is not None]
+        if len(values) < len(entries):
+            return None
+        if self.rechecks.is_due(self.cache, len(calls)):
+            index = random.randrange(len(calls))
+            self._recheck(calls[index], entries[index], values[index])
+        return b",".join(map(self.hit, calls, values))
+
+    def _recheck(self, call: CacheableCall, entry: Compressed, value: Buffer) -> None:
+        log_query = logs.parse_query(call)
+        span = log_query.span if log_query else span_of(call.block)
+        query = Query(method=call.method, params=call.params, path=call.path)
+        self.rechecks.start(self.cache, query, span, entry, value)
+
+    async def take_miss(self, sender: Sender, call: CacheableCall | None, response: HttpResponse) -> None:
+        """Read a node's response, `offer` it, and mark it as a miss. After an error, it is closed."""
+        unfinalized = {}
+        try:
+            await read_ahead(response, sender.reservation, MAX_VALUE_BYTES)
+            if call is not None:
+                unfinalized = await self.offer(call, response)
+        except BaseException:
+            response.close()
+            raise
+        mark_as_miss(sender, response, unfinalized)
+
+    async def offer(self, call: CacheableCall, response: HttpResponse) -> dict[str, int | None]:
+        """`Admission.offer` for the response to a single call, unless that is incomplete."""
+        if response.rest is not None or response.status != HTTPStatus.OK:
+            return {}
+        self.learn_envelope(source_of(response), call, response.body)
+        return await self.admission.offer_response(self.cache, source_of(response), call, response.body)
+
+
+def span_of(block: int | str) -> logs.Span | None:
+    """None for a hash."""
+    return logs.Span(block, block) if isinstance(block, int) else None
+
+
+def source_of(response: HttpResponse) -> str:
+    """The id of the node that has responded."""
+    return response.headers.get(SOURCE, "")
+
+
+def for_nodes(decision: Decision, sender: Sender, body: bytes) -> Decision:
+    """The decision with which a miss returns to HAProxy. It passes the head cache, which tracks the heights that clients
+    have seen, if HAProxy's buffer holds its `body`."""
+    headers = sender.request.headers
+    decision = decision.admitted(
+        rates_counted=bool(headers.get(RATED)), cached=len(body) <= MAX_BUFFERED_BODY_BYTES
+    )
+    if decision.key != "-" or "x-api-key" in headers:
+        return decision
+    return decision.without_extra_rules()
+
+
+def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[str, str]:
+    """For a response from a node. `unfinalized` is what `Admission.offer` returns."""
+    headers = {"x-cache": "miss"}
+    if unfinalized:
+        # A hash that no node knows can only be in a future block. A false height must not keep a hash out of
+        # the cache for longer than that.
+        future = (heights_of(sender.request).head or 0) + 1
+        pairs = [f"{block}={min(height or future, future)}" for block, height in unfinalized.items()]
+        headers[UNFINALIZED] = " ".join(pairs[:MAX_REPORTED_HASHES])
+    return headers
+
+
+def mark_as_miss(sender: Sender, response: HttpResponse, unfinalized: Mapping[str, int | None]) -> None:
+    """Add the `miss_headers` to a successful response, unless it has them: the head cache may have served it."""
+    if response.status == HTTPStatus.OK:
+        headers = CIMultiDict(miss_headers(sender, unfinalized))
+        headers.update(response.headers)
+        response.headers = headers

@@ -1,0 +1,36 @@
+"""Has HAProxy admit, charge and log the hits of the persistent cache.
+
+HAProxy has usually admitted the request before the relay got it, and the response only tells it about the hits. It has not
+seen the calls of a large body or of a split batch, so their hits are reported in a request of their own."""
+
+from __future__ import annotations
+
+import base64
+from contextlib import suppress
+
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import CHARGED, HITS, RATED
+from nodegate.haproxy.contract.limits import HITS_PER_UNIT
+from nodegate.relay.http.server import Request
+from nodegate.relay.requests.messages.parsed import admitted
+from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
+
+
+async def charge_hits(sender: Sender, decision: Decision, *, is_part: bool) -> dict[str, str] | None:
+    """The headers for a response with hits, on which the guard has made `decision`. None if HAProxy does not admit them: the
+    calls then have to be sent like misses, and get its refusal. `is_part`: the hits belong to a split batch."""
+    cost = -(-decision.call.cost // HITS_PER_UNIT)
+    attached = {HITS: base64.b64encode(decision.serialize_as_hit(cost).encode()).decode()}
+    if not is_part and _is_counted(sender.request, decision):
+        return {"content-type": "application/json", **attached}
+    with suppress(OSError):
+        if await sender.report(admitted(decision, sender.request), attached):
+            return dict(RESPONSE_HEADERS)
+    return None
+
+
+def _is_counted(request: Request, decision: Decision) -> bool:
+    """Whether HAProxy has counted the request for its API key and its method's rate limits, where it has those."""
+    if decision.key != "-" and not request.headers.get(CHARGED):
+        return False
+    return not (decision.allowed and decision.allowed.rate_limited) or bool(request.headers.get(RATED))

@@ -1,0 +1,99 @@
+"""Keeps the `safe` and `finalized` blocks from going back for a client whose calls reach different nodes.
+
+The guard's record has the latest block that each client has received for each tag (`guard/chain/tagged_blocks.zig`), so
+it holds for all relay processes. It is per client, so that a node which claims finality too early misleads no more
+clients than it has."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from nodegate.common.model import BlockRef
+from nodegate.common.model.lanes import backend_name
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import CLIENT
+from nodegate.haproxy.contract.referrals import RecordQuery
+from nodegate.relay.http.client import Client
+from nodegate.relay.jsonrpc import Call, json_field
+from nodegate.relay.requests.messages.bodies import HttpResponse, failure
+from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.messages.responses import MISSING_RESPONSE, as_response_to
+from nodegate.relay.requests.sending.client_blocks import block_in_response
+from nodegate.relay.requests.sending.own_reads import read_record
+from nodegate.relay.requests.sending.sender import Sender
+
+_DIGEST_BYTES: Final = 7
+"""Lua's integers have a sign."""
+
+
+class _Tagged(NamedTuple):
+    """A block as the record has it."""
+
+    height: int
+    digest: int
+
+    @classmethod
+    def of(cls, block: BlockRef) -> _Tagged:
+        digest = blake2b(block.hash.encode(errors="replace"), digest_size=_DIGEST_BYTES).digest()
+        return cls(block.height, int.from_bytes(digest))
+
+
+class FinalityTags:
+    """Handles the calls for these tags. `reads_socket` leads to the record."""
+
+    def __init__(self, reads_socket: Path) -> None:
+        self._reads = Client(reads_socket)
+
+    def close(self) -> None:
+        self._reads.close()
+
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        decision = admitted(request.decision, sender.request)
+        await sender.relay(await self.respond(sender, decision, request.calls[0]))
+
+    async def respond(self, sender: Sender, decision: Decision, call: Call) -> HttpResponse:
+        """The response to an admitted call for a tag. If its node is behind, the client gets the block that it had
+        before, unless the chain no longer has that block. Raises OverBudget."""
+        tag, *others = call.params
+        response, block = await _fetch(sender, call.text, decision)
+        if block is not None and (seen := await self._record(sender, tag, block)).height > block.height:
+            with sender.unbilled():
+                again, found = await _fetch(sender, call.with_params([hex(seen.height), *others]).text, None)
+            is_canonical = found is not None and _Tagged.of(found) == seen
+            if is_canonical or json_field(again.body, "error") is not None:
+                response = again
+            else:
+                await self._record(sender, tag, block, replaces=True)
+        return await as_response_to(call.id, response, sender.reservation)
+
+    async def _record(self, sender: Sender, tag: str, block: BlockRef, *, replaces: bool = False) -> _Tagged:
+        """Record the block unless the client has had a higher one, and return the recorded one. Without the record, as in
+        an HAProxy of an earlier release, no block is higher."""
+        tagged = _Tagged.of(block)
+        query = RecordQuery(
+            pool=sender.pool,
+            backend=backend_name(sender.pool),
+            decision="",
+            tagged=f"{tag} {sender.request.headers[CLIENT]}",
+            block=tagged.height,
+            digest=tagged.digest,
+            release=replaces,
+        )
+        with suppress(OSError):
+            record = await read_record(self._reads, query)
+            return _Tagged(record.tagged_height, record.tagged_digest)
+        return tagged
+
+
+async def _fetch(
+    sender: Sender, body: bytes, decision: Decision | None
+) -> tuple[HttpResponse, BlockRef | None]:
+    """The response to a call for a block, and that block if it has one."""
+    try:
+        response = await sender.fetch(body, decision)
+    except OSError:
+        return failure(MISSING_RESPONSE), None
+    return response, await block_in_response(sender, response)

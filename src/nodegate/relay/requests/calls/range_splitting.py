@@ -1,0 +1,247 @@
+"""Block range splitting, for calls such as eth_getLogs. The whole range is tried first, and the response streamed. If
+the node refuses the range, it is fetched in parts, and the client gets either all of them, from one branch of
+the chain, or an error."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import zlib
+from collections.abc import Awaitable
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from http import HTTPStatus
+from typing import NamedTuple
+
+from nodegate.common.errors import Malformed
+from nodegate.common.model import BlockRef, Heights
+from nodegate.common.model.node_errors import Classification, ErrorClass
+from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.relay.block_ids import LATEST, PENDING
+from nodegate.relay.jsonrpc import (
+    Call,
+    CallFailed,
+    error_object,
+    error_responses,
+    items_of,
+    json_field,
+    result_start,
+)
+from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, HttpResponse, failure
+from nodegate.relay.requests.messages.log_range import Range, parse_range, with_range
+from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.messages.responses import MISSING_RESPONSE, as_response_to
+from nodegate.relay.requests.sending.client_blocks import fetch_block
+from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender, heights_of
+
+MAX_PARTS = 200
+"""Per range. A client whose range needs more gets the node's error, which states the limit."""
+
+MAX_CONCURRENT_PARTS = 3
+
+LIMIT_TTL = 600.0
+"""Seconds for which a pool's ranges are split up front, after a node has stated a limit that holds for any filter."""
+
+MAX_REORG_BLOCKS = 128
+"""Blocks below the head that a reorg may replace, unless they are final."""
+
+MAX_FETCHES = 2
+"""Attempts to fetch all parts of a range without a reorg in between."""
+
+_REORGANISED = error_object(INTERNAL_ERROR, "the chain was reorganised while the range was read, try again")
+
+_PART_FAILED = error_object(INTERNAL_ERROR, "no node responded for a part of the range, try again")
+
+TOO_LARGE = error_object(
+    LIMIT_EXCEEDED,
+    "block range too large: the response does not fit into the gateway's memory, request fewer blocks",
+)
+
+
+class _Limit(NamedTuple):
+    """A node's limit on the range, and when it expires."""
+
+    blocks: int
+    until: float
+
+
+class RangeSender:
+    """Sends the calls for a range and for its parts. `encoded`: the client gets the response to the whole range as it is, so
+    that may be compressed."""
+
+    def __init__(self, sender: Sender, *, encoded: bool = False) -> None:
+        self.sender = sender
+        self._encoded = encoded
+
+    def send(self, call: Call, decision: Decision, *, whole: bool) -> Awaitable[HttpResponse]:
+        """`Sender.fetch` if `whole`, or else `Sender.send`."""
+        if whole:
+            return self.sender.fetch(call.text, decision)
+        return self.sender.send(call.text, decision, encoded=self._encoded)
+
+
+class BlockRanges:
+    def __init__(self) -> None:
+        self._limits: dict[tuple[str, str], _Limit] = {}  # by pool and method
+
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        """Raises OverBudget, and OSError once the response has begun."""
+        decision = admitted(request.decision, sender.request)
+        with await self.respond(RangeSender(sender, encoded=True), decision, request.calls[0]) as response:
+            await sender.relay(response)
+
+    async def respond(self, ranges: RangeSender, decision: Decision, call: Call) -> HttpResponse:
+        """The response to an admitted call. Raises OverBudget."""
+        sender = ranges.sender
+        try:
+            requested = parse_range(call, heights_of(sender.request).head)
+        except Malformed:
+            requested = None
+        key = sender.pool, decision.call.method
+        blocks, until = self._limits.get(key, (0, 0.0))
+        refusal = None
+        # A remembered limit only saves a request. It never refuses one: that is up to a node.
+        if requested is None or until < time.monotonic() or not blocks < len(requested) <= blocks * MAX_PARTS:
+            with ExitStack() as stack:
+                try:
+                    response = stack.enter_context(await ranges.send(call, decision, whole=False))
+                except OSError:
+                    response = failure(MISSING_RESPONSE)
+                refusal = _error_in(response)
+                error = None if refusal is None else _classify(sender, response)
+                if requested is None or error is None or (limit := block_limit(error)) is None:
+                    response = await as_response_to(call.id, response, sender.reservation)
+                    stack.pop_all()  # the caller closes it
+                    return response
+            blocks = limit
+            decision = decision.without_cost()
+            # A limit on results depends on how many logs this one filter matches.
+            if error.error_class is ErrorClass.RANGE_LIMIT and error.limit:
+                self._limits[key] = _Limit(blocks, time.monotonic() + LIMIT_TTL)
+        try:
+            response = _combined(
+                call.id, await _fetch_parts(ranges, call, decision, requested, blocks, refusal)
+            )
+        except CallFailed as failed:
+            sender.bill.cancel()
+            headers = {**RESPONSE_HEADERS, **failed.headers}
+            body = error_responses([call.id], failed.error)
+            response = HttpResponse(status=failed.status, headers=headers, body=body)
+        return response
+
+
+async def _fetch_parts(
+    ranges: RangeSender, call: Call, decision: Decision, requested: Range, blocks: int, refusal: object
+) -> list[memoryview]:
+    """Fetch a range in parts. If a reorg could affect it, its last block must be the same before and after that.
+    Raises CallFailed and OverBudget."""
+    sender = ranges.sender
+    if requested.last <= _settled_block(heights_of(sender.request)):
+        return await _RangeFetcher(ranges, call, decision).fetch(requested, blocks, refusal)
+    reserved = sender.reservation.size
+    for _ in range(MAX_FETCHES):
+        last = await _last_block(sender, decision, requested)
+        if last is None or last.height < requested.first:  # as for any node, the parts' responses decide
+            return await _RangeFetcher(ranges, call, decision).fetch(requested, blocks, refusal)
+        height = last.height if requested.end == LATEST else requested.last
+        pinned = replace(requested, last=height, end=hex(height))
+        fetcher = _RangeFetcher(ranges, call, decision.requiring(height))
+        items = await fetcher.fetch(pinned, blocks, refusal)
+        if await fetch_block(sender, decision.requiring(height), pinned.end) == last:
+            return items
+        items.clear()
+        sender.reservation.try_resize(reserved)
+        decision = decision.without_cost()
+    raise CallFailed(_REORGANISED)
+
+
+async def _last_block(sender: Sender, decision: Decision, requested: Range) -> BlockRef | None:
+    """The last block of a range. None for `pending`, or if a node has no block at that height."""
+    if requested.end == PENDING:
+        return None
+    return await fetch_block(sender, decision, requested.end)
+
+
+def _settled_block(heights: Heights) -> int:
+    """The newest block that no reorg is expected to replace."""
+    return max((heights.head or 0) - MAX_REORG_BLOCKS, heights.final or 0)
+
+
+def _combined(call_id: str, parts: list[memoryview]) -> HttpResponse:
+    """The items of all parts as one result. Each part is freed once it is copied, so their reservation covers it."""
+    body = bytearray(result_start(call_id) + b"[")
+    while parts:
+        body += parts.pop(0)
+        if parts:
+            body += b","
+    body += b"]}"
+    return HttpResponse(status=HTTPStatus.OK, headers=RESPONSE_HEADERS, body=body)
+
+
+class _RangeFetcher:
+    def __init__(self, ranges: RangeSender, call: Call, decision: Decision) -> None:
+        self._ranges = ranges
+        self._call = call
+        self._decision = decision
+        self._count = 0
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_PARTS)
+
+    async def fetch(self, requested: Range, blocks: int, refusal: object) -> list[memoryview]:
+        """Refetch a refused range in parts of `blocks`, or halves if that limit is unusable. Raises CallFailed."""
+        size = blocks if 0 < blocks < len(requested) else (len(requested) + 1) // 2
+        self._count += -(-len(requested) // size)
+        if self._count > MAX_PARTS:
+            raise CallFailed(refusal)
+        tasks = [asyncio.create_task(self._fetch_part(part)) for part in requested.parts(size)]
+        try:
+            return [items for results in await asyncio.gather(*tasks) for items in results if items]
+        finally:
+            for task in tasks:
+                task.cancel()
+            tasks.clear()  # a failure's traceback refers to this frame, and would keep their results alive
+
+    async def _fetch_part(self, part: Range) -> list[memoryview]:
+        async with self._slots:
+            decision = self._decision
+            self._decision = decision.without_cost()
+            try:
+                response = await self._ranges.send(with_range(self._call, part), decision, whole=True)
+            except OSError as cause:
+                raise CallFailed(_PART_FAILED, HTTPStatus.BAD_GATEWAY) from cause
+            except OverBudget:
+                raise CallFailed(TOO_LARGE) from None
+        if (items := items_of(response.body, self._call.id)) is not None:
+            return [items]
+        refusal = _error_in(response) or _PART_FAILED
+        limit = block_limit(_classify(self._ranges.sender, response))
+        if limit is None or len(part) == 1:
+            raise CallFailed(refusal, response.status, response.headers.get("retry-after", ""))
+        return await self.fetch(part, limit, refusal)
+
+
+def _error_in(response: HttpResponse) -> object:
+    """The JSON-RPC error in a small response, or None."""
+    text = response.body
+    if response.rest is not None or len(text) > CHUNK_BYTES:
+        return None
+    if response.headers.get("content-encoding", "") == "gzip":
+        with suppress(zlib.error):
+            text = zlib.decompressobj(wbits=31).decompress(text, CHUNK_BYTES)
+    error = json_field(text, "error") if b'"error"' in text else None
+    return error if isinstance(error, dict) else None
+
+
+def block_limit(error: Classification) -> int | None:
+    """The blocks that a node accepts according to its error: 0 if it does not say, None if the range's size is not the
+    cause."""
+    if error.error_class is ErrorClass.RANGE_LIMIT:
+        return error.limit or error.suggested_blocks or 0
+    if error.error_class is ErrorClass.RESULT_LIMIT:
+        return error.suggested_blocks or 0
+    return None
+
+
+def _classify(sender: Sender, response: HttpResponse) -> Classification:
+    return sender.guard.classify(response.status, bytes(response.body[:CHUNK_BYTES]))

@@ -1,0 +1,1 @@
+"""Handlers that send one call to several nodes: broadcasts, quorum reads and IRI's transaction lookups."""

@@ -1,0 +1,116 @@
+"""IRI's getTrytes. A node returns all nines for a transaction that it lacks; those are fetched from other nodes. A list whose
+response exceeds HAProxy's buffer comes here from the start, a short one by a referral.
+
+Another node's transaction has to satisfy the rule of trust. Its Curl hash would prove it, but is too slow in Python."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.common.model.trust import Trust
+from nodegate.haproxy.contract.headers import PICK, SOURCE
+from nodegate.relay.jsonrpc import json_field, json_object, parsed_size, to_bytes
+from nodegate.relay.members import MembersFile
+from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.messages.bodies import BodyWriter
+from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.sending.chosen_nodes import Lanes
+from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
+
+TRANSACTION_TRYTES = 2673
+
+MAX_REFETCHES = 5
+"""Nodes to ask for missing transactions, of which one may be the first again: nodes do not report which ones they have."""
+
+REFETCH_TIMEOUT = 15.0
+"""Seconds for all of those. Anything still missing then stays missing."""
+
+_TRANSACTION = re.compile(f"[9A-Z]{{{TRANSACTION_TRYTES}}}")
+_MISSING = "9" * TRANSACTION_TRYTES
+
+
+Fetched = tuple[str, bytes | bytearray]
+"""A node's id, and its response."""
+
+Fetch = Callable[[bytes, str], Awaitable[Fetched | None]]
+"""Sends a call to the node that a `PICK` chooses. None if there is no such node, or it fails."""
+
+
+async def handle_get_trytes(
+    lanes: Lanes, members: MembersFile, sender: Sender, request: ParsedRequest
+) -> None:
+    """Handle an allowed call. If the memory budget is short, return the first node's response as it is. Raises
+    OverBudget and OSError."""
+    decision = admitted(request.decision, sender.request)
+    refetch = decision.without_cost().in_lane(HISTORY_LANE)
+
+    async def fetch(body: bytes, pick: str) -> Fetched | None:
+        with suppress(OverBudget, OSError):
+            other = await sender.fetch(body, refetch, {PICK: pick})
+            return other.headers.get(SOURCE, ""), other.body
+        return None
+
+    await sender.reservation.grow(parsed_size(request.body))
+    response = await sender.fetch(request.body, decision)
+    transactions = None
+    may_lack_some = _MISSING.encode() in response.body
+    if may_lack_some and sender.reservation.try_grow(2 * len(response.body)):  # for two copies
+        picks = await lanes.picks(sender, refetch, random.randrange(1000), backups=False)
+        trust = members.of(sender.pool).trust
+        transactions = await completed(json_object(request.body), response.body, picks, fetch, trust)
+    if transactions is None:
+        return await sender.relay(response)
+    writer = BodyWriter(sender.request, RESPONSE_HEADERS)
+    await writer.write(to_bytes(json_object(response.body) | {"trytes": transactions}))
+    return await writer.end()
+
+
+async def completed(
+    call: dict[str, Any], response: bytes | bytearray, picks: Sequence[str], fetch: Fetch, trust: Trust
+) -> list[str] | None:
+    """The transactions of the response to `call`, with missing ones from the nodes that `picks` choose. None if they have
+    none to add."""
+    hashes = call.get("hashes", [])
+    transactions = _transactions(response)
+    if len(transactions) != len(hashes) or _MISSING not in transactions:
+        return None
+    found = dict(zip(hashes, transactions, strict=True))
+    with suppress(TimeoutError):
+        async with asyncio.timeout(REFETCH_TIMEOUT):
+            await _fill(call, found, picks[:MAX_REFETCHES], fetch, trust)
+    merged = [found[name] for name in hashes]
+    return merged if merged != transactions else None
+
+
+def _transactions(response: bytes | bytearray) -> list[str]:
+    """The transactions in a response to getTrytes; none unless all are well-formed."""
+    items = json_field(response, "trytes")
+    if not isinstance(items, list):
+        return []
+    if not all(isinstance(each, str) and _TRANSACTION.fullmatch(each) for each in items):
+        return []
+    return items
+
+
+async def _fill(
+    call: dict[str, Any], found: dict[str, str], picks: Sequence[str], fetch: Fetch, trust: Trust
+) -> None:
+    """Replace the missing transactions in `found` with those from other nodes."""
+    # The nodes that have returned each pair of hash and transaction.
+    claims: dict[tuple[str, str], set[str]] = {}
+    for pick in picks:
+        missing = [name for name, each in found.items() if each == _MISSING]
+        if not missing:
+            return
+        node, response = await fetch(to_bytes({**call, "hashes": missing}), pick) or ("", b"")
+        for name, transaction in zip(missing, _transactions(response), strict=False):
+            nodes = claims.setdefault((name, transaction), set())
+            nodes.add(node)
+            if trust.confirms(nodes):
+                found[name] = transaction

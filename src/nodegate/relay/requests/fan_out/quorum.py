@@ -1,0 +1,324 @@
+"""Quorum reads: a call goes to several nodes, and succeeds only if enough of them return the same."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
+from pathlib import Path
+
+from nodegate.common.model import BlockRef
+from nodegate.common.model.holdings import STATE_INDEX, nodes_that_have
+from nodegate.common.model.refusals import SERVER_ERROR
+from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
+from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
+from nodegate.nodes.kinds.differences import differences_of
+from nodegate.relay.announcements import announce_block, sessions_of
+from nodegate.relay.block_ids import LATEST
+from nodegate.relay.fan_out import fan_out
+from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
+from nodegate.relay.members import Members, MembersFile
+from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.fan_out.votes import at_block, newest_common, reads_latest, vote_of
+from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
+from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.results.gaps import Gaps, Query
+from nodegate.relay.requests.results.transactions import Fetch
+from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
+from nodegate.relay.requests.sending.chosen_nodes import Lanes, OneCharge, named_pick
+from nodegate.relay.requests.sending.client_blocks import block_in_response, fetch_block, floor_of
+from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
+
+HEDGE_DELAY = 1.0
+"""Seconds without a response after which a further node gets the call."""
+
+MAX_REPEATS = 3
+"""Of a call on which nodes disagree, while they have different heads."""
+
+REPEAT_DELAY = 0.5
+"""Seconds before nodes that disagree get the call again, unless their heights explain it: one of them may have been
+importing a block."""
+
+HEAD_TIMEOUT = 2.0
+"""Seconds for a voter to return its head."""
+
+SPARE_NODES = 2
+"""How many nodes that fail are replaced by others."""
+
+MAX_NAMED_PICKS = 32
+"""Nodes that are tried in a pool with third parties. The call's lane may have only a few of them."""
+
+OUTVOTED, FAILED = "outvoted", "failed"
+"""The first word of a report in the header `QUORUM`. A sentence for the operator follows."""
+
+_CLIENT_LIMITS = ("key-quota-", "budget-", "address-")
+"""The beginnings of the rules that refuse a call for its cost."""
+
+_VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
+"""Bitcoin nodes return status 500 for a client's mistake."""
+
+_EVM_METHODS = ("eth_", "debug_", "trace_")
+
+
+@dataclass(slots=True)
+class _Round:
+    """`groups` are the ids of the nodes by their vote, and `responses` has one for each vote. `picks` has the `PICK` of
+    each node. `refusal` is the gateway's response to one of the calls, if it has refused any for a limit."""
+
+    needed: int
+    members: Members
+    cosmetic: frozenset[str]
+    query: Query | None = None
+    doubtful: list[tuple[str, str, bytes, HttpResponse]] = field(default_factory=list)
+    """The votes of nodes that may lack the data. Each counts only once a node that has it has voted the same."""
+    groups: dict[bytes, list[str]] = field(default_factory=dict)
+    responses: dict[bytes, HttpResponse] = field(default_factory=dict)
+    picks: dict[str, str] = field(default_factory=dict)
+    refusal: HttpResponse | None = None
+
+    @property
+    def voters(self) -> int:
+        return sum(map(len, self.groups.values()))
+
+    @property
+    def lacking(self) -> int:
+        """The votes that the largest group still needs."""
+        if self.winner is not None:
+            return 0
+        return max(1, self.needed - max(map(len, self.groups.values()), default=0))
+
+    @property
+    def room(self) -> int:
+        """The further votes that are allowed. With more, two results could both have a quorum."""
+        return 2 * self.needed - 1 - self.voters
+
+    @property
+    def winner(self) -> HttpResponse | None:
+        """Third parties add to a quorum, but only for the result that the rule of trust elects."""
+        vote = self.members.trust.elect({node: vote for vote, nodes in self.groups.items() for node in nodes})
+        if vote is None or len(self.groups[vote]) < self.needed:
+            return None
+        return self.responses[vote]
+
+    @property
+    def majority(self) -> list[str]:
+        return max(self.groups.values(), key=len)
+
+    @property
+    def sides(self) -> str:
+        groups = sorted(map(sorted, self.groups.values()), key=lambda nodes: (-len(nodes), nodes))
+        return " against ".join(", ".join(nodes) for nodes in groups)
+
+    def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
+        # HAProxy goes on to another node if the chosen one refuses the connection.
+        if node in self.picks:
+            return
+        self.picks[node] = pick
+        self.groups.setdefault(vote, []).append(node)
+        self.responses.setdefault(vote, response)
+
+
+async def handle_quorum_read(
+    reads_socket: Path, lanes: Lanes, members: MembersFile, sender: Sender, request: ParsedRequest
+) -> None:
+    """Respond with what `decision.allowed.nodes` nodes agree on, or with an error. The call is charged once."""
+    decision = admitted(request.decision, sender.request)
+    assert decision.allowed is not None
+    needed = decision.allowed.nodes
+    method = decision.call.method
+    # HAProxy must not move a call to a node that votes anyway.
+    decision = decision.without_retries()
+    try:
+        votes, shown = await _decide(
+            sender, lanes, decision, request.calls[0], needed, members.of(sender.pool)
+        )
+        if shown is not None:
+            hashes = hash_prefix(shown.hash)
+            clients = [sessions_of(sender.request.headers)]
+            await announce_block(
+                reads_socket, sender.pool, height=shown.height, hashes=hashes, clients=clients
+            )
+    except OverBudget:
+        sender.bill.cancel()
+        return await sender.request.respond(
+            HTTPStatus.OK, RESPONSE_HEADERS, error_responses([decision.id], OVER_BUDGET)
+        )
+    if votes.winner is not None:
+        report = {QUORUM: f"{OUTVOTED} nodes disagree on {method}: {votes.sides}"}
+        writer = BodyWriter(sender.request, RESPONSE_HEADERS | (report if len(votes.groups) > 1 else {}))
+        await writer.write(votes.winner.body)
+        return await writer.end()
+    sender.bill.cancel()
+    if votes.refusal is not None:
+        return await sender.relay(votes.refusal, decision.id)
+    problem = f"no quorum for {method}: {needed} nodes must agree, but " + (
+        f"{votes.voters} returned {len(votes.groups)} different results"
+        if len(votes.groups) > 1
+        else f"only {votes.voters} returned a result"
+    )
+    headers = {**RESPONSE_HEADERS, QUORUM: f"{FAILED} {problem}: {votes.sides or 'none'}"}
+    error = error_responses([decision.id], error_object(SERVER_ERROR, problem))
+    return await sender.request.respond(HTTPStatus.OK, headers, error)
+
+
+async def _decide(
+    sender: Sender, lanes: Lanes, decision: Decision, call: Call, needed: int, members: Members
+) -> tuple[_Round, BlockRef | None]:
+    """The last round of votes, and the newest block that its winner may show. Raises OverBudget."""
+    is_evm = decision.call.method.startswith(_EVM_METHODS)
+    at_latest = is_evm and reads_latest(call)
+    cosmetic = differences_of("evm").cosmetic if is_evm else frozenset()
+    floor = floor_of(sender.request)
+    if is_evm:
+        decision = _no_older_than(decision, floor, at_latest=at_latest)
+    query = sender.results and sender.results.query(call.text, decision)
+    new_round = partial(_Round, needed, members, cosmetic, query)
+    picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
+    if query:  # the few nodes with old data may not be among those
+        having = nodes_that_have(STATE_INDEX if query.rules.state_index else query.need, query.holdings)
+        picks += [pick for pick in map(named_pick, having) if pick not in picks][: needed + SPARE_NODES]
+    charge = OneCharge(decision, sender.bill)
+    votes = await _vote(sender, charge, call.text, new_round(), picks)
+    decision = charge.free
+    voters = list(votes.picks.values())
+    for repeat in range(MAX_REPEATS):
+        if votes.winner is not None or len(votes.groups) < 2:
+            break
+        heads = await _heads(sender, decision, voters) if at_latest else {}
+        if len({head.height for head in heads.values()}) <= 1:
+            await asyncio.sleep(REPEAT_DELAY)
+        # If the highest nodes still disagree, one may be on a fork, so the lower ones vote too. A third party could
+        # then choose an old block.
+        wanted = needed
+        if repeat and not members.trust.owners:
+            wanted = max(needed, sum(head.height >= floor for head in heads.values()))
+        repeated, able = _at_common_block(call, heads, wanted) or (call, picks)
+        votes = await _vote(sender, charge, repeated.text, new_round(), able)
+        if len(set(heads.values())) <= 1:  # no new block or reorg explains a further disagreement
+            break
+    charge.settle()
+    if votes.winner is None or not is_evm:
+        return votes, None
+    shown = await block_in_response(sender, votes.winner)
+    if shown is None and at_latest:
+        heads = await _heads(sender, decision, [votes.picks[node] for node in votes.majority])
+        shown = min(heads.values(), key=lambda head: head.height, default=None)
+    return votes, shown
+
+
+def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> tuple[Call, list[str]] | None:
+    """The call at the newest block that enough nodes have, and their picks; None if it cannot name a block."""
+    common = newest_common(heads.values(), needed)
+    if common is None or (pinned := at_block(call, common.height)) is call:
+        return None
+    return pinned, [pick for pick, head in heads.items() if head.height >= common.height]
+
+
+async def _picks(sender: Sender, lanes: Lanes, decision: Decision, members: Members, count: int) -> list[str]:
+    """The nodes to ask, in order. Trusted nodes come first, then one node of each owner with a vote. Raises OverBudget."""
+    trust = members.trust
+    if not trust.owners:
+        return (await lanes.picks(sender, decision, random.randrange(1000)))[:count]
+    nodes = random.sample(list(members.servers), len(members.servers))
+    delegates = {names[0] for names in trust.by_owner(nodes).values()}
+    nodes.sort(key=lambda node: (not trust.is_trusted(node), node not in delegates))
+    return [named_pick(members.servers[node]) for node in nodes[:MAX_NAMED_PICKS]]
+
+
+def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decision:
+    """Let only nodes vote that have block `floor`, or the older block that the call names."""
+    assert decision.allowed is not None
+    named = decision.allowed.newest_block
+    if at_latest or ANY_BLOCK <= named < REQUIRED_BLOCK:
+        return decision.requiring(floor)
+    return decision.requiring(min(named % REQUIRED_BLOCK, floor))
+
+
+async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> dict[str, BlockRef]:
+    """The heads of those of these nodes that return one in time, by their picks. Raises OverBudget."""
+
+    async def head_of(pick: str) -> BlockRef | None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HEAD_TIMEOUT):
+                return await fetch_block(sender, decision, LATEST, node={PICK: pick})
+        return None
+
+    heads = await asyncio.gather(*map(head_of, picks))
+    return {pick: head for pick, head in zip(picks, heads, strict=True) if head is not None}
+
+
+async def _vote(
+    sender: Sender, charge: OneCharge, body: bytes, votes: _Round, picks: Sequence[str]
+) -> _Round:
+    """Call `votes.needed` of the nodes in `picks`, and more while they fail, are slow or disagree. Raises OverBudget."""
+
+    async def call(pick: str) -> HttpResponse | None:
+        try:
+            return await charge.send(lambda decision: sender.fetch(body, decision, {PICK: pick}))
+        except OSError:
+            return None
+
+    async def further_call(pick: str, text: bytes) -> bytes | None:
+        with suppress(OSError):
+            return bytes((await sender.fetch(text, charge.free, {PICK: pick})).body)
+        return None
+
+    async with fan_out(
+        call,
+        picks,
+        needed=lambda: votes.lacking,
+        allowed=lambda: votes.room,
+        hedge_delay=HEDGE_DELAY,
+        is_lost=_is_lost,
+    ) as responses:
+        async for pick, response in responses:
+            if response is None:
+                continue
+            if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
+                votes.refusal = response
+                break  # only one call is charged, so the others must not serve the client
+            await _count(votes, pick, response, sender, partial(further_call, pick))
+    return votes
+
+
+def _is_lost(response: HttpResponse | None) -> bool:
+    return response is None or (
+        response.status in UNAVAILABLE_STATUSES and response.headers.get(RULE) != "queue"
+    )
+
+
+async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sender, fetch: Fetch) -> None:
+    """Add a response to the votes, unless it is the gateway's own or shows a fault of its node. Raises OverBudget."""
+    node = response.headers.get(ANSWERED)
+    start = bytes(response.body[:CHUNK_BYTES])
+    if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
+        votes.refusal = response
+    if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:
+        return
+    if (found := sender.guard.classify(response.status, start)).outcome.is_fault:
+        return
+    vote = next((vote for vote, other in votes.responses.items() if other.body == response.body), None)
+    if vote is None:
+        with sender.reservation.budget.reserve(sender.reservation.client) as parsed:
+            await parsed.grow(parsed_size(response.body))
+            vote = await asyncio.to_thread(vote_of, response.body, votes.cosmetic)
+    if vote is None:
+        return
+    server = votes.members.servers.get(node) or pick.partition("=")[2]
+    gaps = Gaps()
+    if votes.query and sender.results:
+        text = bytes(response.body)
+        gaps = await sender.results.doubts.cleared(
+            votes.query, votes.query.gaps(server, response.status, text, found), text, fetch
+        )
+    if gaps.counts:
+        votes.add(node, pick, vote, response)
+    else:
+        votes.doubtful.append((node, pick, vote, response))
+    for each in votes.doubtful:
+        if each[2] in votes.groups:
+            votes.add(*each)

@@ -1,0 +1,83 @@
+"""Broadcasts of REST requests, such as a signed beacon block, so that a failing or badly peered node cannot lose them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from http import HTTPStatus
+from typing import Any
+
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.relay.fan_out import fan_out
+from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.messages.bodies import HttpResponse
+from nodegate.relay.requests.sending.chosen_nodes import Lanes
+from nodegate.relay.requests.sending.sender import Sender
+from nodegate.relay.requests.validators.lane import NO_NODE, Lane, RelayRefusal, error_response
+from nodegate.relay.tasks import BackgroundTasks
+
+
+class RestBroadcasts:
+    """Owns the copies that are still in flight after their client has its response."""
+
+    def __init__(self, lanes: Lanes) -> None:
+        self._lanes = lanes
+        self._tasks = BackgroundTasks()
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
+        """Send the request to the decided number of nodes at once. Returns the first response with status 200, or else the
+        one with the lowest status; None if the request has to go to a single node."""
+        assert decision.allowed is not None
+        nodes = decision.allowed.nodes
+        request = sender.request
+        headers = {"content-type": request.headers.get("content-type", "application/json")}
+        lane = Lane(self._lanes, sender, decision)
+        try:
+            picks = (await lane.picks(backups=False))[: 2 * nodes]  # each node has one substitute
+            if len(picks) == 1:
+                return None
+            lane = await lane.detached(len(body), nodes)
+        except (RelayRefusal, OverBudget):
+            return None  # the number of nodes may be a second old, and one node is better than none
+
+        async def send_copy(pick: str) -> HttpResponse:
+            try:
+                return await lane.send(pick, request.method, request.raw_path, body, headers)
+            except OverBudget:  # the other copies must go on
+                return error_response(HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
+
+        accepted: asyncio.Future[HttpResponse] = asyncio.get_running_loop().create_future()
+        copies = self._tasks.start(_send_copies(send_copy, picks, nodes, accepted))
+        copies.add_done_callback(lambda _: lane.reservation.release())
+        await asyncio.wait((accepted, copies), return_when=asyncio.FIRST_COMPLETED)
+        lane.settle()
+        return accepted.result() if accepted.done() else copies.result()
+
+
+async def _send_copies(
+    send: Callable[[str], Coroutine[Any, Any, HttpResponse]],
+    picks: Sequence[str],
+    nodes: int,
+    accepted: asyncio.Future[HttpResponse],
+) -> HttpResponse:
+    """`send` copies until that many `nodes` have judged the request, and return the response with the lowest status.
+    `accepted` gets the first one with status 200. Until then, a node that has failed gets one more copy."""
+    responses: list[HttpResponse] = []
+    async with fan_out(
+        send,
+        picks,
+        needed=lambda: nodes - sum(not _has_failed(each) for each in responses),
+        is_lost=lambda response: _has_failed(response) and not accepted.done(),
+    ) as results:
+        async for _, response in results:
+            responses.append(response)
+            if response.status == HTTPStatus.OK and not accepted.done():
+                accepted.set_result(response)
+    return min(responses, key=lambda response: response.status)
+
+
+def _has_failed(response: HttpResponse) -> bool:
+    return response.status >= HTTPStatus.INTERNAL_SERVER_ERROR

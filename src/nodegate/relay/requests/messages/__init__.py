@@ -1,0 +1,1 @@
+"""Reads and writes the bodies of requests and responses, within the memory budget."""

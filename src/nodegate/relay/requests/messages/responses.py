@@ -1,0 +1,206 @@
+"""Turns whatever comes back for a request into exactly one response for each of its calls. Large ones are handled in
+chunks, between which other clients are served."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
+
+from multidict import CIMultiDict
+
+from nodegate.common.model.refusals import INTERNAL_ERROR
+from nodegate.relay.jsonrpc import (
+    OVER_BUDGET,
+    Buffer,
+    error_object,
+    error_responses,
+    id_key,
+    json_field,
+    parse_responses,
+)
+from nodegate.relay.memory.budget import Reservation
+from nodegate.relay.requests.messages.bodies import (
+    CHUNK_BYTES,
+    SMALL_RESPONSE_BYTES,
+    HttpResponse,
+    chunks_of,
+    take_turn,
+)
+from nodegate.relay.requests.messages.scanner import Piece, Scanner
+
+MAX_BUFFERED_BYTES = 16 * 2**20
+"""A response to one call is held back up to this size, so that an error can replace it if its node fails halfway."""
+
+MAX_CALLS = 10_000
+"""More than any policy with WebSockets allows in a batch."""
+
+MISSING_RESPONSE = error_object(INTERNAL_ERROR, "no response to this call")
+
+
+class BrokenResponse(ConnectionError):
+    """A response has turned out to be unusable after a part of it was sent."""
+
+
+async def ids_in(body: Buffer) -> list[str]:
+    """The ids of the calls or responses in a body, as JSON. A truncated body has none."""
+    scanner = Scanner()
+    ids: list[str] = []
+    async for chunk in chunks_of(body):
+        ids += _ids(scanner.feed(chunk))
+        if len(ids) >= MAX_CALLS:
+            return ids
+    ids += _ids(scanner.feed(b""))
+    if not scanner.is_between_objects:
+        return []
+    return ids
+
+
+def _ids(pieces: Iterable[Piece]) -> list[str]:
+    return [piece.id for piece in pieces if piece.is_last and piece.id is not None]
+
+
+def _key(call_id: str | None) -> object:
+    return id_key(call_id or "null")
+
+
+async def as_response_to(call_id: str, http: HttpResponse, reservation: Reservation) -> HttpResponse:
+    """`http`, changed to have only the response to this call, or else an error. One that is streamed or compressed stays as
+    it is."""
+    if http.rest is not None or "content-encoding" in http.headers:
+        return http
+    if not http.body.startswith(b"{") or parse_responses(http.body, [call_id]) is None:
+        chunks = Responses(http, [call_id], reservation).for_call(call_id)
+        http.body = b"".join([chunk async for chunk in chunks])
+    headers = CIMultiDict(http.headers)
+    headers["content-type"] = "application/json"
+    http.headers = headers
+    return http
+
+
+class Responses:
+    """Matches the JSON-RPC responses in `http` to the calls with these `ids`, dropping duplicates and other ids. A call
+    without a response gets the error for the request as a whole, if any, or else `MISSING_RESPONSE`."""
+
+    def __init__(self, http: HttpResponse, ids: Iterable[str], reservation: Reservation) -> None:
+        self._http = http
+        self._reservation = reservation
+        self._expected = Counter(map(_key, ids))
+        self._received: defaultdict[object, deque[bytes | bytearray]] = defaultdict(deque)
+        self._reserved = 0
+        self._scanner = Scanner()
+        self._pieces: deque[Piece] = deque()
+        self._scanned = 0
+        self._ended = False
+        self._error: object = None
+        self._anonymous: list[bytes] = []
+
+    async def for_call(self, call_id: str) -> AsyncIterator[bytes]:
+        """The response to one call, in chunks. Raises BrokenResponse, only for one that could not be held back."""
+        key = _key(call_id)
+        text = bytearray()
+        while not self._received[key] and (piece := await self._next()):
+            text += piece.data
+            if len(text) > MAX_BUFFERED_BYTES or not self._reserve(len(piece.data)):
+                # Some nodes write the id last. Nearly all keep the order of the calls.
+                if _key(piece.id) == key or (piece.id is None and not piece.is_last):
+                    async for chunk in self._stream(text, piece, key):
+                        yield chunk
+                    return
+                self._release(len(text) - len(piece.data))
+                text = await self._skip(piece)
+            elif not piece.is_last:
+                continue
+            self._keep(piece.id, text)
+            text = bytearray()
+        self._release(len(text))
+        if self._received[key]:
+            response = self._received[key].popleft()
+            async for chunk in chunks_of(response):
+                yield chunk
+            self._release(len(response))
+        else:
+            yield error_responses([call_id], self._error or MISSING_RESPONSE)
+
+    async def finish(self) -> list[bytes]:
+        """Read to the end, or HAProxy logs a client abort. Returns the errors without an id (invalid calls)."""
+        text = bytearray()
+        while piece := await self._next():
+            if len(text) <= SMALL_RESPONSE_BYTES:
+                text += piece.data
+            if piece.is_last:
+                self._note_error(piece.id, text)
+                text.clear()
+        self._release(self._reserved)
+        return self._anonymous
+
+    async def _stream(self, text: bytearray, piece: Piece, key: object) -> AsyncIterator[bytes]:
+        self._expected[key] -= 1
+        async for chunk in chunks_of(text):
+            yield chunk
+        self._release(len(text) - len(piece.data))
+        text.clear()
+        while not piece.is_last:
+            following = await self._next()
+            if following is None or (following.is_last and _key(following.id) != key):
+                raise BrokenResponse
+            piece = following
+            yield piece.data
+
+    async def _skip(self, piece: Piece | None) -> bytearray:
+        """Drop a response that is out of order and cannot be held until its turn. Returns the error that replaces it."""
+        call_id = piece and piece.id
+        while piece and not piece.is_last:
+            piece = await self._next()
+        return bytearray(error_responses([call_id or "null"], OVER_BUDGET))
+
+    def _keep(self, call_id: str | None, text: bytearray) -> None:
+        if call_id is not None and self._expected[key := _key(call_id)] > 0:
+            self._expected[key] -= 1
+            self._received[key].append(text)
+            if key is None:  # it may be meant for all calls
+                self._error = self._error or _error_in(text)
+        else:
+            self._note_error(call_id, text)
+            self._release(len(text))
+
+    def _note_error(self, call_id: str | None, text: bytearray) -> None:
+        if _key(call_id) is None and (error := _error_in(text)):
+            self._error = self._error or error
+            if len(self._anonymous) < MAX_CALLS and self._reserve(len(text)):
+                self._anonymous.append(bytes(text))
+
+    async def _next(self) -> Piece | None:
+        """None at the end, also where the body is cut off."""
+        while not self._pieces and not self._ended:
+            if self._scanned >= CHUNK_BYTES:
+                await take_turn()
+            chunk = bytes(self._http.body[self._scanned : self._scanned + CHUNK_BYTES])
+            if not chunk and self._http.rest is not None:
+                with suppress(OSError):
+                    chunk = await self._http.rest.read(CHUNK_BYTES)
+            self._scanned += len(chunk)
+            self._ended = not chunk
+            self._pieces += self._scanner.feed(chunk)
+        return self._pieces.popleft() if self._pieces else None
+
+    def _reserve(self, size: int) -> bool:
+        if self._http.rest is None:  # it is in memory, and reserved
+            return True
+        fits = self._reservation.try_grow(size)
+        self._reserved += size * fits
+        return fits
+
+    def _release(self, size: int) -> None:
+        if size := min(size, self._reserved):
+            self._reserved -= size
+            self._reservation.release(size)
+
+
+def _error_in(text: bytearray) -> object:
+    if len(text) > SMALL_RESPONSE_BYTES:
+        return None
+    error = json_field(text, "error")
+    if not isinstance(error, dict):
+        return None
+    return error

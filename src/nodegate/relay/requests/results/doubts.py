@@ -1,0 +1,69 @@
+"""Clears a pruned node's result that only looks like a gap, so that recent data does not depend on an archive node.
+
+- An IOTA transaction has no events. The node returns the same for one that it has pruned, so it is asked for the transaction.
+- An IOTA object has no display. Its type may have none, or its display may be older than the node's index. An archive node
+  is asked once for each type. That concerns only the past, so it may be behind."""
+
+from __future__ import annotations
+
+import copy
+import time
+from collections.abc import Callable
+
+from nodegate.common.model.holdings import Data
+from nodegate.relay.jsonrpc import encode_call, is_error
+from nodegate.relay.requests.results.gaps import Gaps, Query, argument
+from nodegate.relay.requests.results.items import result_items, types_without_entry
+from nodegate.relay.requests.results.transactions import Fetch
+
+MAX_TYPES = 16_384
+
+KEEP_SECONDS = 3600.0
+"""A type may get an entry later, and a node may then be restored from a newer snapshot."""
+
+
+class Doubts:
+    """Those of one pool. It remembers the types that have no entry (`chain.type_entries` in the policy)."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._plain_until: dict[int, float] = {}  # by the hash of the type's name, which may be long
+
+    async def cleared(
+        self, query: Query, gaps: Gaps, response: bytes, node: Fetch, archive: Fetch | None = None
+    ) -> Gaps:
+        """The gaps of a response, after further calls to its `node`, and to an `archive` with the longest index."""
+        if gaps.counts or gaps.pruned or gaps.undated or is_error(response):
+            return gaps
+        if query.rules.transaction_lookup and query.since:
+            found = await node(encode_call(query.rules.transaction_lookup, [query.since]))
+            is_right = any(query.rules.transaction_height in item for item in result_items(found or b""))
+        else:
+            lacks_only_index = gaps.need.data == (Data.INDEXES,)
+            is_right = lacks_only_index and await self._are_plain(query, response, node, archive)
+        return Gaps(unfound=gaps.unfound) if is_right else gaps
+
+    async def _are_plain(self, query: Query, response: bytes, node: Fetch, archive: Fetch | None) -> bool:
+        entries = query.rules.type_entries
+        if entries is None or not (types := types_without_entry(entries, response)):
+            return False
+        params = copy.deepcopy(query.params)
+        for path in query.rules.options:
+            if isinstance(options := argument(params, path[:-1]), dict):
+                options[entries.option] = True
+        with_types = encode_call(query.method, params)
+        if not all(types.values()):
+            named = types_without_entry(entries, await node(with_types) or b"")
+            types = {each: named.get(each, "") for each in types}
+        doubtful = {name for name in types.values() if not name.startswith(entries.never)}
+        if archive and not self._are_known(doubtful):
+            if len(self._plain_until) > MAX_TYPES:
+                self._plain_until.clear()
+            confirmed = types_without_entry(entries, await archive(with_types) or b"")
+            self._plain_until |= {
+                hash(name): self._clock() + KEEP_SECONDS for name in confirmed.values() if name
+            }
+        return self._are_known(doubtful)
+
+    def _are_known(self, types: set[str]) -> bool:
+        return all(self._plain_until.get(hash(name), 0.0) > self._clock() for name in types)

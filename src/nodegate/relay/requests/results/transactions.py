@@ -1,0 +1,75 @@
+"""Completes the result of a transaction by its method's `fill` in the policy.
+
+A node that has known the transaction already omits some fields. One that cannot derive them yet returns an error instead."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec import Raw
+
+from nodegate.haproxy.contract.result_rules import FillRule
+from nodegate.relay.jsonrpc import encode_call, json_object, to_bytes
+from nodegate.relay.requests.results.gaps import argument
+from nodegate.relay.requests.results.items import fields_of
+
+FILL_TIMEOUT = 10.0
+"""Seconds. A node in service is no further behind. After that, the client gets the result as it is."""
+
+POLL_INTERVAL = 0.25
+
+Fetch = Callable[[bytes], Awaitable[bytes | None]]
+"""Sends a call. None if it is refused."""
+
+RESEND_DELAYS = (0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 1.5)
+"""Seconds before each time that an executed transaction is sent again."""
+
+
+async def executed(rule: FillRule, call: bytes, fetch: Fetch) -> bytes | None:
+    """The result of a transaction whose node could not derive its changes; None if there is none.
+
+    The same bytes take effect only once. The last attempt asks for no changes, which even a node that stays behind can serve."""
+    plain = json_object(call)
+    if isinstance(options := argument(plain.get("params"), rule.options), dict):
+        options |= dict.fromkeys(rule.fields, False)
+    for delay, body in (*((each, call) for each in RESEND_DELAYS), (0.0, to_bytes(plain))):
+        await asyncio.sleep(delay)
+        if "result" in fields_of((response := await fetch(body)) or b""):
+            return response
+    return None
+
+
+async def filled(rule: FillRule, params: Any, response: bytes, fetch: Fetch) -> bytes | None:
+    """The response with the fields that the call's options ask for. None if it has them, or none can be added."""
+    options = argument(params, rule.options)
+    envelope = fields_of(response)
+    result = fields_of(envelope.get("result", b""))
+    if rule.id not in result or not isinstance(options, dict):
+        return None
+    missing = {
+        name: field
+        for name, field in rule.fields.items()
+        if options.get(name) is True and field not in result
+    }
+    if not missing:
+        return None
+    found = await _look_up(
+        encode_call(rule.method, [msgspec.json.decode(result[rule.id]), dict.fromkeys(missing, True)]), fetch
+    )
+    added = {field: found[field] for field in missing.values() if field in found}
+    return msgspec.json.encode({**envelope, "result": result | added}) if added else None
+
+
+async def _look_up(call: bytes, fetch: Fetch) -> dict[str, Raw]:
+    """The network has accepted the transaction, but no node may have executed it yet."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(FILL_TIMEOUT):
+            while (response := await fetch(call)) is not None:
+                if result := fields_of(fields_of(response).get("result", b"")):
+                    return result
+                await asyncio.sleep(POLL_INTERVAL)
+    return {}

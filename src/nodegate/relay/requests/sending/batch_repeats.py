@@ -1,0 +1,280 @@
+"""Gives each call of a batch the outcome that it would have alone.
+
+A lane checks only the beginning of a response, and retries a batch as a whole. So the executor sends the calls again whose
+responses still lack something, and puts the new responses in their places.
+
+For example, an indexer asks for the receipts of 40 blocks, and its node returns `null` for the 30th. The lane has seen only
+the first five. That call is sent again, fails over like any single call, and its receipts replace the `null`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import ExitStack
+from functools import cached_property
+from http import HTTPStatus
+from typing import NamedTuple
+
+from msgspec.structs import replace
+from multidict import CIMultiDict
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import Attempt
+from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, AllowedCall, Decision
+from nodegate.haproxy.contract.headers import RULE, SOURCE
+from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES, MAX_PART_CALLS
+from nodegate.haproxy.guard.library import Guard
+from nodegate.relay.http.produced import Produced
+from nodegate.relay.jsonrpc import batch_ids, call_texts, id_key, json_field
+from nodegate.relay.memory.budget import Reservation
+from nodegate.relay.requests.messages.bodies import (
+    CHUNK_BYTES,
+    HttpResponse,
+    hold_back,
+    plain_chunks,
+    without_framing,
+)
+from nodegate.relay.requests.messages.responses import Responses
+from nodegate.relay.requests.messages.scanner import is_array, response_spans
+
+MAX_LACKING_BYTES = 16_384
+"""A longer response to a call is passed on unread. Errors and misses are short."""
+
+MAX_WAITING_BYTES = 4 * CHUNK_BYTES
+"""Of the responses after a lacking one, while further ones are looked for. Those are then sent again together."""
+
+MAX_TOGETHER = 50
+"""Calls in one repeat, so that its lane can check all of them."""
+
+MAX_CONCURRENT = 8
+"""Repeats of one batch."""
+
+_MARGIN_BYTES = 1024
+"""The lane needs a whole error to classify it."""
+
+_ABOUT_NO_CALL = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID, RetryReason.OLDER})
+
+_NO_RESPONSE_STATUSES = frozenset(
+    {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT}
+)
+
+Send = Callable[[Sequence[bytes], RetryReason | None], Awaitable[HttpResponse | None]]
+"""Sends some calls of the batch again, at no charge. After this fault, they avoid the batch's node. None if there is no
+response, or no time left."""
+
+
+def has_retried_calls(attempts: Sequence[Attempt]) -> bool:
+    """True if the batch has left a node for the sake of some call. The last node may lack what that one had."""
+    return any(each.reason not in _ABOUT_NO_CALL for each in attempts)
+
+
+def checked_bytes(body: bytes, allowed: AllowedCall, attempts: Sequence[Attempt]) -> int:
+    """The length of the beginning of a response in which the lane has found nothing that another node could improve."""
+    has_seen_request = len(body) <= MAX_BUFFERED_BODY_BYTES and allowed.batch_size <= MAX_PART_CALLS
+    # A batch that reads pending state stays with its node.
+    if not has_seen_request or allowed.newest_block == PENDING_BLOCK or has_retried_calls(attempts):
+        return 0
+    return INSPECTED_BYTES - _MARGIN_BYTES
+
+
+def decision_for_part(decision: Decision, count: int) -> Decision:
+    """The decision on some of its batch's calls. They are free, and may go to any node."""
+    allowed = decision.allowed
+    assert allowed is not None
+    newest = ANY_BLOCK if allowed.newest_block == PENDING_BLOCK else allowed.newest_block
+    # A batch of one would be taken for a call of the decision's method.
+    allowed = replace(allowed, batch_size=max(2, count), newest_block=newest)
+    return replace(decision, allowed=allowed).uncached().without_cost().as_second_trip()
+
+
+class _Lacking(NamedTuple):
+    """A `call` with this `id`, whose present response is `text`. That has a `fault` if it is the node's error."""
+
+    id: str
+    call: bytes
+    text: bytes
+    fault: RetryReason | None
+
+
+class BatchCalls:
+    """The calls of the batch `body`. Responses within the first `checked_bytes` stay. `one_by_one`: the others are not
+    sent again together, because the lane has tried that."""
+
+    def __init__(
+        self,
+        body: bytes,
+        guard: Guard,
+        send: Send,
+        reservation: Reservation,
+        *,
+        checked_bytes: int,
+        one_by_one: bool,
+    ) -> None:
+        self._body = body
+        self._guard = guard
+        self._send = send
+        self._reservation = reservation
+        self._checked_bytes = checked_bytes
+        self._group_size = 1 if one_by_one else MAX_TOGETHER
+        self._resources = ExitStack()
+
+    async def completed(self, response: HttpResponse) -> HttpResponse:
+        """`response`, or one that replaces it and is not compressed. Raises OSError."""
+        is_whole = response.rest is None
+        try:
+            if not await self._needs_repeats(response):
+                return response
+        except OSError:  # the client gets a damaged response as it is
+            return response
+        self._resources.enter_context(response)
+        headers = without_framing(response.headers)
+        rest = Produced(self._chunks(response, headers), self._resources.close)
+        body = bytearray()
+        result = HttpResponse(
+            status=response.status, headers=headers, body=body, rest=rest, reservation=self._reservation
+        )
+        with ExitStack() as on_failure:
+            on_failure.enter_context(result)
+            await rest.read_into(body, CHUNK_BYTES)
+            if is_whole:
+                await hold_back(result, self._reservation)
+            on_failure.pop_all()
+        return result
+
+    async def _needs_repeats(self, response: HttpResponse) -> bool:
+        """Also true for a response that is still arriving, since its rest is unknown."""
+        is_plain = response.rest is None and "content-encoding" not in response.headers
+        if is_plain and len(response.body) <= self._checked_bytes:  # as for most batches
+            return False
+        start = HttpResponse(status=response.status, headers=response.headers, body=response.body)
+        if response.status != HTTPStatus.OK or not is_array(await _first(plain_chunks(start))):
+            return False
+        if response.rest is not None:
+            return True
+        async for parts in self._parts(response):
+            if any(isinstance(each, _Lacking) for each in parts):
+                return True
+        return False
+
+    async def _parts(self, response: HttpResponse) -> AsyncIterator[list[bytes | _Lacking]]:
+        """The whole text, chunk by chunk. Raises OSError."""
+        text = b""
+        offset = 0  # of `text` in the response
+        repeated: set[str] = set()  # a node must not cause more repeats by responding twice
+        async for chunk in plain_chunks(response, with_end=True):
+            text += chunk
+            parts: list[bytes | _Lacking] = []
+            done = 0
+            for start, end in response_spans(text, is_last=not chunk) if self._guard.may_lack(text) else ():
+                is_unchecked = offset + end > self._checked_bytes and end - start <= MAX_LACKING_BYTES
+                lacking = self._as_lacking(text[start:end]) if is_unchecked else None
+                if lacking is not None and lacking.id not in repeated:
+                    repeated.add(lacking.id)
+                    parts += [text[done:start], lacking]
+                    done = end
+            # A short response may go on in the next chunk.
+            passed = max(done, len(text) - MAX_LACKING_BYTES) if chunk else len(text)
+            yield [*parts, text[done:passed]]
+            offset += passed
+            text = text[passed:]
+
+    def _as_lacking(self, text: bytes) -> _Lacking | None:
+        ids = batch_ids(b"[%b]" % text) if self._guard.may_lack(text) else None
+        if (
+            not ids
+            or len(ids) > 1
+            or len(self._calls) < 2
+            or (found := self._calls.get(id_key(str(ids[0], "utf-8")))) is None
+        ):
+            return None
+        own_id, call = found
+        method = str(json_field(call, "method"))
+        reading = self._guard.classify(HTTPStatus.OK, text, method)
+        # More calls would only prolong a provider's throttling.
+        is_fault = reading.outcome.is_fault and not reading.is_throttling
+        if not is_fault and not self._guard.is_miss(method, text):
+            return None
+        # Only the lane knows whether a null is the node's fault.
+        is_error = is_fault and reading.error_class is not None
+        return _Lacking(own_id, call, text, RetryReason(reading.outcome) if is_error else None)
+
+    @cached_property
+    def _calls(self) -> dict[object, tuple[str, bytes]]:
+        """The id and the text of each call whose response can be distinguished from the others."""
+        ids = [str(each, "utf-8") for each in batch_ids(self._body) or ()]
+        counts = Counter(map(id_key, ids))
+        calls = zip(ids, call_texts(self._body), strict=False)
+        return {id_key(each): (each, bytes(text)) for each, text in calls if counts[id_key(each)] == 1}
+
+    async def _chunks(self, response: HttpResponse, headers: CIMultiDict[str]) -> AsyncIterator[bytes]:
+        waiting: list[bytes | _Lacking] = []
+        size = 0
+        async for parts in self._parts(response):
+            waiting += parts
+            size += sum(len(each.text if isinstance(each, _Lacking) else each) for each in parts)
+            has_lacking = any(isinstance(each, _Lacking) for each in waiting)
+            if has_lacking:
+                headers.popall(SOURCE, None)  # or the cache would take another node's result for this one's
+            if not has_lacking or size >= MAX_WAITING_BYTES:
+                async for chunk in self._with_repeats(waiting):
+                    yield chunk
+                waiting = []
+                size = 0
+        async for chunk in self._with_repeats(waiting):
+            yield chunk
+
+    async def _with_repeats(self, parts: Sequence[bytes | _Lacking]) -> AsyncIterator[bytes]:
+        remaining = [each for each in parts if isinstance(each, _Lacking)]
+        repeats: dict[str, Responses | None] = {}
+        text = bytearray()
+        resources = self._resources.enter_context(ExitStack())
+        for part in parts:
+            if isinstance(part, bytes):
+                text += part
+                continue
+            if part.id not in repeats:
+                resources.close()
+                repeats = await self._repeat(remaining[: self._group_size * MAX_CONCURRENT], resources)
+            del remaining[0]
+            if (responses := repeats.pop(part.id)) is None:
+                text += part.text
+                continue
+            yield bytes(text)
+            text.clear()
+            async for chunk in responses.for_call(part.id):
+                yield chunk
+        resources.close()
+        yield bytes(text)
+
+    async def _repeat(self, calls: Sequence[_Lacking], resources: ExitStack) -> dict[str, Responses | None]:
+        """By id, where the call's new response is; None if the present one stays."""
+
+        async def send(group: Sequence[_Lacking]) -> Responses | None:
+            if (response := await self._send([each.call for each in group], group[0].fault)) is None:
+                return None
+            resources.enter_context(response)
+            if not _is_outcome(response):
+                return None
+            return Responses(response, [each.id for each in group], self._reservation)
+
+        by_fault = (
+            [each for each in calls if each.fault is fault] for fault in {each.fault for each in calls}
+        )
+        size = self._group_size
+        groups = [alike[start : start + size] for alike in by_fault for start in range(0, len(alike), size)]
+        found = await asyncio.gather(*map(send, groups))
+        return {each.id: responses for group, responses in zip(groups, found, strict=True) for each in group}
+
+
+def _is_outcome(response: HttpResponse) -> bool:
+    """False if the repeat itself has failed, or was refused. That no node is known to have a block is an outcome."""
+    if rule := response.headers.get(RULE):
+        return rule == "block-unavailable"
+    return response.status not in _NO_RESPONSE_STATUSES and response.body.lstrip().startswith((b"{", b"["))
+
+
+async def _first(chunks: AsyncIterator[bytes]) -> bytes:
+    async for chunk in chunks:
+        return chunk
+    return b""

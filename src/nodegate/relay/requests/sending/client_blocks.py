@@ -1,0 +1,53 @@
+"""The blocks behind a client's calls: which one it has seen, which one a node must have, and which one a response shows."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from nodegate.common.model import BlockRef
+from nodegate.common.offload import offload
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import FLOOR
+from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.relay.http.server import Request
+from nodegate.relay.jsonrpc import encode_call, json_field, parsed_size
+from nodegate.relay.requests.messages.bodies import HttpResponse
+from nodegate.relay.requests.sending.sender import Sender
+
+
+def floor_of(request: Request) -> int:
+    """The newest block that the request's client is known to have seen; 0 if none."""
+    return int(request.headers.get(FLOOR) or 0)
+
+
+async def fetch_block(
+    sender: Sender, decision: Decision, name: str, *, node: Mapping[str, str] | None = None
+) -> BlockRef | None:
+    """The block with this number or tag, fetched free of charge in the lane of a call with `decision`. None without a
+    result. Raises OverBudget."""
+    body = encode_call("eth_getBlockByNumber", [name, False])
+    try:
+        response = await sender.fetch(body, decision.without_cost(), node)
+    except OSError:
+        return None
+    return await block_in_response(sender, response)
+
+
+async def block_in_response(sender: Sender, response: HttpResponse) -> BlockRef | None:
+    """`block_in` the result of a whole response. Raises OverBudget."""
+    with sender.reservation.budget.reserve(sender.reservation.client) as parsed:
+        await parsed.grow(parsed_size(response.body))
+        return block_in(await offload(len(response.body), json_field, response.body, "result"))
+
+
+def block_in(result: object) -> BlockRef | None:
+    """The block that a result is, or belongs to; for a list of logs or receipts, that of the last one."""
+    if isinstance(result, list) and result:
+        result = result[-1]
+    if not isinstance(result, dict):
+        return None
+    height = optional_quantity(result.get("blockNumber", result.get("number")))
+    block_hash = optional_hash(result.get("blockHash", result.get("hash")))
+    if height is None or block_hash is None or not block_hash.strip("0x"):  # a preconfirmed receipt has zeros
+        return None
+    return BlockRef(height=height, hash=block_hash)

@@ -1,0 +1,289 @@
+"""Sends a client's request, or parts of it, to HAProxy, which counts, limits and logs them for that client. Each one
+goes through the `executor`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import lru_cache, partial
+
+from multidict import CIMultiDict
+
+from nodegate.common.model import Heights, Retention
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import (
+    CHARGED,
+    CLIENT,
+    CONNECTION,
+    FILL,
+    HEIGHTS,
+    HITS,
+    ID,
+    LOGGED,
+    PEER,
+    PROTO,
+    ROUTE,
+    WAITED,
+)
+from nodegate.haproxy.guard.library import Guard
+from nodegate.relay.billing import Bill
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.messages import Fields
+from nodegate.relay.http.server import Request
+from nodegate.relay.memory.budget import Reservation
+from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, HttpResponse, Read, chunks_of
+from nodegate.relay.requests.messages.responses import as_response_to
+from nodegate.relay.requests.results.pools import Pools, Results
+from nodegate.relay.requests.sending.executor import Executor, Job, decision_header, waited_in
+
+RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
+"""For a response that the relay has assembled. Its parts are already in the access log."""
+
+HOP_HEADERS = frozenset({"connection", "content-length", "expect", "keep-alive", "transfer-encoding"})
+"""They describe one connection, or the framing of one message."""
+
+_CLIENT_ONLY_HEADERS = re.compile(
+    rf"x-nodegate-|x-forwarded-|sec-websocket-|(?:{'|'.join(sorted(HOP_HEADERS))}|accept-encoding|te|upgrade)$",
+    re.IGNORECASE,
+)
+"""Client headers that are not copied to its calls."""
+
+_TRACE_HEADERS = frozenset({"traceparent", "tracestate"})
+"""W3C Trace Context. Repeated lines are combined: `tracestate` is a list, and a repeated `traceparent` stays invalid."""
+
+_INTERNAL_HEADERS = re.compile(r"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
+"""Headers with which HAProxy identifies the client."""
+
+_IDENTITY_HEADERS = (CLIENT, PEER, ID, ROUTE, CONNECTION, CHARGED)
+
+
+def policy_of(request: Request) -> str:
+    """The name of the request's policy."""
+    return request.headers[ROUTE].rpartition("/")[2]
+
+
+def heights_of(request: Request) -> Heights:
+    """The pool's heights, from the header that the guard's `formatHeights` writes; -1 stands for unknown."""
+    return parse_heights(request.headers[HEIGHTS])
+
+
+@lru_cache(maxsize=256)
+def parse_heights(text: str) -> Heights:
+    # An HAProxy of an earlier release, which may still run during an upgrade, omits the last numbers.
+    head, *past, final, cacheable, contested = map(int, [*text.split("|"), "-1", "-1"][:10])
+    return Heights(
+        head=None if head < 0 else head,
+        state=Retention(*past[:2]),
+        blocks=Retention(*past[2:4]),
+        receipts=Retention(*past[4:]),
+        final=None if final < 0 else final,
+        cacheable=None if cacheable < 0 else cacheable,
+        is_contested=contested > 0,
+    )
+
+
+def client_headers(request: Request) -> Iterable[tuple[str, str]]:
+    """The request's headers, without those that HAProxy has added for the relay."""
+    return (field for field in request.headers.items() if _INTERNAL_HEADERS.match(field[0]) is None)
+
+
+def identity_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """The headers that identify a returning request's client to HAProxy."""
+    own = {name: headers.get(name, "") for name in _IDENTITY_HEADERS}
+    own["host"] = headers.get("host", "calls")
+    if PROTO in headers:
+        own[PROTO] = headers[PROTO]
+    return own
+
+
+def trace_headers(request: Request) -> dict[str, str]:
+    """The request's trace context, for a call that has none of its other headers. A valid one is printable ASCII."""
+    present = (name for name in _TRACE_HEADERS if name in request.headers)
+    found = {name: ",".join(request.headers.getall(name)).expandtabs(1) for name in present}
+    return {name: text for name, text in found.items() if text.isascii() and text.isprintable()}
+
+
+def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """The headers, in lower case, for calls made on behalf of a client's request with these `headers`."""
+    kept = {name.lower(): text for name, text in headers.items() if _is_copied(name)}
+    for name in _TRACE_HEADERS.intersection(kept):
+        kept[name] = ",".join(text for each, text in headers.items() if each.lower() == name)
+    return {**kept, **identity_headers(headers), "content-type": "application/json"}
+
+
+@lru_cache(maxsize=128)
+def _is_copied(header: str) -> bool:
+    return _CLIENT_ONLY_HEADERS.match(header) is None
+
+
+class Sender:
+    """Sends calls on behalf of a client's `request` to `gateway`; responses count against `reservation`.
+    They go to `target`, at first the request's path and query. Requests with a decision need `guards`. Their receipts
+    go on `bill`, which the caller has to settle; only calls that are free need none."""
+
+    def __init__(
+        self,
+        gateway: Client,
+        request: Request,
+        reservation: Reservation,
+        guards: Pools | None = None,
+        bill: Bill | None = None,
+    ) -> None:
+        self.guards = guards
+        self.request = request
+        self.reservation = reservation
+        self.pool = request.headers[ROUTE].partition("/")[0]
+        self.bill = bill or Bill(self.pool)
+        self.target = request.raw_path
+        self._gateway = gateway
+
+    @property
+    def guard(self) -> Guard:
+        """The guard with the request's policy. Raises what `Guards.for_policy` does."""
+        assert self.guards is not None
+        return self.guards.for_policy(policy_of(self.request))
+
+    def send(
+        self, body: bytes, decision: Decision | None = None, *, encoded: bool = False
+    ) -> Awaitable[HttpResponse]:
+        """Send a part, with the guard's `decision` if known. A very large response has only begun. If `encoded`, it is
+        in an encoding that the client accepts. Raises OverBudget and OSError."""
+        headers = call_headers(self.request.headers)
+        if encoded and (accepted := self.request.headers.get("accept-encoding")):
+            headers["accept-encoding"] = accepted
+        return self._exchange("POST", headers.items(), body, decision, Read.FIRST_CHUNK)
+
+    def get(self, decision: Decision) -> Awaitable[HttpResponse]:
+        """Like `send`, for the client's GET request."""
+        headers = call_headers(self.request.headers)
+        del headers["content-type"]
+        return self._exchange("GET", headers.items(), b"", decision, Read.FIRST_CHUNK)
+
+    async def fetch(
+        self, body: bytes, decision: Decision | None = None, node: Mapping[str, str] | None = None
+    ) -> HttpResponse:
+        """Like `send`, but read the whole response. It stays reserved, and need not be closed. `node` are headers that
+        choose the node."""
+        return await self.fetch_at("POST", self.target, body, decision, node or {})
+
+    async def fetch_at(
+        self, method: str, target: str, body: bytes, decision: Decision | None, headers: Mapping[str, str]
+    ) -> HttpResponse:
+        """Like `fetch`, with any method and target. The lower-case `headers` are added to the client's."""
+        fields = {**call_headers(self.request.headers), **headers}
+        response = await self._exchange(method, fields.items(), body, decision, Read.WHOLE, target)
+        response.reserved = 0
+        return response
+
+    @contextmanager
+    def unbilled(self) -> Iterator[None]:
+        """The calls that are sent meanwhile are not billed."""
+        bill = self.bill
+        try:
+            with Bill(self.pool) as self.bill:
+                yield
+        finally:
+            self.bill = bill
+
+    async def report(self, decision: Decision, hits: Mapping[str, str]) -> bool:
+        """Have HAProxy admit calls that no node gets, and charge them by the header `HITS`. False if it refuses them,
+        or is of an earlier release. Raises OSError."""
+        headers = {**call_headers(self.request.headers), **decision_header(decision), **hits}
+        # Neither retried, which would charge twice, nor sent on a connection that may be closing.
+        reply = await self._gateway.request("POST", self.request.raw_path, headers.items(), b"", reuse=False)
+        with reply:
+            self.bill.add(reply.headers.pop(CHARGED, ""))
+            return HITS in reply.headers
+
+    async def forward(self, decision: Decision, body: bytes, *, cached: bool = False) -> None:
+        """Send the client's request as it came, and stream the response to the client, with gRPC's trailers. That needs
+        nothing of the memory budget. It bypasses the head cache unless `cached`. Raises OSError."""
+        request = self.request
+        identity = identity_headers(request.headers)
+        dropped = HOP_HEADERS | identity.keys()
+        fields = [field for field in client_headers(request) if field[0].lower() not in dropped]
+        fields += identity.items()
+        if FILL in request.headers:
+            fields.append((FILL, request.headers[FILL]))
+        if not cached:
+            decision = decision.uncached()
+        with await self._exchange(request.method, fields, body, decision, Read.HEAD) as response:
+            length = response.headers.get("content-length")
+            self.bill.check(response.status, response.headers)
+            headers = _relayed_headers(response)
+            if response.rest is None and request.method != "HEAD":  # one write wakes HAProxy only once
+                await request.respond(response.status, headers, response.body)
+                return
+            await self._stream(response, headers, int(length) if length else None)
+
+    async def relay(self, response: HttpResponse, call_id: str = "") -> None:
+        """Stream a response to the client. A small one that lacks the response to `call_id` becomes an error."""
+        if call_id:
+            response = await as_response_to(call_id, response, self.reservation)
+        self.bill.check(response.status, response.headers)
+        headers = _relayed_headers(response)
+        if response.rest is None:
+            await self.request.respond(response.status, headers, response.body)
+            return
+        await self._stream(response, headers, None)
+
+    async def _stream(self, response: HttpResponse, headers: Mapping[str, str], length: int | None) -> None:
+        rest = response.rest
+        with self.bill.postponed(rest):
+            self.request.start(response.status, headers, length)
+            async for chunk in chunks_of(response.body):
+                await self.request.write(chunk)
+            while rest and (chunk := await rest.read(CHUNK_BYTES)):
+                await self.request.write(chunk)
+        await self.request.end(rest.trailers if rest else None)
+
+    async def _exchange(
+        self,
+        method: str,
+        fields: Fields,
+        body: bytes,
+        decision: Decision | None,
+        read: Read,
+        target: str = "",
+    ) -> HttpResponse:
+        # An idle connection may be closing, which only a request that may be repeated can afford.
+        reuse = bool(decision and decision.allowed and decision.allowed.idempotent)
+        job = Job(
+            method=method,
+            target=target or self.target,
+            fields=fields,
+            body=body,
+            decision=decision,
+            read=read,
+            reuse=reuse,
+            waited_ms=self._waited_ms,
+        )
+        executor = Executor(self._gateway, self.reservation, self.bill, self._optional_guard, self.results)
+        try:
+            return await executor.run(job)
+        finally:
+            self.request.headers[WAITED] = str(max(self._waited_ms, executor.waited_ms))
+
+    @property
+    def results(self) -> Results | None:
+        return Results(self.guards, self.pool, partial(heights_of, self.request)) if self.guards else None
+
+    @property
+    def _waited_ms(self) -> int:
+        """It is kept with the client's request, which the senders of all its parts share. Parts that wait at the same time
+        count once."""
+        return waited_in(self.request.headers.get(WAITED, ""))
+
+    def _optional_guard(self) -> Guard | None:
+        return self.guard if self.guards else None
+
+
+def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:
+    """A response without cache hits is in the access log already."""
+    headers = CIMultiDict(response.headers)
+    for name in HOP_HEADERS:
+        headers.popall(name, None)
+    if HITS not in headers:
+        headers[LOGGED] = "1"
+    return headers
