@@ -18,9 +18,9 @@ import uvloop
 from rich.console import Console
 from rich.table import Table
 
-from bench import machine
-from bench.figures import Figure, Grid, Outcome, format_number
-from bench.options import Options
+from bench.harness import machine
+from bench.harness.figures import Figure, Grid, Outcome, format_number
+from bench.harness.options import Options
 
 RESULTS = Path(__file__).parent / "results"
 
@@ -44,54 +44,68 @@ class Benchmark:
 
 
 BENCHMARKS = {
-    "pass": Benchmark(module="passes", title="reconcile 10,000 nodes"),
-    "growth": Benchmark(module="growth", title="scaling with the number of nodes and pools"),
-    "hotadd": Benchmark(module="hotadd", title="add 10,000 nodes to a running HAProxy under traffic"),
-    "failover": Benchmark(module="failover", title="kill 2 of 5 nodes under 50 connections, freeze 1"),
-    "peers": Benchmark(module="peers", title="nodegate beside other proxies", entry_point="run"),
+    "pass": Benchmark(module="scale.passes", title="reconcile 10,000 nodes"),
+    "growth": Benchmark(module="scale.growth", title="scaling with the number of nodes and pools"),
+    "hotadd": Benchmark(module="scale.hotadd", title="add 10,000 nodes to a running HAProxy under traffic"),
+    "failover": Benchmark(module="failover.nodes", title="kill 2 of 5 nodes under 50 connections, freeze 1"),
+    "peers": Benchmark(module="cost.peers", title="nodegate beside other proxies", entry_point="run"),
     "gateways": Benchmark(
-        module="gateways.compare", title="nodegate beside other gateways for EVM nodes", entry_point="run"
+        module="cost.gateways.compare",
+        title="nodegate beside other gateways for EVM nodes",
+        entry_point="run",
     ),
     "mainnet": Benchmark(
-        module="mainnet.compare", title="node load and tail latency at mainnet sizes", entry_point="run"
+        module="latency.mainnet.compare",
+        title="node load and tail latency at mainnet sizes",
+        entry_point="run",
     ),
     "indexers": Benchmark(
-        module="indexers.compare",
+        module="cost.indexers.compare",
         title="the cost of the persistent cache's misses and hits",
         entry_point="run",
     ),
     "consistency": Benchmark(
-        module="consistency", title="violations of the guarantees, beside other proxies", entry_point="run"
+        module="correctness.consistency",
+        title="violations of the guarantees, beside other proxies",
+        entry_point="run",
     ),
     "distance": Benchmark(
-        module="distance.compare",
+        module="latency.distance.compare",
         title="wallets on distant volunteers, beside plain HAProxy",
         entry_point="run",
     ),
-    "firewall": Benchmark(module="firewall", title="what each part of the gateway costs", entry_point="iri"),
-    "jsonrpc": Benchmark(module="firewall", title="the same for EVM nodes", entry_point="evm"),
-    "rebased": Benchmark(module="firewall", title="the same for IOTA Rebased", entry_point="rebased"),
-    "instructions": Benchmark(module="instructions", title="HAProxy instructions per request"),
+    "firewall": Benchmark(
+        module="cost.firewall", title="what each part of the gateway costs", entry_point="iri"
+    ),
+    "jsonrpc": Benchmark(module="cost.firewall", title="the same for EVM nodes", entry_point="evm"),
+    "rebased": Benchmark(module="cost.firewall", title="the same for IOTA Rebased", entry_point="rebased"),
+    "instructions": Benchmark(module="cost.instructions", title="HAProxy instructions per request"),
     "programs": Benchmark(
-        module="programs", title="bursts from client libraries, and their effect on wallets"
+        module="latency.programs", title="bursts from client libraries, and their effect on wallets"
     ),
-    "cache": Benchmark(module="cache", title="response cache correctness with 400 clients"),
-    "affinity": Benchmark(module="affinity", title="sticky sessions: CPU cost and load distribution"),
-    "subscriptions": Benchmark(module="subscriptions", title="10,000 block subscribers", entry_point="run"),
+    "cache": Benchmark(module="correctness.cache", title="response cache correctness with 400 clients"),
+    "affinity": Benchmark(module="cost.affinity", title="sticky sessions: CPU cost and load distribution"),
+    "subscriptions": Benchmark(
+        module="scale.subscriptions", title="10,000 block subscribers", entry_point="run"
+    ),
     "grpc": Benchmark(
-        module="grpc", title="gRPC: 1,000 streams and 2,000 calls per second", entry_point="run"
+        module="scale.grpc", title="gRPC: 1,000 streams and 2,000 calls per second", entry_point="run"
     ),
-    "streams": Benchmark(module="streams", title="the delay of events and other streamed messages"),
-    "dashboard": Benchmark(module="dashboard", title="20 dashboard viewers with 1,000 nodes, for 7 minutes"),
-    "billing": Benchmark(module="billing", title="a month's bill for 10,000 API keys"),
-    "provision": Benchmark(module="provision", title="provision a bare host, twice"),
-    "purge": Benchmark(module="purge", title="purge 440 resources on a real Neutron", opt_in=True),
-    "cluster": Benchmark(module="cluster", title="Consul: change propagation, and 5,000 services"),
-    "address": Benchmark(module="address", title="virtual IP failover between two gateways"),
-    "capture": Benchmark(module="capture", title="analyse complete and lossy captures; scan 4,000 sockets"),
-    "doctor": Benchmark(module="doctor", title="check Debian hosts over SSH"),
+    "streams": Benchmark(module="latency.streams", title="the delay of events and other streamed messages"),
+    "dashboard": Benchmark(
+        module="scale.dashboard", title="20 dashboard viewers with 1,000 nodes, for 7 minutes"
+    ),
+    "billing": Benchmark(module="scale.billing", title="a month's bill for 10,000 API keys"),
+    "provision": Benchmark(module="tools.provision", title="provision a bare host, twice"),
+    "purge": Benchmark(module="tools.purge", title="purge 440 resources on a real Neutron", opt_in=True),
+    "cluster": Benchmark(module="failover.cluster", title="Consul: change propagation, and 5,000 services"),
+    "address": Benchmark(module="failover.address", title="virtual IP failover between two gateways"),
+    "capture": Benchmark(
+        module="tools.capture", title="analyse complete and lossy captures; scan 4,000 sockets"
+    ),
+    "doctor": Benchmark(module="tools.doctor", title="check Debian hosts over SSH"),
     "probing": Benchmark(
-        module="probing", title="probe 100 to 10,000 nodes every 10 s, add some and kill some"
+        module="scale.probing", title="probe 100 to 10,000 nodes every 10 s, add some and kill some"
     ),
 }
 

@@ -10,8 +10,8 @@ from dataclasses import replace
 from typing import ClassVar
 from urllib.parse import urlsplit
 
-from bench.environment import scratch
-from bench.proxies import NGINX, PLAIN, Peer, Proxy, node_placeholders
+from bench.harness.environment import scratch
+from bench.harness.proxies import NGINX, PLAIN, Peer, Proxy, node_placeholders
 
 from consistency.history import Ejection
 from consistency.targets import Target

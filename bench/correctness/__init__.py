@@ -1,0 +1,1 @@
+"""Do clients get right results?"""

@@ -1,0 +1,1 @@
+"""How much CPU and memory does a request cost?"""

@@ -1,0 +1,1 @@
+"""How soon does the gateway react to a failure?"""

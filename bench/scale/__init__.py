@@ -1,0 +1,1 @@
+"""How many nodes, subscribers and keys can a gateway serve?"""

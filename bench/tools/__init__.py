@@ -1,0 +1,1 @@
+"""How long do the host tools and the OpenStack tools take?"""
