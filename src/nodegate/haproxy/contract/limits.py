@@ -6,6 +6,9 @@ MAX_BUFFERED_BODY_BYTES = 8192
 INSPECTED_BYTES = 12_288
 """A lane always sees this much of a response before it accepts it."""
 
+ERROR_SCAN_BYTES = 512
+"""How much of the beginning of a provider's response is searched for a throttling error."""
+
 FULL_BUFFER_FREE_BYTES = 1536
 """HAProxy stops reading before its buffer has less room than this: it reserves 1,024 bytes for rewriting headers."""
 

@@ -8,10 +8,8 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.kind_files import KindFiles, active_kind_files, cached_per_files
 from nodegate.common.model import Answer
 from nodegate.common.model.node_errors import Classification
-from nodegate.enforcement.program import program_parts
-from nodegate.haproxy.config.providers.quotas import ERROR_SCAN_BYTES
+from nodegate.haproxy.contract.limits import ERROR_SCAN_BYTES
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import closed_policy, shipped_policy
 
 
 def classify(kind: str, status: int, body: bytes) -> Classification:
@@ -29,6 +27,10 @@ def is_throttled(kind: str, response: Answer) -> bool:
 
 @cached_per_files
 def _guard(kind: str, files: KindFiles) -> Guard:
+    # Policies need pydantic and all settings. The relay imports the kinds' packages, and saves 8 MB without those.
+    from nodegate.enforcement.program import program_parts
+    from nodegate.nodes.kinds.policies import closed_policy, shipped_policy
+
     try:
         policy = shipped_policy(kind, files)
     except BadDocument:  # the daemon reports it

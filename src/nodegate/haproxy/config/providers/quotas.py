@@ -28,6 +28,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
 from nodegate.haproxy.contract.errors import Style, body, retry_after
 from nodegate.haproxy.contract.headers import DECLINED, OWN_CALL
+from nodegate.haproxy.contract.limits import ERROR_SCAN_BYTES
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
@@ -46,8 +47,6 @@ DEFAULT_COOLDOWN = 5
 MAX_COOLDOWN = 3600
 """Seconds of cooldown after a provider throttles a node. The default applies without `Retry-After`."""
 
-ERROR_SCAN_BYTES = 512
-"""How much of a response is searched for an error."""
 
 PAUSING_PAGE_STATUSES = (200, 401, 404, 503)
 """An HTML page with one of these says that the endpoint is closed. A client can provoke others, such as a firewall's 403,
