@@ -31,7 +31,7 @@ from nodegate.relay.http.client import Client, Reply
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import MemoryBudget, Reservation
 from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, REQUEST_BYTES
-from nodegate.relay.requests.sending.executor import decision_header
+from nodegate.relay.requests.sending.job import decision_header
 from nodegate.relay.requests.sending.sender import call_headers, policy_of
 from nodegate.relay.requests.sending.validation import attached_decision
 from nodegate.relay.subscriptions.admission import is_same_kind

@@ -24,8 +24,8 @@ from nodegate.haproxy.contract.headers import BALANCED, CLIENT, SERVER
 from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.jsonrpc import json_field
+from nodegate.relay.requests.messages.bodies import inflated
 from nodegate.relay.requests.results.gaps import Query
-from nodegate.relay.requests.sending.executor import inflated
 from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.expected_errors import is_lack_expected
 from nodegate.relay.routing.ports import Gateway, NodeRequest, Response

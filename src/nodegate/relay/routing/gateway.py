@@ -23,8 +23,10 @@ from nodegate.relay.members import Members
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.results.pools import Pools, Results
-from nodegate.relay.requests.sending.executor import Executor, Job
+from nodegate.relay.requests.sending.executor import Executor
+from nodegate.relay.requests.sending.job import Job
 from nodegate.relay.requests.sending.own_reads import exchange, read_record
+from nodegate.relay.requests.sending.pipeline import run_job
 from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.subscriptions.block_logs import IndexState
@@ -92,9 +94,9 @@ class HaproxyGateway:
         with self._budget.reserve(referral.client) as reservation, Bill(referral.pool) as bill:
             pool = referral.pool
             results = Results(self._guards, pool, partial(parse_heights, referral.heights))
-            executor = Executor(self._calls, reservation, bill, partial(self._guards.for_pool, pool), results)
+            executor = Executor(self._calls, reservation, bill, partial(self._guards.for_pool, pool))
             try:
-                response = await executor.run(job, advice)
+                response = await run_job(executor, job, results, advice)
             except (OSError, OverBudget):
                 return None
             with response:

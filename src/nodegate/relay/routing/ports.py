@@ -13,7 +13,7 @@ from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referra
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.members import Members
 from nodegate.relay.requests.results.doubts import Doubts
-from nodegate.relay.requests.sending.executor import Job
+from nodegate.relay.requests.sending.job import Job
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
 

@@ -36,7 +36,7 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
 from nodegate.haproxy.guard import receipts
 from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
-from nodegate.relay.requests.sending.executor import Job, tried_header
+from nodegate.relay.requests.sending.job import Job, tried_header
 from nodegate.relay.requests.sending.sender import HOP_HEADERS, call_headers
 from nodegate.relay.routing import faults
 from nodegate.relay.routing.case import Case

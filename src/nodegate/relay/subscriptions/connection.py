@@ -22,7 +22,9 @@ from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse, failure
 from nodegate.relay.requests.messages.responses import BrokenResponse, Responses, ids_in
 from nodegate.relay.requests.messages.scanner import is_array
-from nodegate.relay.requests.sending.executor import Executor, Job
+from nodegate.relay.requests.sending.executor import Executor
+from nodegate.relay.requests.sending.job import Job
+from nodegate.relay.requests.sending.pipeline import run_job
 from nodegate.relay.subscriptions.channel import MAX_BURST_BYTES, NO_MEMORY, Channel
 from nodegate.relay.subscriptions.feed import Subscription
 
@@ -221,9 +223,8 @@ class Connection:
             bill = stack.enter_context(Bill(self.pool))
             try:
                 job = Job(target=self.target, fields=self.headers.items(), body=body, reuse=True)
-                response = stack.enter_context(
-                    await Executor(gateway, reservation, bill, self.guard).run(job)
-                )
+                executor = Executor(gateway, reservation, bill, self.guard)
+                response = stack.enter_context(await run_job(executor, job))
             except OSError:
                 response = failure(NO_RESPONSE)
             except OverBudget:

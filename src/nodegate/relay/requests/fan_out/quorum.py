@@ -175,7 +175,7 @@ async def _decide(
     floor = floor_of(sender.request)
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
-    query = sender.results and sender.results.query(call.text, decision)
+    query = sender.results and sender.results.query(decision.call.method, call.params)
     new_round = partial(_Round, needed, members, cosmetic, query)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
     if query:  # the few nodes with old data may not be among those

@@ -13,6 +13,8 @@ from typing import Self
 from msgspec import Struct
 from multidict import CIMultiDict
 
+from nodegate.haproxy.contract.attempts import parse_responder
+from nodegate.haproxy.contract.headers import ANSWERED, RULE
 from nodegate.relay.http.client import Reply
 from nodegate.relay.http.messages import Content
 from nodegate.relay.http.server import Request
@@ -58,6 +60,20 @@ class HttpResponse(Struct, kw_only=True):
     reservation: Reservation | None = None
     reserved: int = 0
 
+    @property
+    def is_from_node(self) -> bool:
+        """Whether a node has sent this response, and not HAProxy itself."""
+        return ANSWERED in self.headers and RULE not in self.headers
+
+    @property
+    def server(self) -> str:
+        """The name of the HAProxy server that has responded; empty if none has."""
+        return parse_responder(self.headers.get(ANSWERED, "")).server
+
+    def plain_body(self) -> bytes:
+        """Return the body that has been read so far, decompressed up to `MAX_HELD_BYTES`."""
+        return inflated(self.body, MAX_HELD_BYTES) if "content-encoding" in self.headers else bytes(self.body)
+
     def __enter__(self) -> Self:
         return self
 
@@ -70,6 +86,14 @@ class HttpResponse(Struct, kw_only=True):
         if self.reservation is not None and self.reserved:
             self.reservation.release(self.reserved)
             self.reserved = 0
+
+
+def inflated(body: bytes | bytearray, max_bytes: int) -> bytes:
+    """Decompress the beginning of a body. The result is empty if the format is unknown or damaged."""
+    try:
+        return zlib.decompressobj(GZIP_OR_ZLIB).decompress(body, max_bytes)
+    except zlib.error:
+        return b""
 
 
 def failure(error: object) -> HttpResponse:

@@ -8,7 +8,7 @@ from typing import Self
 
 from nodegate.common.errors import Malformed
 from nodegate.relay.block_ids import LATEST, PENDING, range_bound
-from nodegate.relay.jsonrpc import Call, parse_call
+from nodegate.relay.jsonrpc import Call
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,10 +46,9 @@ def with_range(call: Call, part: Range) -> Call:
     return call.with_params([{**criteria, "fromBlock": hex(part.first), "toBlock": part.end}, *others])
 
 
-def ending_at(body: bytes, head: int) -> bytes | None:
+def ending_at(call: Call, head: int) -> bytes | None:
     """A single call for a range up to `latest`, with the number `head` instead. None for any other request."""
     try:
-        call = parse_call(body)
         requested = parse_range(call, head)
     except Malformed:
         return None

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
 
 from nodegate.common.model import Heights
-from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.paths import GUARD, Paths
+from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.guards import Guards
-from nodegate.relay.jsonrpc import json_field
 from nodegate.relay.members import MembersFile
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.results.gaps import Query
@@ -36,20 +35,14 @@ class Results(NamedTuple):
     def doubts(self) -> Doubts:
         return self.pools.doubts[self.pool]
 
-    def query(self, call: bytes, decision: Decision | None, *, only_partial: bool = False) -> Query | None:
-        """None unless the method's results depend on what a node keeps, or with `only_partial`, may lack a part."""
-        if not (by_method := self.pools.result_rules(self.pool)):
-            return None
-        method = decision.call.method if decision else str(json_field(call, "method"))
-        rules = by_method.get(method)
+    @property
+    def rules(self) -> Mapping[str, ResultRules]:
+        """The policy's rules for judging results, by method. Most methods have none."""
+        return self.pools.result_rules(self.pool)
+
+    def query(self, method: str, params: Any) -> Query | None:
+        """Prepare a call for the judging of its results. Return None unless they depend on what a node keeps."""
+        rules = self.rules.get(method)
         if rules is None or not (rules.is_partial or rules.history or rules.state_index):
             return None
-        if only_partial and not rules.is_partial:
-            return None
-        return Query(
-            method,
-            rules,
-            json_field(call, "params"),
-            self.heights(),
-            self.pools.members.of(self.pool).holdings,
-        )
+        return Query(method, rules, params, self.heights(), self.pools.members.of(self.pool).holdings)

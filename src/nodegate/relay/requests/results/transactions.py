@@ -5,6 +5,7 @@ A node that has known the transaction already omits some fields. One that cannot
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -13,7 +14,7 @@ import msgspec
 from msgspec import Raw
 
 from nodegate.haproxy.contract.result_rules import FillRule
-from nodegate.relay.jsonrpc import encode_call, json_object, to_bytes
+from nodegate.relay.jsonrpc import Call, encode_call
 from nodegate.relay.requests.results.gaps import argument
 from nodegate.relay.requests.results.items import fields_of
 
@@ -29,21 +30,21 @@ RESEND_DELAYS = (0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 1.5)
 """Seconds before each time that an executed transaction is sent again."""
 
 
-async def executed(rule: FillRule, call: bytes, fetch: Fetch) -> bytes | None:
+async def resend_executed(rule: FillRule, call: Call, fetch: Fetch) -> bytes | None:
     """The result of a transaction whose node could not derive its changes; None if there is none.
 
     The same bytes take effect only once. The last attempt asks for no changes, which even a node that stays behind can serve."""
-    plain = json_object(call)
-    if isinstance(options := argument(plain.get("params"), rule.options), dict):
+    params = copy.deepcopy(call.params)
+    if isinstance(options := argument(params, rule.options), dict):
         options |= dict.fromkeys(rule.fields, False)
-    for delay, body in (*((each, call) for each in RESEND_DELAYS), (0.0, to_bytes(plain))):
+    for delay, body in (*((each, call.text) for each in RESEND_DELAYS), (0.0, call.with_params(params).text)):
         await asyncio.sleep(delay)
         if "result" in fields_of((response := await fetch(body)) or b""):
             return response
     return None
 
 
-async def filled(rule: FillRule, params: Any, response: bytes, fetch: Fetch) -> bytes | None:
+async def with_missing_fields(rule: FillRule, params: Any, response: bytes, fetch: Fetch) -> bytes | None:
     """The response with the fields that the call's options ask for. None if it has them, or none can be added."""
     options = argument(params, rule.options)
     envelope = fields_of(response)

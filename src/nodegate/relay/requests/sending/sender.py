@@ -35,7 +35,9 @@ from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, HttpResponse, Read, chunks_of
 from nodegate.relay.requests.messages.responses import as_response_to
 from nodegate.relay.requests.results.pools import Pools, Results
-from nodegate.relay.requests.sending.executor import Executor, Job, decision_header, waited_in
+from nodegate.relay.requests.sending.executor import Executor
+from nodegate.relay.requests.sending.job import Job, decision_header, waited_in
+from nodegate.relay.requests.sending.pipeline import run_job
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
 """For a response that the relay has assembled. Its parts are already in the access log."""
@@ -259,9 +261,9 @@ class Sender:
             reuse=reuse,
             waited_ms=self._waited_ms,
         )
-        executor = Executor(self._gateway, self.reservation, self.bill, self._optional_guard, self.results)
+        executor = Executor(self._gateway, self.reservation, self.bill, self._optional_guard)
         try:
-            return await executor.run(job)
+            return await run_job(executor, job, self.results)
         finally:
             self.request.headers[WAITED] = str(max(self._waited_ms, executor.waited_ms))
 

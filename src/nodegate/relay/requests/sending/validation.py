@@ -15,7 +15,7 @@ from nodegate.relay.http.messages import encode
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import parsed_size
 from nodegate.relay.requests.results.pools import Pools
-from nodegate.relay.requests.sending.executor import decision_in
+from nodegate.relay.requests.sending.job import decision_in
 from nodegate.relay.requests.sending.sender import Sender, client_headers, heights_of, policy_of
 
 _OWN_FORWARDING_HEADERS = re.compile(r"forwarded$|x-forwarded-|x-real-ip$", re.IGNORECASE)

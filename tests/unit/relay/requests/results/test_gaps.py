@@ -17,7 +17,7 @@ from nodegate.common.model.holdings import Claim, Holdings
 from nodegate.common.model.node_errors import Classification
 from nodegate.enforcement.program import result_rules
 from nodegate.nodes.kinds.policies import load_policy
-from nodegate.relay.requests.results import transactions as fill
+from nodegate.relay.requests.results import transactions
 from nodegate.relay.requests.results.doubts import KEEP_SECONDS, Doubts
 from nodegate.relay.requests.results.gaps import FAILURE, Gaps, Query, Worth
 
@@ -208,15 +208,17 @@ async def filled(result: Any, *responses: Any) -> tuple[Any, list[Any]]:
 
     rule = result_rules(POLICY, METHODS["iota_executeTransactionBlock"]).fill
     params = ["AA==", [], {"showEffects": True, "showBalanceChanges": True, "showObjectChanges": True}]
-    text = await fill.filled(rule, params, json.dumps({"id": 7, "result": result}).encode(), fetch)
+    text = await transactions.with_missing_fields(
+        rule, params, json.dumps({"id": 7, "result": result}).encode(), fetch
+    )
     return text and json.loads(text), calls
 
 
 async def test_only_the_missing_fields_are_fetched_once_a_node_has_the_transaction(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(fill, "POLL_INTERVAL", 0.001)
-    monkeypatch.setattr(fill, "FILL_TIMEOUT", 0.5)
+    monkeypatch.setattr(transactions, "POLL_INTERVAL", 0.001)
+    monkeypatch.setattr(transactions, "FILL_TIMEOUT", 0.5)
     partial = {"digest": "d", "objectChanges": []}
     found = {"result": {"digest": "d", "checkpoint": "5", "balanceChanges": [1]}}
     response, calls = await filled(partial, {"error": {}}, found)

@@ -25,7 +25,8 @@ from nodegate.relay.http.client import Reply
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.messages.bodies import MAX_HELD_BYTES, HttpResponse
 from nodegate.relay.requests.sending.acceptance import MAX_SENDS
-from nodegate.relay.requests.sending.executor import Executor, Job, decision_header
+from nodegate.relay.requests.sending.executor import Executor
+from nodegate.relay.requests.sending.job import Job, decision_header
 
 READ = Decision(
     outcome=Outcome.ALLOWED,
@@ -63,7 +64,8 @@ class Lane:
     async def run(self, decision: Decision | None = READ, body: bytes = b" " * 40_000) -> HttpResponse:
         executor = Executor(self, self.budget.reserve("client"), Bill("main"), lambda: None)
         job = Job(target="/", fields=(), body=body, decision=decision)
-        return await executor.run(job, clock=lambda: self.delay * len(self.sent))
+        response, _ = await executor.run(job, clock=lambda: self.delay * len(self.sent))
+        return response
 
 
 async def test_each_repeat_names_all_earlier_attempts_and_is_free() -> None:

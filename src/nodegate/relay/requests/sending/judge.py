@@ -1,0 +1,68 @@
+"""Judges the responses to a call whose result may be incomplete without an error, such as a pruned node's list."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.holdings import Data, Need
+from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.haproxy.contract.attempts import parse_attempts
+from nodegate.haproxy.contract.headers import TRIED
+from nodegate.haproxy.contract.limits import INSPECTED_BYTES
+from nodegate.haproxy.guard.library import Guard
+from nodegate.relay.requests.messages.bodies import MAX_HELD_BYTES, HttpResponse
+from nodegate.relay.requests.results.doubts import Doubts
+from nodegate.relay.requests.results.gaps import Gaps, Query
+from nodegate.relay.requests.sending.job import Job
+
+FollowUp = Callable[[Job, bytes, str], Awaitable[tuple[str, bytes | None]]]
+"""Sends a further call for a job's client through a lane, and returns the responding server and its response."""
+
+
+class GapJudge:
+    """Finds what each response to one call lacks, and decides from all of them whether another node can help."""
+
+    def __init__(self, query: Query, doubts: Doubts, follow_up: FollowUp) -> None:
+        self.query = query
+        self._doubts = doubts
+        self._follow_up = follow_up
+        self._judged: list[Gaps] = []
+
+    async def gaps(self, job: Job, response: HttpResponse, guard: Guard | None) -> Gaps | None:
+        """Find what a node's response lacks. Return None for HAProxy's own response, or one that it found faulty."""
+        rejected = parse_attempts(response.headers.get(TRIED, ""))
+        is_fault = bool(rejected) and rejected[-1].reason is not RetryReason.BEHIND
+        if guard is None or is_fault or not response.is_from_node:
+            return None
+        text = response.plain_body()
+        found = guard.classify(response.status, text[:INSPECTED_BYTES])
+        is_whole = response.rest is None and len(text) < MAX_HELD_BYTES
+        gaps = self.query.gaps(response.server, response.status, text, found, is_whole=is_whole)
+        if is_whole:
+            node = partial(self._fetch, job, "", None)
+            archive = partial(self._fetch, job, HISTORY_LANE, gaps.need)
+            gaps = await self._doubts.cleared(self.query, gaps, text, node, archive)
+        self._judged.append(gaps)
+        return gaps
+
+    @property
+    def needed_data(self) -> tuple[Data, ...]:
+        """The kinds of old data that the next node must have, because the nodes so far have lacked them."""
+        return tuple(
+            dict.fromkeys(data for each in self._judged if not each.counts for data in each.need.data)
+        )
+
+    def is_settled(self) -> bool:
+        """Whether the responses so far show that no node has a more complete result."""
+        return self.query.is_settled(self._judged)
+
+    def is_unproven(self, earlier: Gaps | None, response: HttpResponse) -> bool:
+        """Whether a third party fills the `earlier` gaps only with recent items, which it may have made up."""
+        return earlier is not None and self.query.is_unproven(earlier, response.server, response.plain_body())
+
+    async def _fetch(self, job: Job, lane: str, need: Need | None, body: bytes) -> bytes | None:
+        """Send a further call, and return its response unless the responding node lacks the data in `need`."""
+        server, text = await self._follow_up(job, body, lane)
+        return text if need is None or self.query.has(need, server) else None

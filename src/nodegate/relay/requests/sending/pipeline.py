@@ -1,0 +1,147 @@
+"""Gets the response to a job: runs the executor, and then the steps that complete what it returns.
+
+One step repeats the calls of a batch that have failed. The other adds the fields that a transaction's result lacks.
+The client is not charged for the further requests of either."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_attempts
+from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, FILL, PICK, RESENT, RULE, TRIED
+from nodegate.haproxy.contract.result_rules import FillRule
+from nodegate.haproxy.guard import receipts
+from nodegate.relay.billing import Bill
+from nodegate.relay.jsonrpc import join_batch
+from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.messages.bodies import HttpResponse, Read, without_framing
+from nodegate.relay.requests.messages.scanner import is_array
+from nodegate.relay.requests.results.gaps import Gaps, Worth
+from nodegate.relay.requests.results.pools import Results
+from nodegate.relay.requests.results.transactions import resend_executed, with_missing_fields
+from nodegate.relay.requests.sending.batch_repeats import (
+    BatchCalls,
+    checked_bytes,
+    decision_for_part,
+    has_retried_calls,
+)
+from nodegate.relay.requests.sending.executor import Executor
+from nodegate.relay.requests.sending.job import NO_ADVICE, Job, tried_header
+from nodegate.relay.requests.sending.judge import GapJudge
+
+_NOT_FOR_PARTS = frozenset({CHARGED, FILL, TRIED, "accept-encoding"})
+"""Headers of a batch that are left out when some of its calls are repeated."""
+
+
+async def run_job(
+    executor: Executor, job: Job, results: Results | None = None, advice: Advice = NO_ADVICE
+) -> HttpResponse:
+    """Return the complete response to a job. Raises OverBudget, and OSError if there is no usable response.
+
+    - `results`: the pool's rules for incomplete results. Without them, results are not checked for gaps.
+    - `advice`: the routing advice for the first attempt."""
+    started = time.monotonic()
+    is_batch = is_array(job.body)
+    judge = _judge_for(executor, job, results) if results and not is_batch else None
+    response, gaps = await executor.run(job, advice, judge)
+    try:
+        if is_batch:
+            return await _repeat_failed_calls(executor, job, response, started)
+        if judge and gaps and (rule := judge.query.rules.fill) and response.rest is None:
+            await _complete_transaction(executor, job, response, rule, gaps)
+    except BaseException:
+        response.close()
+        raise
+    return response
+
+
+def _judge_for(executor: Executor, job: Job, results: Results) -> GapJudge | None:
+    """Return a judge if the call's result may be incomplete. A caller that chooses the nodes judges it by itself."""
+    if not (by_method := results.rules):
+        return None
+    method = job.decision.call.method if job.decision else job.call.method
+    if method not in by_method or not by_method[method].is_partial:
+        return None
+    if PICK in dict(job.fields) or (job.decision and job.decision.call.lane == HISTORY_LANE):
+        return None
+    query = results.query(method, job.call.params)
+    return query and GapJudge(query, results.doubts, partial(_follow_up, executor))
+
+
+async def _complete_transaction(
+    executor: Executor, job: Job, response: HttpResponse, rule: FillRule, gaps: Gaps
+) -> None:
+    """Change the response to a transaction in place, so that it has all the fields that the client has requested."""
+
+    async def fetch(body: bytes) -> bytes | None:
+        return (await _follow_up(executor, job, body))[1]
+
+    resent = await resend_executed(rule, job.call, fetch) if gaps.worth is Worth.NOT_FOUND else None
+    completed = await with_missing_fields(rule, job.call.params, resent or response.plain_body(), fetch)
+    if text := completed or resent:
+        response.body = text
+        response.headers = without_framing(response.headers)
+
+
+async def _repeat_failed_calls(
+    executor: Executor, job: Job, response: HttpResponse, started: float
+) -> HttpResponse:
+    """Return the response to a batch, in which each call has the outcome that it would have alone."""
+    decision = executor.decision_for(job)
+    guard = executor.guard()
+    if not (guard and decision and (allowed := decision.allowed) and allowed.idempotent):
+        return response
+    if not response.is_from_node:
+        return response
+
+    async def send(calls: Sequence[bytes], fault: RetryReason | None) -> HttpResponse | None:
+        if time.monotonic() - started >= allowed.timeout_ms / 1000:
+            return None
+        fields = [field for field in job.fields if field[0].lower() not in _NOT_FOR_PARTS]
+        fields += tried_header([Attempt(response.server, fault)] if fault else [], NO_ADVICE).items()
+        part_decision = decision_for_part(decision, len(calls))
+        part = Job(
+            target=job.target, fields=fields, body=join_batch(calls), decision=part_decision, is_part=True
+        )
+        return await _run_free(executor, part)
+
+    attempts = parse_attempts(response.headers.get(TRIED) or response.headers[ANSWERED])
+    checked = checked_bytes(job.body, allowed, attempts)
+    one_by_one = job.is_part or has_retried_calls(attempts)
+    calls = BatchCalls(
+        job.body, guard, send, executor.reservation, checked_bytes=checked, one_by_one=one_by_one
+    )
+    return await calls.completed(response)
+
+
+async def _follow_up(executor: Executor, job: Job, body: bytes, lane: str = "") -> tuple[str, bytes | None]:
+    """Send another call for the job's client. Return the server and its response, which is None if no node responds.
+
+    The call carries a decision, so it needs a node as trusted as the job's, and HAProxy does not pass it back."""
+    decision = executor.decision_for(job)
+    if decision is None or (guard := executor.guard()) is None:
+        return "", None
+    decision = decision.for_follow_up(guard.validate_body(body))
+    if lane:
+        decision = decision.in_lane(lane)
+    fields = [field for field in job.fields if field[0] not in {CHARGED, RESENT, TRIED}]
+    call = Job(target=job.target, fields=fields, body=body, decision=decision, read=Read.WHOLE)
+    if (response := await _run_free(executor, call)) is None:
+        return "", None
+    with response:
+        return response.server, None if RULE in response.headers else response.plain_body()
+
+
+async def _run_free(parent: Executor, job: Job) -> HttpResponse | None:
+    """Run a further job for the client of `parent`, without billing it. Return None if there is no response."""
+    free = replace(job, fields=[*job.fields, (CHARGED, receipts.CHARGED)], waited_ms=parent.waited_ms)
+    with suppress(OSError, OverBudget), Bill(parent.bill.pool) as bill:
+        return await run_job(Executor(parent.gateway, parent.reservation, bill, parent.guard), free)
+    return None
