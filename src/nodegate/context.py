@@ -38,7 +38,7 @@ from nodegate.core.views.registrations import (
     RegistrationsDocument,
     RegistrationsEnded,
 )
-from nodegate.core.views.releases import outdated_nodes, release_notes
+from nodegate.core.views.releases import OutdatedNodesCache, release_notes
 from nodegate.core.views.reload import ReloadDocument
 from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import access_log_view, endpoints_of, status_document
@@ -261,6 +261,7 @@ class GatewayContext:
     """Returns advice about the state directory."""
     pace: Pace = field(default_factory=Pace)
     conditions: ConditionCache = field(default_factory=ConditionCache)
+    outdated_nodes: OutdatedNodesCache = field(default_factory=OutdatedNodesCache)
 
     @property
     def bans(self) -> AuditedBans:
@@ -324,7 +325,7 @@ class GatewayContext:
                 *self.client_notes(),
                 *self.access_notes(),
                 *trust_notes(self.snapshot().nodes, self.settings.cluster),
-                *release_notes(outdated_nodes(self.snapshot())),
+                *release_notes(self.outdated_nodes.of(self.snapshot())),
                 *self.haproxy_notes(),
                 *self.disk_notes(),
                 *kind_file_notes(cluster),

@@ -31,14 +31,12 @@ class Release:
         return f"{self.app} {self.text}".strip()
 
 
-def outdated_nodes(snapshot: Snapshot, pool: str | None = None) -> dict[str, Release]:
+def outdated_nodes(snapshot: Snapshot) -> dict[str, Release]:
     """For each outdated node's id, the newest release of its software on a healthy trusted node of its pool.
 
     Third parties set no standard, because one could report any version. Nor does a node that is down, which may be on
     another chain."""
-    nodes = (
-        node for node in snapshot.nodes if pool in {None, node.pool} and node.intent is not Intent.REMOVE
-    )
+    nodes = (node for node in snapshot.nodes if node.intent is not Intent.REMOVE)
     outdated: dict[str, Release] = {}
     for group in _by_software(nodes, snapshot).values():
         trusted = [release for node, release in group if _sets_standard(node, snapshot)]
@@ -46,6 +44,20 @@ def outdated_nodes(snapshot: Snapshot, pool: str | None = None) -> dict[str, Rel
             current = max(trusted, key=lambda release: release.rank)
             outdated |= {node.id: current for node, release in group if release.version < current.version}
     return outdated
+
+
+class OutdatedNodesCache:
+    """Computes `outdated_nodes` once per snapshot, because that parses the version of every node."""
+
+    def __init__(self) -> None:
+        self._snapshot: Snapshot | None = None
+        self._outdated: Mapping[str, Release] = {}
+
+    def of(self, snapshot: Snapshot) -> Mapping[str, Release]:
+        if snapshot is not self._snapshot:
+            self._outdated = outdated_nodes(snapshot)
+            self._snapshot = snapshot
+        return self._outdated
 
 
 def release_notes(outdated: Mapping[str, Release]) -> Iterator[str]:

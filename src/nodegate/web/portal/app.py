@@ -194,10 +194,10 @@ class Portal:
             found = await self._owners.owned(session)
         except Refused as error:
             return self._pages.form(request, "link", 403, note=str(error))
-        now = self._context.clock.now()
         snapshot = self._context.snapshot()
+        outdated = self._context.outdated_nodes.of(snapshot)
         shown = [one for one in found if one.state is not State.UNCONFIRMED]
-        nodes = [owned_node(one, snapshot, now, self._settings) for one in shown]
+        nodes = [owned_node(one, snapshot, outdated, self._settings) for one in shown]
         note = _NOTES.get(request.query_params.get("done", ""), "")
         return self._pages.form(request, "mine", email=found[0].email, nodes=nodes, note=note)
 

@@ -189,7 +189,7 @@ class Members:
         registration = await self._find(request)
         if registration is None or registration.confirmed_at is None:
             return Member()
-        shown = owned_node(registration, self._context.snapshot(), self._context.clock.now(), self._settings)
+        shown = owned_node(registration, self._context.snapshot(), outdated={}, settings=self._settings)
         text = shown["description"]
         if shown["reasons"]:
             text += f" Reason: {'; '.join(shown['reasons'])}"

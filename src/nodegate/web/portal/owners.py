@@ -5,16 +5,17 @@ from __future__ import annotations
 import logging
 import secrets
 import sqlite3
+from collections.abc import Mapping
 from typing import Any
 
 from nodegate.common.errors import NotFound, Refused
-from nodegate.common.model import Instant, Intent, Seconds, Snapshot, Status
+from nodegate.common.model import Intent, Seconds, Snapshot, Status
 from nodegate.common.settings.sections import PortalSettings
 from nodegate.core.access import with_owner_intent
 from nodegate.core.views.formats import readable, span
 from nodegate.core.views.models import NodeDetail
 from nodegate.core.views.nodes import node_detail
-from nodegate.core.views.releases import outdated_nodes
+from nodegate.core.views.releases import Release
 from nodegate.web.portal import queries
 from nodegate.web.portal.pages import LinkExpired
 from nodegate.web.portal.parts import PortalParts
@@ -114,7 +115,7 @@ _STATUS = {
 
 
 def owned_node(
-    registration: Registration, snapshot: Snapshot, now: Instant, settings: PortalSettings
+    registration: Registration, snapshot: Snapshot, outdated: Mapping[str, Release], settings: PortalSettings
 ) -> dict[str, Any]:
     active = registration.state is State.ACTIVE and registration.node_id is not None
     detail = None
@@ -138,7 +139,7 @@ def owned_node(
         "tone": tone,
         "description": description,
         "reasons": reasons or ((registration.reason,) if registration.reason and not active else ()),
-        "upgrade": None if detail is None else _upgrade_advice(detail, snapshot),
+        "upgrade": None if detail is None else _upgrade_advice(outdated.get(detail.id)),
         "facts": _facts(registration, detail),
         "evidence": detail.suspension.evidence if detail and detail.suspension else {},
         "progress": progress,
@@ -153,8 +154,7 @@ def owned_node(
     }
 
 
-def _upgrade_advice(detail: NodeDetail, snapshot: Snapshot) -> str | None:
-    current = outdated_nodes(snapshot, detail.pool).get(detail.id)
+def _upgrade_advice(current: Release | None) -> str | None:
     if current is None:
         return None
     return readable(

@@ -9,7 +9,6 @@ import pytest
 
 from nodegate.common.model import (
     FleetHealth,
-    Instant,
     Intent,
     Inventory,
     Observation,
@@ -20,6 +19,7 @@ from nodegate.common.model import (
     Status,
 )
 from nodegate.common.settings import Settings
+from nodegate.core.views.releases import outdated_nodes
 from nodegate.web.portal.owners import owned_node
 from nodegate.web.portal.records import Registration, State
 from support.daemon.daemon_double import T0, a_verdict, an_iri
@@ -46,7 +46,7 @@ def page(registration: Registration = MINE, status: Status = Status.UP, **node: 
     inventory = Inventory(nodes=(an_iri("n", **node),), index=1, read_at=T0)
     snapshot = Snapshot(at=T0, started_at=T0, ready=True, health=fleet_health, inventory=inventory)
     settings = Settings.model_validate({"portal": {"probation": 100}}).portal
-    return owned_node(registration, snapshot, Instant(T0), settings)
+    return owned_node(registration, snapshot, outdated_nodes(snapshot), settings)
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_an_owner_is_told_to_which_release_to_upgrade() -> None:
             for name, version in versions.items()
         },
     )
-    found = owned_node(MINE, snapshot, Instant(T0), Settings().portal)
+    found = owned_node(MINE, snapshot, outdated_nodes(snapshot), Settings().portal)
     assert (found["status"], found["upgrade"][-13:]) == ("up", "to IRI 1.8.6.")
     assert page()["upgrade"] is None
 
