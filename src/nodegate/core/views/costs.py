@@ -39,7 +39,6 @@ class CostsDocument(View):
 
 
 def costs_document(snapshot: Snapshot) -> CostsDocument:
-    nodes = snapshot.nodes
     methods: defaultdict[str, dict[str, Usage]] = defaultdict(dict)
     for key, usage in snapshot.usage.items():
         node_id, slash, method = key.partition("/")
@@ -50,7 +49,7 @@ def costs_document(snapshot: Snapshot) -> CostsDocument:
             NodeCosts(
                 id=node.id, pool=node.pool, methods=_methods(node, snapshot, methods[node.id]), **fields
             )
-            for node in nodes
+            for node in snapshot.nodes
             if (fields := usage_fields(node, snapshot)) is not None
         )
     )

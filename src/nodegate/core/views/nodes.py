@@ -233,8 +233,8 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         traffic["requests"] = entry.requests
         traffic["errors"] = entry.errors
     return {
-        **_IN_ORDER,
-        **{name: getattr(node, name) for name in _DECLARED},
+        **_EMPTY_ROW,
+        **{name: getattr(node, name) for name in _RECORD_FIELDS},
         "status": health.status,
         "reasons": tuple(readable(reason) for reason in health.reasons),
         "height": health.height,
@@ -268,8 +268,8 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
     }
 
 
-_IN_ORDER = dict.fromkeys(NodeRow.model_fields)
-_DECLARED = _IN_ORDER.keys() & {each.name for each in fields(Node)} - {"address", "provider"}
+_EMPTY_ROW = dict.fromkeys(NodeRow.model_fields)
+_RECORD_FIELDS = _EMPTY_ROW.keys() & {each.name for each in fields(Node)} - {"address", "provider"}
 """The row's fields that come from the node's record."""
 
 

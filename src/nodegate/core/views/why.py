@@ -168,8 +168,8 @@ def explain(
         "times": _times(line),
         "termination": None if line.termination is None else termination(line.termination),
         "websocket": next((each.websocket for each in (line, *batch) if each.websocket is not None), None),
-        "batch": _others(batch),
-        "same_trace": _other_requests(other for other in others if other.id != line.id),
+        "batch": _batch_outcomes(batch),
+        "same_trace": _trace_outcomes(other for other in others if other.id != line.id),
         "advice": _advice(line, remedy),
         "line": line_fields(line),
     }
@@ -197,7 +197,7 @@ def outage_notes(line: AccessLine, outages: Iterable[Outage]) -> tuple[str, ...]
     return tuple(islice(notes, MAX_OTHER_OUTCOMES))
 
 
-def _others(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
+def _batch_outcomes(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
     """The outcome of each call. A WebSocket may have thousands, so equal ones are grouped."""
     calls = [line for line in lines if line.status != UPGRADED]
     outcomes = [f"{line.method or 'a call'}: {_summary(line)}" for line in calls]
@@ -209,7 +209,7 @@ def _others(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
     )
 
 
-def _other_requests(lines: Iterable[AccessLine]) -> tuple[str, ...]:
+def _trace_outcomes(lines: Iterable[AccessLine]) -> tuple[str, ...]:
     """The id and outcome of the newest requests among `lines`, which are oldest first."""
     by_id: defaultdict[str, list[AccessLine]] = defaultdict(list)
     for line in reversed(list(lines)):
@@ -270,11 +270,9 @@ def _times(line: AccessLine) -> tuple[Stretch, ...]:
 def _advice(line: AccessLine, remedy: str | None) -> list[str]:
     advice_lines = [remedy] if remedy is not None else []
     code = (line.termination or "") + "--"
-    first = code[0]
-    second = code[1]
     # Only requests under a policy have a kind.
     advice = _ADVICE if line.kind is not None else {**_ADVICE, **_WITHOUT_POLICY}
-    matches = [text for when, text in advice.items() if when in {first + second, f"{first}?"}]
+    matches = [text for when, text in advice.items() if when in {code[:2], f"{code[0]}?"}]
     advice_lines += [text.replace("pools.NAME", f"pools.{line.pool or 'NAME'}") for text in matches]
     if line.verdict == "served" and line.node is not None and (line.status or 0) >= 400:
         advice_lines.append("status and body are the node's own; the gateway let the request through")

@@ -246,7 +246,7 @@ class GrpcProxy:
                 return response.refuse(STALLED)
             if upstream is None:
                 return response.refuse(HISTORY_LOST)
-            if self._has_too_many(upstream):
+            if self._exceeds_stream_limit(upstream):
                 return response.refuse(TOO_MANY_STREAMS)
             if upstream.status is None or upstream.trailers is not NODE_LOST:
                 bill.commit()
@@ -277,10 +277,10 @@ class GrpcProxy:
             await second.start(request.path_qs, headers, body)
             still_missing = self._count_missing(second)
             is_served = second.status in _SUCCESS
-            second_counts = second.kept_from is None if still_missing else is_served
+            is_conclusive = second.kept_from is None if still_missing else is_served
             message = body[GRPC_PREFIX_BYTES:]
             if (
-                not second_counts
+                not is_conclusive
                 and first.kept_from
                 and may_read_before(request.path, message, first.kept_from)
             ):
@@ -303,7 +303,7 @@ class GrpcProxy:
             return 0
         return count_not_found(bytes(upstream.part[GRPC_PREFIX_BYTES:]))
 
-    def _has_too_many(self, new: Upstream) -> bool:
+    def _exceeds_stream_limit(self, new: Upstream) -> bool:
         """True if a new stream takes its client over the limit."""
         if new.client is not self._clients[STREAM] or not new.account or new.status is not None:
             return False

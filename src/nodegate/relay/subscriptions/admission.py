@@ -23,7 +23,8 @@ from nodegate.haproxy.contract.paths import Paths
 CHECK_INTERVAL = 1.0
 """Seconds."""
 
-UNCONFIRMED_GRACE_SECONDS, UNCONFIRMED_SPREAD_SECONDS = 480.0, 60.0
+UNCONFIRMED_GRACE_SECONDS = 480.0
+UNCONFIRMED_SPREAD_SECONDS = 60.0
 """Seconds after a reload until connections are closed that the new worker has not admitted, for example because their pool
 is gone, and over which that is spread to avoid a thundering herd."""
 

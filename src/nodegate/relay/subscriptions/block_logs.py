@@ -66,7 +66,8 @@ class BlockLogs:
         self.trusts_evidence = True
         self._reads = reads
         self._on_gap = on_gap
-        self._incomplete: int | None = None  # the height of a block that no node has returned completely
+        # The height of a block for which no node has returned all logs.
+        self._incomplete_height: int | None = None
         self._review_at = 0.0  # loop time
         self._has_receipts = False  # any node has returned some
         # By third party's node: the height at which it was last found late.
@@ -90,7 +91,7 @@ class BlockLogs:
                 and block.bloom
                 and not await asyncio.to_thread(contradicts_bloom, block, indexed)
             ):
-                self._note(block, node, is_complete=True)
+                self._record_check(block, node, is_complete=True)
                 return indexed
             has_receipts, in_receipts = await self._receipts(block, node)
         else:
@@ -101,7 +102,7 @@ class BlockLogs:
         if indexed is None or not self.trusts_evidence:
             return indexed
         is_complete = not has_receipts and not await asyncio.to_thread(contradicts_bloom, block, indexed)
-        self._note(block, node, is_complete=is_complete)
+        self._record_check(block, node, is_complete=is_complete)
         if not is_complete:
             return None
         return indexed
@@ -123,7 +124,7 @@ class BlockLogs:
         if in_receipts == []:
             return IndexState.EMPTY
         if has_receipts and in_receipts is None:
-            self._note(block, node, is_complete=False)
+            self._record_check(block, node, is_complete=False)
             return IndexState.LATE
         if not has_receipts and not block.bloom:
             return IndexState.UNKNOWN
@@ -140,7 +141,7 @@ class BlockLogs:
             is_complete = len(indexed) >= len(in_receipts)
         else:
             is_complete = not await asyncio.to_thread(contradicts_bloom, block, indexed)
-        self._note(block, node, is_complete=is_complete)
+        self._record_check(block, node, is_complete=is_complete)
         return IndexState.INDEXED if is_complete else IndexState.LATE
 
     async def _is_orphan(self, block: Block, at_height: list[Log] | None, node: int | str) -> bool:
@@ -196,7 +197,7 @@ class BlockLogs:
         has_failed = outcome is CallOutcome.INTERNAL
         return outcome in _NOT_YET or (has_failed and self._has_receipts), None
 
-    def _note(self, block: Block, node: int | str, *, is_complete: bool) -> None:
+    def _record_check(self, block: Block, node: int | str, *, is_complete: bool) -> None:
         """Remember the first block that is found incomplete, until a node returns all of its logs."""
         if not self.trusts_evidence:
             return
@@ -204,10 +205,10 @@ class BlockLogs:
             is_complete or not self._confirms_late(name, block)
         ):
             return
-        if is_complete and self._incomplete == block.number:
-            self._incomplete = None
-        elif not is_complete and self._incomplete is None:
-            self._incomplete = block.number
+        if is_complete and self._incomplete_height == block.number:
+            self._incomplete_height = None
+        elif not is_complete and self._incomplete_height is None:
+            self._incomplete_height = block.number
             self._review_at = asyncio.get_running_loop().time() + MAX_INDEX_DELAY
 
     def _confirms_late(self, name: str, block: Block) -> bool:
@@ -220,14 +221,14 @@ class BlockLogs:
     async def review(self) -> None:
         """Check the block that was found incomplete again, if that is due, and update `trusts_evidence`."""
         now = asyncio.get_running_loop().time()
-        if (height := self._incomplete) is None or now < self._review_at:
+        if (height := self._incomplete_height) is None or now < self._review_at:
             return
         self._review_at = now + REVIEW_INTERVAL
         is_complete = await self._is_complete_anywhere(height)
         if is_complete is None and not self.trusts_evidence:
             return  # the block has been pruned, or the nodes are down
         is_reliable = is_complete is not False
-        self._incomplete = None if is_reliable else height
+        self._incomplete_height = None if is_reliable else height
         if is_reliable != self.trusts_evidence:
             self.trusts_evidence = is_reliable
             change = "are complete now" if is_reliable else "stay incomplete; logs are no longer verified"

@@ -184,7 +184,11 @@ class SubscriptionCalls:
         if (removed := connection.subscriptions.pop(name, None)) is None:
             return False
         connection.held.pop(name, None)
-        self._forget(connection, removed)
+        self._follower(connection.pool).feed.remove(removed)
+        removed.charge.try_resize(0)
+        self._count[connection.client_id] -= 1
+        if not self._count[connection.client_id]:
+            del self._count[connection.client_id]
         return True
 
     # Subscriptions to queries
@@ -236,9 +240,8 @@ class SubscriptionCalls:
     async def _changes(self, call: Call, caller: Caller) -> RawJson:
         await self.filters.ready()
         if caller.websocket and caller.connection is None:
-            return RawJson(
-                [b"[]"]
-            )  # its connection ends with the previous relay, which would lose the changes
+            # The caller's WebSocket is about to close with the previous relay, so any changes would be lost.
+            return RawJson([b"[]"])
         # The calls of a WebSocket share the id of its first request, and none is repeated.
         is_repeatable = caller.request and not caller.websocket
         changes = await self.filters.poll(
@@ -305,13 +308,6 @@ class SubscriptionCalls:
             raise CallFailed(
                 error_object(NO_SUCH_METHOD, f"no node of this pool offers {new.topic.name} now")
             )
-
-    def _forget(self, owner: Connection, removed: Subscription) -> None:
-        self._follower(owner.pool).feed.remove(removed)
-        removed.charge.try_resize(0)
-        self._count[owner.client_id] -= 1
-        if not self._count[owner.client_id]:
-            del self._count[owner.client_id]
 
 
 async def _connection(caller: Caller) -> Connection:

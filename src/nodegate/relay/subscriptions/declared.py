@@ -101,8 +101,8 @@ class DeclaredSubscriptions:
     """All such subscriptions. They reach nodes through HAProxy's socket at `reads`. `new_charge` gives an empty charge
     for a client."""
 
-    def __init__(self, reads: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
-        self._reads = reads
+    def __init__(self, reads_socket: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
+        self._reads_socket = reads_socket
         self._new_charge = new_charge
         self._limits = limits
         self._upstreams: dict[Connection, _Upstream] = {}
@@ -197,7 +197,7 @@ class DeclaredSubscriptions:
 
     async def _follow(self, upstream: _Upstream) -> None:
         connection = upstream.connection
-        nodes = Sources(connection.pool, self._reads)
+        nodes = Sources(connection.pool, self._reads_socket)
         with (
             connection.budget.reserve(connection.client_id) as memory,
             suppress(aiohttp.ClientError, OSError),
@@ -250,7 +250,7 @@ async def _connect(nodes: Sources, connection: Connection) -> Socket:
         partial(nodes.connect_as, connection.headers[CLIENT], MAX_EVENT_BYTES)
     ]
     if not nodes.needs_panel:
-        attempts += (partial(nodes.open_socket, number, MAX_EVENT_BYTES) for number in range(MAX_ATTEMPTS))
+        attempts += (partial(nodes.open_socket, turn, MAX_EVENT_BYTES) for turn in range(MAX_ATTEMPTS))
     for attempt in attempts:
         with suppress(aiohttp.ClientError, OSError):
             return await asyncio.wait_for(attempt(), SUBSCRIBE_TIMEOUT)

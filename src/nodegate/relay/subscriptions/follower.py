@@ -80,7 +80,7 @@ class Follower:
         self._path = path
         self._turn = 0  # of the node that was polled last
         self._jumps = 0  # consecutive heads that could not be linked to the chain
-        self._unopposed_until = 0.0  # loop time
+        self._second_opinion_at = 0.0  # loop time
         self._poll_due_at = 0.0  # loop time, where calls are spared
         self._offering = asyncio.Lock()
         self._first_poll = asyncio.Lock()
@@ -167,11 +167,11 @@ class Follower:
     async def _poll(self) -> None:
         self._turn += 1
         started = asyncio.get_running_loop().time()
-        number, result = await self.reads.call("eth_getBlockByNumber", ["latest", False], self._turn)
+        turn, result = await self.reads.call("eth_getBlockByNumber", ["latest", False], self._turn)
         try:
             head = parse_block(result)
             self._jumps = self._jumps + 1 if self.chain.is_jump(head) else 0
-            is_new = await self._offer(head, number)
+            is_new = await self._offer(head, turn)
         except Malformed as error:
             raise Unavailable(f"pool {self.reads.pool}: {error}") from error
         self._socket.missed += is_new
@@ -180,43 +180,43 @@ class Follower:
         delay = polling.delay_after_poll(self._block_time(), found_block=is_new, has_socket=has_socket)
         self._poll_due_at = started + delay
 
-    async def _on_pushed_head(self, head: Block, number: int) -> None:
-        """Handle a head that node `number` pushed over its WebSocket. Raises like `_offer`."""
+    async def _on_pushed_head(self, head: Block, turn: int) -> None:
+        """Handle a head that node `turn` pushed over its WebSocket. Raises like `_offer`."""
         if self.reads.spares_calls:
             head = replace(head, transactions=int(head.used_gas))  # a lower bound
         elif head not in self.chain:
-            number, result = await self._fetch_announced(head, number)
+            turn, result = await self._fetch_announced(head, turn)
             full = parse_block(result)
             head = replace(head, hashes=full.hashes, transactions=full.transactions, bloom=full.bloom)
-        if await self._offer(head, number):
+        if await self._offer(head, turn):
             now = asyncio.get_running_loop().time()
             self._poll_due_at = now + polling.delay_after_push(self._block_time())
 
-    async def _fetch_announced(self, head: Block, number: int) -> tuple[int, object]:
-        """(node number, block) of an announced block, which some nodes serve a moment late. Raises Unavailable."""
+    async def _fetch_announced(self, head: Block, turn: int) -> tuple[int, object]:
+        """(node turn, block) of an announced block, which some nodes serve a moment late. Raises Unavailable."""
         for delay in BLOCK_RETRY_DELAYS:
             with suppress(Unavailable):
-                return await self.reads.call("eth_getBlockByHash", [head.hash, False], number)
+                return await self.reads.call("eth_getBlockByHash", [head.hash, False], turn)
             await asyncio.sleep(delay)
         raise Unavailable(
             f"no node of pool {self.reads.pool} has block {head.number}, although one announced it"
         )
 
-    async def _offer(self, head: Block, number: int) -> bool:
+    async def _offer(self, head: Block, turn: int) -> bool:
         """Apply a node's head; True if new. Raises Malformed, or Unavailable if no node has its ancestors."""
         async with self._offering:
-            await self._prefetch_ancestors(head, number)
+            await self._prefetch_ancestors(head, turn)
             if self.chain.is_jump(head):
                 if self._jumps < JUMP_CONFIRMATIONS or await self._is_lagging(head):
                     return False
-            elif await self._is_minority_fork(head, number):
+            elif await self._is_minority_fork(head, turn):
                 return False
             if self.chain.head is None:
                 self._positions = dict.fromkeys((HEADS, LOGS), head.hash)
             while isinstance(change := self.chain.offer(head), str):
-                await self._fetch_ancestor(change, number)
+                await self._fetch_ancestor(change, turn)
             if change.has_gap and change.removed:
-                change = await self._from_start_of_branch(change, number)
+                change = await self._trace_reorg(change, turn)
             heads = change.added
             if (top := self.chain.head) and head.hash == top.hash:
                 # A notified client may request the block at once.
@@ -230,7 +230,7 @@ class Follower:
                     is_reorg=bool(change.removed),
                 )
             for block in heads:
-                self.reads.best = number
+                self.reads.best = turn
                 self.feed.publish_head(block)
                 self._positions[HEADS] = block.hash
             if change.has_gap or len(self._due) + len(change.removed) + len(change.added) > 2 * MAX_BLOCKS:
@@ -240,7 +240,7 @@ class Follower:
             self._logs_due.set()
             return bool(change.added)
 
-    async def _from_start_of_branch(self, change: Change, number: int) -> Change:
+    async def _trace_reorg(self, change: Change, turn: int) -> Change:
         """A reorg with the earlier blocks of both branches, as far as they can be found.
 
         A chain that has just started, as after a restart, lacks the block at which even a short reorg begins."""
@@ -256,42 +256,42 @@ class Follower:
                 if old.parent in (new.parent, new.hash) or new.number <= lowest:
                     break
                 branch = removed if old.number > new.number else added
-                branch.append(await self._fetch_block(branch[-1].parent, number))
+                branch.append(await self._fetch_block(branch[-1].parent, turn))
         except (Malformed, Unavailable):
-            added += await self._ancestors_since(removed[-1].timestamp, added[-1], number)
+            added += await self._ancestors_since(removed[-1].timestamp, added[-1], turn)
         has_gap = not added or removed[-1].parent != added[-1].parent
         if not has_gap:  # subscribers may have got the logs of these blocks from eth_getLogs
             self._retained |= {block.hash: None for block in removed if block.hash not in self._retained}
         return Change(removed=tuple(removed), added=tuple(reversed(added)), has_gap=has_gap)
 
-    async def _ancestors_since(self, timestamp: int, block: Block, number: int) -> list[Block]:
+    async def _ancestors_since(self, timestamp: int, block: Block, turn: int) -> list[Block]:
         """The ancestors of `block` that were made after `timestamp`, newest first.
 
         A rewind deletes the old branch. But the blocks that both branches share are no later than any of the old one."""
         ancestors: list[Block] = []
         with suppress(Malformed, Unavailable):
             while 0 < timestamp < block.timestamp and len(ancestors) < MAX_TRACED_DEPTH:
-                block = await self._fetch_block(block.parent, number)
+                block = await self._fetch_block(block.parent, turn)
                 ancestors.append(block)
         return [each for each in ancestors if each.timestamp > timestamp]
 
-    async def _prefetch_ancestors(self, head: Block, number: int) -> None:
+    async def _prefetch_ancestors(self, head: Block, turn: int) -> None:
         """Get the blocks between the published head and this one from a distant node, without following their hashes."""
         top = self.chain.head
-        if top is None or not self.reads.is_distant(number) or self.chain.is_jump(head):
+        if top is None or not self.reads.is_distant(turn) or self.chain.is_jump(head):
             return
         if self.chain.has_parent_of(head) or self.chain.ancestor(head.parent):
             return
-        for block in await blocks_at(self.reads, range(top.number + 1, head.number), number):
+        for block in await blocks_at(self.reads, range(top.number + 1, head.number), turn):
             self.chain.add_ancestor(block)
 
-    async def _fetch_ancestor(self, block_hash: str, number: int) -> Block:
-        block = await self._fetch_block(block_hash, number)
+    async def _fetch_ancestor(self, block_hash: str, turn: int) -> Block:
+        block = await self._fetch_block(block_hash, turn)
         self.chain.add_ancestor(block)
         return block
 
-    async def _fetch_block(self, block_hash: str, number: int) -> Block:
-        _, result = await self.reads.call("eth_getBlockByHash", [block_hash, False], number)
+    async def _fetch_block(self, block_hash: str, turn: int) -> Block:
+        _, result = await self.reads.call("eth_getBlockByHash", [block_hash, False], turn)
         if (block := parse_block(result)).hash != block_hash:
             raise Malformed(f"a node returned block {block.hash} instead of {block_hash}")
         return block
@@ -301,8 +301,8 @@ class Follower:
         top = self.chain.head
         return top is not None and head.number < top.number and top.hash in await self._hashes_at(top.number)
 
-    async def _is_minority_fork(self, head: Block, number: int) -> bool:
-        """True if node `number` has a `head` that more nodes contradict than share, or if it would replace a published
+    async def _is_minority_fork(self, head: Block, turn: int) -> bool:
+        """True if node `turn` has a `head` that more nodes contradict than share, or if it would replace a published
         block that as many nodes have. A head that no other node has yet is published without waiting for them."""
         if (top := self.chain.head) is None or head in self.chain:
             return False
@@ -310,26 +310,26 @@ class Follower:
         for _ in range(head.number - top.number):
             if first.number <= top.number or self.chain.has_parent_of(first):
                 break
-            first = self.chain.ancestor(first.parent) or await self._fetch_ancestor(first.parent, number)
+            first = self.chain.ancestor(first.parent) or await self._fetch_ancestor(first.parent, turn)
         if first.parent != top.hash:
             published = self.chain.first_from(first.number) or top
             votes = await self._hashes_at(first.number)
             if published.number != first.number:  # one side has no block at the other's height
                 votes += await self._hashes_at(published.number)
             return votes[first.hash] <= votes[published.hash]
-        if self.reads.spares_calls or not await self._is_contradicted(head, number):
+        if self.reads.spares_calls or not await self._is_contradicted(head, turn):
             return False
         votes = await self._hashes_at(head.number)
         return votes[head.hash] < max(votes.values(), default=0)
 
-    async def _is_contradicted(self, head: Block, number: int) -> bool:
+    async def _is_contradicted(self, head: Block, turn: int) -> bool:
         """Get a second opinion on a new head, at most once per poll interval unless it was negative."""
-        if (now := asyncio.get_running_loop().time()) < self._unopposed_until:
+        if (now := asyncio.get_running_loop().time()) < self._second_opinion_at:
             return False
-        others = await self._hashes_at(head.number, nodes=1, timeout=SECOND_OPINION_TIMEOUT, without=number)
+        others = await self._hashes_at(head.number, nodes=1, timeout=SECOND_OPINION_TIMEOUT, without=turn)
         if not others.keys() - {head.hash}:
-            self._unopposed_until = now + POLL_INTERVAL
-        return now >= self._unopposed_until
+            self._second_opinion_at = now + POLL_INTERVAL
+        return now >= self._second_opinion_at
 
     async def _hashes_at(
         self,

@@ -76,9 +76,9 @@ class Forwarder:
         """A WebSocket with the subscription. Nodes are tried in turn, because only some may offer the type."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + SEARCH_SECONDS
-        for number in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
+        for turn in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
             try:
-                if (socket := await self._subscribe(topic, number)) is not None:
+                if (socket := await self._subscribe(topic, turn)) is not None:
                     return socket
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 log.debug("pool %s: cannot subscribe to %s: %s", self._reads.pool, topic.name, error)
@@ -86,9 +86,9 @@ class Forwarder:
                 break
         return None
 
-    async def _subscribe(self, topic: Topic, number: int) -> Socket | None:
-        """Subscribe at the node with this number; None if it refuses."""
-        socket = await self._reads.open_socket(number)
+    async def _subscribe(self, topic: Topic, turn: int) -> Socket | None:
+        """Subscribe at the node with this turn; None if it refuses."""
+        socket = await self._reads.open_socket(turn)
         is_confirmed = False
         try:
             await socket.send_str(encode_call("eth_subscribe", topic.params).decode())

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import aiohttp
 
 from nodegate.common.errors import Malformed, Unavailable
-from nodegate.relay.jsonrpc import json_field, to_bytes
+from nodegate.relay.jsonrpc import encode_call, json_field, to_bytes
 from nodegate.relay.subscriptions.chain import Block, parse_block
 from nodegate.relay.subscriptions.confirmation import MAX_REMEMBERED, Tally, canonical
 from nodegate.relay.subscriptions.feed import Feed
@@ -27,7 +27,7 @@ RECONNECT_DELAY = 1.0
 REFUSED_RECONNECT_DELAY = 30.0
 """Seconds before reconnecting: normally, and after `MAX_ATTEMPTS` refusals."""
 
-SPARING_FACTOR = 120
+PROVIDER_BACKOFF_FACTOR = 120
 """Where only providers serve, the latter is this many times as long: a provider may count each refusal as a call."""
 
 MAX_ATTEMPTS = 20
@@ -96,16 +96,16 @@ class NodeSocket:
                     delay = REFUSED_RECONNECT_DELAY if self._refused else 0.0
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 log.debug("pool %s: lost the WebSocket to a node: %s", self._reads.pool, error)
-            for _ in range(SPARING_FACTOR):
+            for _ in range(PROVIDER_BACKOFF_FACTOR):
                 await asyncio.sleep(delay)
                 if not self._refused or not self._reads.spares_calls:
                     break
             self._refused = False
 
-    async def _receive(self, number: int) -> None:
+    async def _receive(self, turn: int) -> None:
         """Receive a node's notifications until it disconnects, or falls behind the others."""
         requested: dict[int, Topic] = {}
-        async with await self._reads.open_socket(number) as socket:
+        async with await self._reads.open_socket(turn) as socket:
             self.missed = 0
             self._unwanted = False
             subscribing = asyncio.create_task(self._subscribe(socket, requested))
@@ -116,7 +116,7 @@ class NodeSocket:
                         if message.type is not aiohttp.WSMsgType.TEXT:
                             return
                         with suppress(Malformed, Unavailable, ValueError, LookupError, TypeError):
-                            await self._read(message.json(), requested, number)
+                            await self._read(message.json(), requested, turn)
             finally:
                 subscribing.cancel()
                 self._topics = {}
@@ -131,11 +131,10 @@ class NodeSocket:
             self._new_subscriber.clear()
             await self._new_subscriber.wait()
 
-    async def _read(self, document: Mapping[str, Any], requested: Mapping[int, Topic], number: int) -> None:
+    async def _read(self, document: Mapping[str, Any], requested: Mapping[int, Topic], turn: int) -> None:
         if document.get("method") != "eth_subscription":
-            if isinstance(subscription := document.get("result"), str) and not self.delivers(
-                requested[document["id"]]
-            ):
+            subscription = document.get("result")
+            if isinstance(subscription, str) and not self.delivers(requested[document["id"]]):
                 self._topics[subscription] = requested[document["id"]]
                 self._state_changed.set()
             return
@@ -143,7 +142,7 @@ class NodeSocket:
         payload = document["params"]["result"]
         if topic == Topic(HEADS):
             self.missed = 0
-            await self._offer(parse_block(payload), number)
+            await self._offer(parse_block(payload), turn)
         elif topic in self._feed.upstream_topics:
             self._feed.publish(topic, to_bytes(payload))
         else:
@@ -206,10 +205,10 @@ class PendingPoller:
     async def _install(self, topic: Topic) -> _Filters | None:
         trust = self._reads.trust()
         is_panel = self._reads.needs_panel
-        for number in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
-            routes: list[int | str] = [self._reads.server_at(number) or number]
+        for turn in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
+            routes: list[int | str] = [self._reads.server_at(turn) or turn]
             if trust.owners:
-                routes = [*self._reads.servers_for(number).values()]
+                routes = [*self._reads.servers_for(turn).values()]
             calls = (
                 self._call("eth_newPendingTransactionFilter", topic.params[1:], route) for route in routes
             )
@@ -252,6 +251,5 @@ class PendingPoller:
 
     async def _call(self, method: str, params: list[object], route: int | str) -> tuple[str, object]:
         """The id of the node that responded, and its result; "" and None without a response."""
-        call = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-        node, response = await self._reads.send(to_bytes(call), route)
+        node, response = await self._reads.send(encode_call(method, params), route)
         return node, json_field(response, "result")

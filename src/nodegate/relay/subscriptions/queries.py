@@ -63,12 +63,12 @@ class _Subscription:
 
 @dataclass(eq=False, slots=True)
 class _Upstream:
-    """The subscription at a node. `error` is final once `decided` is set: None if a node has confirmed it."""
+    """The subscription at a node. `error` is final once `answered` is set: None if a node has confirmed it."""
 
     query: str
     sockets: int = 1
     subscriptions: dict[Connection, _Subscription] = field(default_factory=dict)
-    decided: asyncio.Event = field(default_factory=asyncio.Event)
+    answered: asyncio.Event = field(default_factory=asyncio.Event)
     error: object = field(default_factory=NO_NODE.copy)
     task: asyncio.Task[None] = field(init=False)
 
@@ -85,12 +85,12 @@ class QuerySubscriptions:
     """All such subscriptions. They reach nodes through HAProxy's socket at `reads`. `new_charge` gives an empty charge
     for a client. The methods that serve a call raise CallFailed and Malformed."""
 
-    def __init__(self, reads: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
-        self._reads = reads
+    def __init__(self, reads_socket: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
+        self._reads_socket = reads_socket
         self._new_charge = new_charge
         self._upstreams: dict[_Key, _Upstream] = {}
         self._limits = limits
-        self._node_numbers = count()
+        self._turns = count()
         self._tasks = BackgroundTasks()
 
     async def subscribe(self, connection: Connection, call: Call, max_subscriptions: int) -> None:
@@ -102,7 +102,7 @@ class QuerySubscriptions:
         self._limits.check(connection, max_subscriptions, needs_socket=is_new)
         upstream = self._add(connection, query, call.id)
         try:
-            await upstream.decided.wait()
+            await upstream.answered.wait()
             if upstream.error is not None:
                 raise CallFailed(upstream.error)
         except BaseException:
@@ -170,7 +170,7 @@ class QuerySubscriptions:
 
     def _end(self, upstream: _Upstream) -> None:
         """The node's WebSocket has ended, or was never opened."""
-        upstream.decided.set()
+        upstream.answered.set()
         for connection in list(upstream.subscriptions):
             if upstream.error is None:
                 connection.drop_when_idle(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
@@ -178,23 +178,23 @@ class QuerySubscriptions:
 
     async def _follow(self, pool: str, upstream: _Upstream) -> None:
         """Try nodes in turn, since each limits its subscribers, and publish the events of the first that accepts."""
-        nodes = Sources(pool, self._reads)
+        nodes = Sources(pool, self._reads_socket)
         if nodes.needs_panel:
             self._limits.sockets += PANEL_OWNERS - upstream.sockets
             upstream.sockets = PANEL_OWNERS
         async with nodes.session:
             for _ in range(MAX_ATTEMPTS):
                 with suppress(aiohttp.ClientError, OSError, TimeoutError):
-                    await _receive(nodes, next(self._node_numbers), upstream)
-                if upstream.decided.is_set():
+                    await _receive(nodes, next(self._turns), upstream)
+                if upstream.answered.is_set():
                     return
 
 
-async def _receive(nodes: Sources, number: int, upstream: _Upstream) -> None:
+async def _receive(nodes: Sources, turn: int, upstream: _Upstream) -> None:
     """Subscribe at one node, and publish its events until it disconnects or reports an error."""
     async with (
         asyncio.timeout(SUBSCRIBE_TIMEOUT) as deadline,
-        await nodes.open_socket(number, MAX_EVENT_BYTES) as socket,
+        await nodes.open_socket(turn, MAX_EVENT_BYTES) as socket,
     ):
         await socket.send_str(encode_call("subscribe", {"query": upstream.query}).decode())
         while (message := await socket.receive()).type is aiohttp.WSMsgType.TEXT:
@@ -209,12 +209,12 @@ def _handle(message: bytes, upstream: _Upstream) -> bool:
     """Handle a message from the node. Returns whether the subscription is alive."""
     result = result_of(message, "1")
     if result is None:
-        if not upstream.decided.is_set():
+        if not upstream.answered.is_set():
             upstream.error = json_field(message, "error") or NO_NODE
         return False
     # The first event may overtake the confirmation.
     upstream.error = None
-    upstream.decided.set()
+    upstream.answered.set()
     if memoryview(result) != _CONFIRMED:
         _publish(memoryview(result), upstream)
     return True

@@ -62,24 +62,24 @@ class Sources(NodeClient):
         members = self.members()
         return members.first_tier(members.trust.trusted if members.trust.owners else members.servers)
 
-    def servers_for(self, number: int) -> dict[str, str]:
+    def servers_for(self, turn: int) -> dict[str, str]:
         """The servers that a turn stands for in a pool with third parties, by node id. Empty if they could confirm nothing."""
         members = self.members()
         if nodes := self.rotation():
-            chosen = [nodes[number % len(nodes)]]
+            chosen = [nodes[turn % len(nodes)]]
         else:
             owners = list(members.trust.by_owner(sorted(members.servers)).values())
-            turns = (divmod(number + seat, len(owners)) for seat in range(min(PANEL_OWNERS, len(owners))))
-            chosen = [owners[owner][lap % len(owners[owner])] for lap, owner in turns]
+            seats = (divmod(turn + seat, len(owners)) for seat in range(min(PANEL_OWNERS, len(owners))))
+            chosen = [owners[owner][lap % len(owners[owner])] for lap, owner in seats]
         if not members.trust.confirms(chosen):
             return {}
         return {node: members.servers[node] for node in chosen}
 
-    async def open_socket(self, number: int, max_bytes: int = MAX_MESSAGE_BYTES) -> Socket:
+    async def open_socket(self, turn: int, max_bytes: int = MAX_MESSAGE_BYTES) -> Socket:
         """Like `connect`."""
         if not self.trust().owners:
-            return await self.connect(number, max_bytes)
-        servers = self.servers_for(number)
+            return await self.connect(turn, max_bytes)
+        servers = self.servers_for(turn)
         if not servers:
             raise ConnectionError(f"pool {self.pool} has no trusted node, and too few established owners")
         if all(map(self.trust().is_trusted, servers)):
@@ -88,17 +88,17 @@ class Sources(NodeClient):
         await socket.open(lambda node: self.connect(servers[node], max_bytes))
         return socket
 
-    async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:
+    async def call(self, method: str, params: list[Any], turn: int) -> tuple[int, Any]:
         if not self.needs_panel:
-            return await super().call(method, params, number)
+            return await super().call(method, params, turn)
         if method == _BY_NUMBER and params[0] == "latest":
-            result = await self._head(number)
+            result = await self._head(turn)
         else:
-            result = await self._vote(encode_call(method, params), number, HEADER_TIMEOUT)
+            result = await self._vote(encode_call(method, params), turn, HEADER_TIMEOUT)
         if result is None:
             raise Unavailable(f"too few owners of pool {self.pool} agree on {method}")
         self.node = ""
-        return number, json_object(result.encode())
+        return turn, json_object(result.encode())
 
     async def survey(
         self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
@@ -127,38 +127,38 @@ class Sources(NodeClient):
         result = await self._vote(body, node, VOTE_TIMEOUT)
         return Response() if result is None else Response(body=result_response("1", result.encode()))
 
-    async def _vote(self, body: bytes, number: int, timeout: float) -> str | None:
+    async def _vote(self, body: bytes, turn: int, timeout: float) -> str | None:
         """The first result that enough owners confirm, so that none of them can delay it."""
         ballots = {}
-        async with aclosing(self._ballots(body, number, timeout)) as arriving:
+        async with aclosing(self._ballots(body, turn, timeout)) as arriving:
             async for node, ballot in arriving:
                 ballots[node] = ballot
                 if (result := elect(self.trust(), ballots)) is not None:
                     return result
         return None
 
-    async def _head(self, number: int) -> str | None:
+    async def _head(self, turn: int) -> str | None:
         """The highest confirmed block. The first confirmed head would not do: a liar could side with a node that lags."""
         by_height: dict[int, dict[str, Ballot]] = {}
         async for node, ballot in self._ballots(
-            encode_call(_BY_NUMBER, ["latest", False]), number, HEADER_TIMEOUT
+            encode_call(_BY_NUMBER, ["latest", False]), turn, HEADER_TIMEOUT
         ):
             if (height := optional_quantity(json_field(ballot.standard.encode(), "number"))) is not None:
                 by_height.setdefault(height, {})[node] = ballot
         for height in sorted(by_height, reverse=True):
             body = encode_call(_BY_NUMBER, [hex(height), False])
             if result := elect(self.trust(), by_height[height]) or await self._vote(
-                body, number, HEADER_TIMEOUT
+                body, turn, HEADER_TIMEOUT
             ):
                 return result
         return None
 
     async def _ballots(
-        self, body: bytes, number: int, timeout: float
+        self, body: bytes, turn: int, timeout: float
     ) -> AsyncGenerator[tuple[str, Ballot], None]:
         """The results of a panel's nodes, as they arrive."""
         is_list = json_field(body, "method") == "eth_getLogs"
-        servers = self.servers_for(number)
+        servers = self.servers_for(turn)
         nodes = {asyncio.create_task(self.send(body, server)): node for node, server in servers.items()}
         tasks = set(nodes)
         sizes = [0]
