@@ -120,7 +120,8 @@ def reconcile(world: World) -> tuple[FleetHealth, Plan]:
         main=world.running,
     )
     facts = evaluate_health(facts)
-    return facts.health, plan_changes(assign_roles(facts, {}, {}), STATIC_CONFIG)
+    plan, _ = plan_changes(assign_roles(facts, {}, {}), STATIC_CONFIG)
+    return facts.health, plan
 
 
 def _after(world: World, cycle: int, *, failing: int = 0) -> World:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import MappingProxyType
 from typing import Any
 from unittest.mock import patch
 
@@ -103,8 +104,10 @@ class Gateway:
             health=FleetHealth(nodes=dict(self.health)),
         )
         shape = a_shape(named=options["named"])
-        wanted = desired_routing(facts, shape, options["rewritten"])
-        assert desired_routing(facts, shape, options["rewritten"], self.settled) == wanted
+        wanted, _ = desired_routing(facts, shape, options["rewritten"])
+        read_only = MappingProxyType(self.settled)
+        reused, self.settled = desired_routing(facts, shape, options["rewritten"], read_only)
+        assert reused == wanted
         assert len(self.settled) <= len(facts.inventory.nodes)
         self.running = wanted
 
@@ -136,12 +139,15 @@ def test_any_single_change_of_a_settled_server_is_noticed() -> None:
 def test_only_the_server_of_a_changed_node_is_planned_again() -> None:
     gateway = Gateway()
     facts = facts_of(gateway.nodes.values(), health=FleetHealth(nodes=gateway.health))
-    running = applied(facts.running, plan_changes(facts, a_shape()).changes)
+    first, _ = plan_changes(facts, a_shape())
+    running = applied(facts.running, first.changes)
     facts = replace(facts, running=running, main=running)
-    assert not plan_changes(facts, a_shape(), gateway.settled).changes
+    second, settled = plan_changes(facts, a_shape())
+    assert not second.changes
     probed = {name: replace(each, height=5, reserve=name == "b") for name, each in gateway.health.items()}
     with patch.object(plan, "_server", wraps=plan._server) as planned:
-        assert len(plan_changes(facts.with_health(probed), a_shape(), gateway.settled).changes) == 1
+        third, _ = plan_changes(facts.with_health(probed), a_shape(), settled)
+    assert len(third.changes) == 1
     assert [call.args[0].id for call in planned.call_args_list] == ["b"]
 
 

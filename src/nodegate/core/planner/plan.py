@@ -88,7 +88,7 @@ _routing_attributes = attrgetter(
 )
 """All that a node's server takes from its health. The rest changes with every probe."""
 
-Settled = dict[Key, tuple[object, ...]]
+Settled = Mapping[Key, tuple[object, ...]]
 """By server, the inputs with which it was last found to need no change. This only saves time."""
 
 
@@ -96,11 +96,11 @@ def desired_routing(
     facts: ReconcileFacts,
     topology: Topology,
     rewritten: Set[str] = frozenset(),
-    settled: Settled | None = None,
-) -> Routing:
+    settled_before: Settled | None = None,
+) -> tuple[Routing, Settled]:
     """The desired routing of the main lanes, before safety checks. The lower of the policy's and the node's
-    concurrency limit applies. `rewritten` are the ids of the nodes whose requests are rewritten. `settled`
-    is updated for the next call.
+    concurrency limit applies. `rewritten` are the ids of the nodes whose requests are rewritten. The second
+    result is the next call's `settled_before`.
 
     | node                    | server exists                               | no server    |
     |-------------------------|---------------------------------------------|--------------|
@@ -126,7 +126,7 @@ def desired_routing(
     former = _of_renamed_pools(present, strays, nodes)
     hosts = Hosts(topology.named, facts.running.servers, rewritten)
     pools = {name: _pool(name, facts, topology, hosts) for name in facts.index.pools}
-    settled = {} if settled is None else settled
+    settled = dict(settled_before or {})
     wanted: dict[Key, Server] = {}
     for key, node in nodes.items():
         pool = pools[node.pool]
@@ -148,7 +148,7 @@ def desired_routing(
         kept = _retire(current) if key[0].startswith(BACKEND_PREFIX) else current
         if kept is not None:
             wanted[key] = kept
-    return Routing(config_hash=topology.config_hash, servers=wanted, maps=topology.maps)
+    return Routing(config_hash=topology.config_hash, servers=wanted, maps=topology.maps), settled
 
 
 def _pool(name: str, facts: ReconcileFacts, topology: Topology, hosts: Hosts) -> _Pool:

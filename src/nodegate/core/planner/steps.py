@@ -39,10 +39,12 @@ def assign_roles(
     return with_tiers(facts, crowded)
 
 
-def plan_changes(facts: ReconcileFacts, topology: Topology, settled: Settled | None = None) -> Plan:
+def plan_changes(
+    facts: ReconcileFacts, topology: Topology, settled: Settled | None = None
+) -> tuple[Plan, Settled]:
     """Plan the changes that bring HAProxy to `topology` with the right servers. Health, intents and safety checks count
-    each node once, in the main lane; the other lanes mirror it. `settled` is as for `desired_routing`."""
-    wanted = desired_routing(facts, topology, rewritten_nodes(facts, topology), settled)
+    each node once, in the main lane; the other lanes mirror it. `settled` is the last call's second result."""
+    wanted, settled = desired_routing(facts, topology, rewritten_nodes(facts, topology), settled)
     wanted = with_probation_cap(wanted, facts)
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     lanes = topology.lanes
@@ -50,4 +52,4 @@ def plan_changes(facts: ReconcileFacts, topology: Topology, settled: Settled | N
     plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, holdings)), facts)
     eligible = with_volunteer_archives(eligible_nodes(lanes, facts), holdings, wanted)
     plan = with_lanes(plan, facts, lanes, eligible, topology.with_trusted_backends)
-    return with_upstreams(plan, facts, topology)
+    return with_upstreams(plan, facts, topology), settled

@@ -380,7 +380,7 @@ class Reconciler:
         nodes = () if known.awaits_cluster else shared.inventory.nodes
         facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))
         facts = replace(facts, stored_readings=self.histories.recall(facts))
-        plan = plan_changes(facts, static_config, self._settled)
+        plan, self._settled = plan_changes(facts, static_config, self._settled)
         outcome = applied(running.routing, plan.changes)
         # The planner has ranked the nodes too, but before the safety checks decided which of them stay up.
         readings = readings_of_pools(facts, static_config.lanes, outcome)

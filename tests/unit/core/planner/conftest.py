@@ -98,9 +98,10 @@ class Gateway:
         return self.facts.health
 
     def wanted(self) -> Routing:
-        return desired_routing(
+        wanted, _ = desired_routing(
             self.facts, a_shape(config_hash=self.config_hash, maps=self.maps, named=self.named)
         )
+        return wanted
 
     def plan(self) -> Plan:
         return withhold_unsafe(diff(self.running, self.wanted()), replace(self.facts, now=NOW))

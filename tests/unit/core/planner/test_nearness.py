@@ -98,7 +98,8 @@ class Pool:
         facts = assign_roles(facts, {}, {})
         self._states = update_nearness(self._states, facts)
         facts = with_near_nodes(facts, self._states)
-        self._routing = with_probation_cap(desired_routing(facts, a_shape()), facts)
+        wanted, _ = desired_routing(facts, a_shape())
+        self._routing = with_probation_cap(wanted, facts)
 
 
 def test_nodes_at_about_the_same_distance_keep_their_weights() -> None:

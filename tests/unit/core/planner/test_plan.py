@@ -74,7 +74,7 @@ def test_the_lower_of_the_policys_and_the_nodes_connection_limit_applies(gateway
     }
     bound = a_shape(lanes={"main": lanes})
     for running in (gate.running, gate.wanted()):
-        wanted = desired_routing(replace(gate.facts, running=running, main=running), bound)
+        wanted, _ = desired_routing(replace(gate.facts, running=running, main=running), bound)
         assert {server.name: server.maxconn for server in wanted.servers.values()} == {
             "n1": 5,
             "n2": 3,
@@ -235,7 +235,7 @@ def test_before_haproxy_runs_only_healthy_nodes_are_wanted(gateway: Build) -> No
     gate.node("n1")
     gate.node("n2", Status.DOWN)
     gate.node("n3", Status.DEGRADED)
-    wanted = desired_routing(gate.facts, a_shape(maps={"hosts": {"/": "main"}}))
+    wanted, _ = desired_routing(gate.facts, a_shape(maps={"hosts": {"/": "main"}}))
     assert {name for _, name in wanted.servers} == {"n1", "n3"}
     assert (wanted.config_hash, wanted.maps) == ("s", {"hosts": {"/": "main"}})
 

@@ -76,7 +76,7 @@ class Pool:
         return {name for name, verdict in self.health.nodes.items() if verdict.reserve}
 
     def weights(self) -> dict[str, int]:
-        wanted = desired_routing(with_reserve(self.facts), a_shape())
+        wanted, _ = desired_routing(with_reserve(self.facts), a_shape())
         return {name: server.weight for (_, name), server in wanted.servers.items()}
 
 

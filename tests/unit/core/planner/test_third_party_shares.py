@@ -16,7 +16,8 @@ from support.daemon.volunteers import nodes_of
 
 def planned(facts):
     """The facts after HAProxy has got the plan."""
-    routing = applied(facts.main, plan_changes(facts, a_shape(config_hash="same")).changes)
+    plan, _ = plan_changes(facts, a_shape(config_hash="same"))
+    routing = applied(facts.main, plan.changes)
     return replace(facts, main=routing, running=routing)
 
 
@@ -49,7 +50,8 @@ def test_any_number_of_nodes_on_probation_has_a_quarter_of_the_weight(newcomers)
     found = weights(facts)
     assert 0.2 < sum(found[3:]) / sum(found) <= 0.25
     assert found[-1] > 0  # one owner does not crowd out another
-    assert not plan_changes(facts, a_shape(config_hash="same")).changes
+    plan, _ = plan_changes(facts, a_shape(config_hash="same"))
+    assert not plan.changes
 
 
 def test_a_new_pool_of_volunteers_has_no_cap():

@@ -106,7 +106,8 @@ class Pool:
         facts = with_ejections(facts, self.outliers.ejections)
         self.health = facts.health
         self.inventory = facts.inventory
-        self.routing = applied(self.routing, plan_changes(facts, a_shape()).changes)
+        plan, _ = plan_changes(facts, a_shape())
+        self.routing = applied(self.routing, plan.changes)
 
     def _snapshot(self) -> Snapshot:
         running = Running(routing=self.routing, pid=1, uptime=Seconds(0.0))

@@ -48,5 +48,5 @@ async def test_a_name_that_does_not_resolve_is_probed_at_its_pinned_address() ->
 
 def test_the_pinned_address_serves_whatever_an_earlier_probe_found() -> None:
     verdict = NodeHealth(node_id="n", status=Status.UP, since=T0, address="192.0.2.9")
-    wanted = desired_routing(facts_of([NODE], health=FleetHealth(nodes={"n": verdict})), a_shape())
+    wanted, _ = desired_routing(facts_of([NODE], health=FleetHealth(nodes={"n": verdict})), a_shape())
     assert [server.address for server in wanted.servers.values()] == ["8.8.8.8"]
