@@ -70,16 +70,16 @@ def nodes_with_history(
     """
     present = {name for backend, name in facts.running.servers if backend == lane}
     serving = [node for node in nodes if _keeps_history(node, facts)]
-    able = _honouring(serving, facts) if feature == OLD_STATE else serving
+    able = _honouring_block(serving, facts) if feature == OLD_STATE else serving
     responding = {node.id: node for node in able if facts.reading_of(node.id)}
     known = _confirmed(
         {name: _pruned_height(feature, node, facts) for name, node in responding.items()}, able, facts
     )
     lost = {node.id for node in able if node.id not in responding and node.id in present}
     lost |= absent_archives(feature, able, facts)
-    intact = _without_gaps(_least(known), _with_gaps(feature, able, facts), facts)
+    intact = _without_gaps(_least_pruned(known), _with_gaps(feature, able, facts), facts)
     unindexed = {name: _unindexed_height(feature, responding[name], facts) for name in intact}
-    best = _least(_confirmed(unindexed, able, facts))
+    best = _least_pruned(_confirmed(unindexed, able, facts))
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
     nodes_differ = len(best) < len(known) or len(able) < len(serving)
@@ -120,7 +120,7 @@ def _without_gaps(names: set[str], with_gaps: set[str], facts: ReconcileFacts) -
     return names
 
 
-def _honouring(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
+def _honouring_block(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
     """The nodes that are best at honouring the block parameter. The others would return the latest state."""
     ranks = _confirmed(
         {node.id: _PARAMETER_RANKS[_block_parameter(node, facts)] for node in nodes}, nodes, facts
@@ -137,7 +137,7 @@ def _first_log(node: Node, facts: ReconcileFacts) -> int:
     return facts.consensus_of(node.pool).first_logs.get(node.id, 0)
 
 
-def _least(pruned: Mapping[str, int]) -> set[str]:
+def _least_pruned(pruned: Mapping[str, int]) -> set[str]:
     """The least-pruned nodes, given the height up to which each has pruned."""
     least = min(pruned.values(), default=0)
     return {name for name, upto in pruned.items() if upto <= (least and least + PRUNING_TOLERANCE_HEIGHTS)}
@@ -177,7 +177,7 @@ def _retention(
     """How much of the history that `lane` serves the serving `nodes` of one pool have."""
     feature = HISTORY_FEATURES[lane]
     pool = nodes[0].pool
-    able = _honouring(nodes, facts) if feature == OLD_STATE else nodes
+    able = _honouring_block(nodes, facts) if feature == OLD_STATE else nodes
     pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in able}, able, facts)
     unindexed = [_unindexed_height(feature, node, facts) for node in able]
     in_all = max((upto + 1 for upto in (*pruned.values(), *unindexed) if upto), default=0)
@@ -186,7 +186,7 @@ def _retention(
     least = min(pruned.values())
     first = min(in_all, least and least + 1)
     if feature == OLD_RECEIPTS and least:  # within the tolerance, no node may omit logs silently
-        best = _least(pruned)
+        best = _least_pruned(pruned)
         first = max(first, *(_first_log(node, facts) for node in able if node.id in best))
     has_lane = any((backend_name(pool, lane), node.id) in outcome.servers for node in nodes)
     if not has_lane and not absent_archives(feature, able, facts):
@@ -321,12 +321,12 @@ def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) ->
             lost.add(node.id)  # HAProxy may bring it back without the daemon
     lost = (lost & members) - third_parties
     trusted = {name: first for name, first in begins.items() if name not in third_parties}
-    longest = _least({name: objects[name] for name in _least(trusted)})
+    longest = _least_pruned({name: objects[name] for name in _least_pruned(trusted)})
     # Compared with the best trusted node, a third party needs no retries unless it has less.
     first = min(trusted.values(), default=0)
-    level = _least({name: max(each, first) for name, each in begins.items()})
+    level = _least_pruned({name: max(each, first) for name, each in begins.items()})
     first_object = min((objects[name] for name in longest), default=0)
-    if len(_least({name: max(objects[name], first_object) for name in level})) < len(begins):
+    if len(_least_pruned({name: max(objects[name], first_object) for name in level})) < len(begins):
         return frozenset(lost | longest)
     if has_unread:  # a node that has not been probed may still have less than the members
         lost |= longest & members

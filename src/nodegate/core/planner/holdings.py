@@ -76,7 +76,7 @@ def is_up(routing: Routing, pool: str, node_id: str) -> bool:
 def _reading_of(node: Node, facts: ReconcileFacts, *, is_serving: bool) -> Reading | None:
     view = facts.health.pools.get(node.pool)
     head = view.height if view else None
-    reading = facts.last_reading_of(node.id) or _by_lane(node, head if is_serving else None, facts)
+    reading = facts.last_reading_of(node.id) or _reading_from_lane(node, head if is_serving else None, facts)
     if is_declared_archive(node) and (reading is None or first_block(reading) == _UNKNOWN):
         reading = replace(reading or Reading(), first_block=0)
     if reading is None:
@@ -89,7 +89,7 @@ def _reading_of(node: Node, facts: ReconcileFacts, *, is_serving: bool) -> Readi
     return reading
 
 
-def _by_lane(node: Node, head: int | None, facts: ReconcileFacts) -> Reading | None:
+def _reading_from_lane(node: Node, head: int | None, facts: ReconcileFacts) -> Reading | None:
     """What the lane of the least-pruned nodes says about one that has neither been probed nor stored, as after an upgrade."""
     lane = backend_name(node.pool, HISTORY_LANE)
     if (lane, node.id) in facts.running.servers:
@@ -272,8 +272,8 @@ def _ranks(starts: Mapping[str, int], trust: Trust, head: int) -> dict[str, int]
     """Third parties with more than all trusted nodes get negative ranks, so no claim changes a trusted node's rank."""
     own = sorted(start for node, start in starts.items() if node not in trust.owners)
     earlier = sorted(start for start in starts.values() if not own or _latest_equal(start, head) < own[0])
-    negative = _limits(earlier, head)
-    limits = _limits(own, head)
+    negative = _rank_bounds(earlier, head)
+    limits = _rank_bounds(own, head)
 
     def rank(start: int) -> int:
         if earlier and start <= earlier[-1]:
@@ -283,7 +283,7 @@ def _ranks(starts: Mapping[str, int], trust: Trust, head: int) -> dict[str, int]
     return {node: rank(start) for node, start in starts.items()}
 
 
-def _limits(ordered_starts: Iterable[int], head: int) -> list[int]:
+def _rank_bounds(ordered_starts: Iterable[int], head: int) -> list[int]:
     """The latest start of each rank but the last."""
     limits: list[int] = []
     for start in ordered_starts:

@@ -21,18 +21,18 @@ from nodegate.common.model.lanes import (
 from nodegate.common.settings.nodes import WEBSOCKET_URL
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied, diff
-from nodegate.core.planner.plan import Key, server_attributes
+from nodegate.core.planner.plan import Key, retired, server_attributes
 
 
 def main_lane(running: Routing) -> Routing:
-    main, others = _by_lane(running.servers)
+    main, others = _split_main_lanes(running.servers)
     if not others:
         return running
     return replace(running, servers=main)
 
 
 @memoised
-def _by_lane(servers: Mapping[Key, Server]) -> tuple[Mapping[Key, Server], Mapping[Key, Server]]:
+def _split_main_lanes(servers: Mapping[Key, Server]) -> tuple[Mapping[Key, Server], Mapping[Key, Server]]:
     """The servers of the main lanes, and those of all others."""
     lanes = set(filter(_is_other_lane, {backend for backend, _ in servers}))
     if not lanes:
@@ -62,7 +62,7 @@ def with_lanes(
     `eligible` has the ids of the nodes allowed in a lane, by backend; lanes not listed take any node.
     If only backup-tier nodes support a lane, they serve it. `with_trusted_backends` is as in `Topology`.
     """
-    have = _by_lane(facts.running.servers)[1]
+    have = _split_main_lanes(facts.running.servers)[1]
     if not have and not any(lanes.values()) and not with_trusted_backends:
         return plan
     outcome = applied(facts.main, plan.changes)
@@ -71,7 +71,9 @@ def with_lanes(
         for node in facts.inventory.nodes
         if (port := websocket_port(node, facts))
     }
-    want = _mirrored(_with_weights(outcome, facts), have, lanes, _node_limits(facts, lanes), ports, eligible)
+    want = _mirrored(
+        _with_transaction_weights(outcome, facts), have, lanes, _node_limits(facts, lanes), ports, eligible
+    )
     for pool in with_trusted_backends:
         for lane in {MAIN_LANE, *lanes.get(pool, ())}:
             planned = outcome.servers if lane == MAIN_LANE else want
@@ -89,7 +91,7 @@ def with_lanes(
     return replace(plan, changes=(*reloads[:1], *rest))
 
 
-def _with_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
+def _with_transaction_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
     """Restore the weights of the nodes that take only transactions, which is 0 in the main lane."""
     servers = {
         key: replace(server, weight=node.weight)
@@ -191,14 +193,7 @@ def _is_serving_primary(server: Server) -> bool:
 
 def _leaving(have: Mapping[Key, Server], want: Mapping[Key, Server]) -> dict[Key, Server]:
     """The servers whose node or lane is gone. They stay until their requests in flight have finished."""
-    servers = {}
-    for key, current in have.items():
-        if key not in want:
-            if current.state is ServerState.READY:
-                servers[key] = replace(current, state=ServerState.DRAIN)
-            elif current.sessions:
-                servers[key] = current
-    return servers
+    return {key: kept for key, server in have.items() if key not in want and (kept := retired(server))}
 
 
 def _serves_any(outcome: Routing, lane: str, names: Set[str]) -> bool:

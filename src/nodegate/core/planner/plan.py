@@ -145,7 +145,7 @@ def desired_routing(
     for key in strays:
         current = present[key]
         # The planner does not manage HAProxy's other backends (the no-pool responses, the exporter).
-        kept = _retire(current) if key[0].startswith(BACKEND_PREFIX) else current
+        kept = retired(current) if key[0].startswith(BACKEND_PREFIX) else current
         if kept is not None:
             wanted[key] = kept
     return Routing(config_hash=topology.config_hash, servers=wanted, maps=topology.maps), settled
@@ -197,21 +197,15 @@ def _server(
     """The desired server of one node, or None; `current` itself if it already matches. `known` is `current`, else the
     server under the pool's former name; it is kept until the node's health is known."""
     if node.intent is Intent.REMOVE:
-        if current is None:
-            return None
-        return _retire(current)
+        return current and retired(current)
     if node.intent is Intent.DRAIN or (health is not None and health.rests_until is not None):
-        if current is None:
-            return None
-        return _with_state(current, ServerState.DRAIN)
+        return current and _with_state(current, ServerState.DRAIN)
     if health is None or health.status is Status.UNKNOWN:
         return known and pool.hosts.kept(node, known)
     if health.status is Status.DOWN:
         if 0 < health.failures < pool.fall:
             return known and pool.hosts.kept(node, known)
-        if current is None:
-            return None
-        return _with_state(current, ServerState.MAINT)
+        return current and _with_state(current, ServerState.MAINT)
     if health.standing is Standing.REPLACED and current is not None:
         return current
     return _serving(node, health, current, pool)
@@ -281,7 +275,7 @@ def _weight(node: Node, health: NodeHealth, pool: _Pool) -> int:
     return min(MAX_WEIGHT, max(1, weight))
 
 
-def _retire(current: Server) -> Server | None:
+def retired(current: Server) -> Server | None:
     """Drain the server; None once it is out of service and has no requests in flight."""
     if current.state is ServerState.READY:
         return _with_state(current, ServerState.DRAIN)

@@ -66,12 +66,12 @@ def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
         _key(change): change.server.state for change in changes if _sets_state(change) and change.server
     }
     after = _Outcome(running=running, health=facts.health.nodes, pools=facts.health.pools, states=states)
-    kept = _kept_on_health(facts.index.by_server, after, settings)
+    kept = _kept_despite_health(facts.index.by_server, after, settings)
     allowed: list[Change] = []
     withheld: list[Withheld] = []
-    on_missing = _on_missing_nodes(inventory, facts.now, settings)
+    check_missing = _missing_node_check(inventory, facts.now, settings)
     for change in _explained(changes, inventory, after):
-        objection = on_missing(change)
+        objection = check_missing(change)
         if objection is None and _disables(change):
             objection = kept.get(_key(change))
         if objection is None:
@@ -103,7 +103,7 @@ class _Objection:
     why: str
 
 
-def _on_missing_nodes(
+def _missing_node_check(
     inventory: Inventory, now: Instant, settings: SafetySettings
 ) -> Callable[[Change], _Objection | None]:
     """Build the check against removing servers whose nodes are missing from the inventory."""
@@ -165,7 +165,7 @@ class _Tally:
     out: list[Key] = field(default_factory=list)
 
 
-def _kept_on_health(
+def _kept_despite_health(
     nodes: Mapping[Key, Node], after: _Outcome, settings: SafetySettings
 ) -> dict[Key, _Objection]:
     """The servers that must serve although their nodes are down, with the reason."""

@@ -59,7 +59,7 @@ def _by_holdings(
     incomplete = [each for each in best[Data.STATE] if each.has_state_index is False]
     return Shortfall(
         down=tuple(sorted(nodes_with_more(Need(tuple(Data)), up, counted))) if up else (),
-        lacks=tuple(_before(starts, head)),
+        lacks=tuple(_describe_missing(starts, head)),
         lacks_state=any(INDEXES_FEATURE in (each.features or ()) for each in incomplete),
     )
 
@@ -90,9 +90,9 @@ def _by_lanes(
         "receipts": heights.receipts.first,
         "state": heights.state.first,
     }
-    return Shortfall(down=tuple(sorted(down)), lacks=tuple(_before(starts, heights.head or 0)))
+    return Shortfall(down=tuple(sorted(down)), lacks=tuple(_describe_missing(starts, heights.head or 0)))
 
 
-def _before(starts: Mapping[str, int], head: int) -> Iterator[str]:
+def _describe_missing(starts: Mapping[str, int], head: int) -> Iterator[str]:
     """A start beyond the head is unknown."""
     return (f"{data} before {start:,}" for data, start in starts.items() if 1 < start <= head)

@@ -27,16 +27,16 @@ from nodegate.core.planner.tiers import Overflow, with_standby, with_tiers
 
 
 def assign_roles(
-    facts: ReconcileFacts, crowded: Mapping[str, Overflow], slow: Mapping[str, Slowness]
+    facts: ReconcileFacts, overflow: Mapping[str, Overflow], slow: Mapping[str, Slowness]
 ) -> ReconcileFacts:
-    """Mark nodes as in cooldown, deprioritised or on standby. `crowded` is the overflow state by pool, `slow` the
+    """Mark nodes as in cooldown, deprioritised or on standby. `overflow` is the overflow state by pool, `slow` the
     latency state by node."""
     facts = with_cooldowns(facts)
     facts = with_key_errors(facts)
     facts = with_reserve(facts)
     facts = with_outvoted_nodes(facts)
     facts = with_slow_nodes(facts, slow)
-    return with_tiers(facts, crowded)
+    return with_tiers(facts, overflow)
 
 
 def plan_changes(

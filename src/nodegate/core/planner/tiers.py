@@ -42,7 +42,7 @@ class Overflow:
     when the worst of those tiers has been unnecessary."""
 
     helping: int = 0
-    waits_since: Instant | None = None
+    full_since: Instant | None = None
     calm_since: Instant | None = None
 
 
@@ -85,10 +85,10 @@ def _next_overflow(
     has_full_lane = any(
         all(_is_full(server) or server.node_id in refusing for server in servers) for servers in lanes
     )
-    waits_since = None
+    full_since = None
     if max_wait is not None and before.helping < others and has_full_lane:
-        waits_since = now if before.waits_since is None else before.waits_since
-        if now - waits_since >= max_wait:
+        full_since = now if before.full_since is None else before.full_since
+        if now - full_since >= max_wait:
             return Overflow(helping=before.helping + 1)
     may_recover = before.helping > 0 and not refusing & tiers.keys()
     calm_since = None
@@ -96,7 +96,7 @@ def _next_overflow(
         calm_since = now if before.calm_since is None else before.calm_since
         if now - calm_since >= settings.tier_recovery:
             return Overflow(helping=before.helping - 1)
-    return Overflow(helping=before.helping, waits_since=waits_since, calm_since=calm_since)
+    return Overflow(helping=before.helping, full_since=full_since, calm_since=calm_since)
 
 
 def _is_full(server: Server) -> bool:
@@ -152,8 +152,8 @@ class _Tiers:
         return self.first in self.backups and not self.primaries
 
 
-def with_tiers(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> ReconcileFacts:
-    """Set standings (with a reason if unusual) in pools that have or had several tiers. `crowded`: overflow by pool."""
+def with_tiers(facts: ReconcileFacts, overflow: Mapping[str, Overflow]) -> ReconcileFacts:
+    """Set standings (with a reason if unusual) in pools that have or had several tiers. `overflow`: overflow by pool."""
     inventory = facts.inventory
     running = facts.main
     settings = facts.settings
@@ -174,7 +174,9 @@ def with_tiers(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> Reconc
             health.node_id: health
             for pool, members in pools.items()
             if members
-            for health in _with_standings(members, settings.pool(pool), crowded.get(pool, Overflow()).helping)
+            for health in _with_standings(
+                members, settings.pool(pool), overflow.get(pool, Overflow()).helping
+            )
         }
     )
 

@@ -188,8 +188,8 @@ def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
         if looks_secret(user):
             secrets.append(user)
     # No encoding changes letters and digits: long runs of them are found in any.
-    current = [run for secret in secrets for run in _LONG_RUN.findall(secret) if looks_secret(run)]
-    forms = (*secrets, *(form for secret in secrets for form in _encodings(secret)), *current)
+    runs = [run for secret in secrets for run in _LONG_RUN.findall(secret) if looks_secret(run)]
+    forms = (*secrets, *(form for secret in secrets for form in _encodings(secret)), *runs)
     return tuple(filter(_is_distinctive, dict.fromkeys(forms)))
 
 

@@ -24,6 +24,7 @@ MAX_WEBSOCKET_BATCH = 1000
 """The relay matches the responses of a whole message in memory."""
 
 _NUMBERS = frozenset({"integer", "quantity"})
+_TYPES_WITH_BOUNDS = _NUMBERS | {"any", "block", "decimal", "duration"}
 
 
 class Level(StrEnum):
@@ -65,6 +66,11 @@ def _open_methods(policy: Policy) -> Iterable[tuple[str, Method]]:
     return ((name, method) for name, method in policy.methods.items() if not method.deny)
 
 
+def _open_and_unlisted(policy: Policy) -> Iterable[tuple[KeyPath, Method]]:
+    yield from ((("methods", name), method) for name, method in _open_methods(policy))
+    yield ("unlisted",), policy.unlisted
+
+
 def _arguments(policy: Policy) -> Iterable[RawFinding]:
     for name, method in _open_methods(policy):
         for path, rule in method.args.items():
@@ -79,12 +85,7 @@ def _argument(key: KeyPath, rule: ArgRule) -> Iterable[RawFinding]:
     if rule.required and rule.forbidden:
         yield _error(key, "is both required and forbidden: the method could never be called")
     yield from _bounds(key, rule, "min", "max")
-    if (rule.min is not None or rule.max is not None) and rule.type not in _NUMBERS | {
-        "any",
-        "block",
-        "decimal",
-        "duration",
-    }:
+    if (rule.min is not None or rule.max is not None) and rule.type not in _TYPES_WITH_BOUNDS:
         yield _error(
             (*key, "type"),
             f"min and max need type integer, decimal, quantity, duration, block or any, not {rule.type}",
@@ -138,8 +139,7 @@ def _limits(policy: Policy) -> Iterable[RawFinding]:
 
 
 def _quorums(policy: Policy) -> Iterable[RawFinding]:
-    methods = {("methods", name): method for name, method in _open_methods(policy)}
-    for key, method in (*methods.items(), (("unlisted",), policy.unlisted)):
+    for key, method in _open_and_unlisted(policy):
         if method.quorum > 1 and (policy.form != "jsonrpc" or not method.idempotent or method.subscription):
             yield _error((*key, "quorum"), "only idempotent JSON-RPC methods can go to several nodes")
     for name, api_key in policy.keys.items():
@@ -148,8 +148,7 @@ def _quorums(policy: Policy) -> Iterable[RawFinding]:
 
 
 def _preferences(policy: Policy) -> Iterable[RawFinding]:
-    methods = {("methods", name): method for name, method in _open_methods(policy)}
-    for key, method in (*methods.items(), (("unlisted",), policy.unlisted)):
+    for key, method in _open_and_unlisted(policy):
         if method.preferring_words and policy.form != "rest":
             yield _error((*key, "prefer_trusted"), "only a REST method takes a list of words; use true")
         if method.prefer_trusted and (method.subscription or method.token):

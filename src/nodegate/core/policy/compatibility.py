@@ -44,10 +44,8 @@ def _without_failover(method: Mapping[str, Any], overrides: Mapping[str, Any]) -
     """Drop shipped retries and broadcasts that would contradict the operator's keys."""
     if overrides.get("idempotent") is False:
         method = merge(method, {UNSET: ["retry_statuses"]})
-    if overrides.get("feature_only") is True and "path" in method:
-        method = merge(method, {UNSET: ["nodes"]})
-    if overrides.get("feature_only") is True and "path" not in method:
-        method = merge(method, {UNSET: ["history"]})
+    if overrides.get("feature_only") is True:
+        method = merge(method, {UNSET: ["nodes" if "path" in method else "history"]})
     return method
 
 

@@ -160,7 +160,7 @@ def exposures(policy: Policy) -> tuple[Exposure, ...]:
         effect = f"lets through methods that control the node, such as {examples}"
         if policy.default == "allow" and not policy.unlisted.deny and not _keys_name_methods(policy):
             found.append(Exposure(("default",), effect))
-        if policy.head.websocket and not policy.has_subscriptions:
+        if policy.has_tunnel:
             found.append(Exposure(("head", "websocket"), effect))
     return tuple(found)
 
