@@ -1,4 +1,4 @@
-"""Host and port parsing and formatting. An IPv6 host has brackets only before a port or in a URL."""
+"""Host and port parsing and formatting. An IPv6 host has brackets only before a port or in a URL. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Natural sort order for names with numbers."""
+"""Natural sort order for names with numbers. Pure."""
 
 from __future__ import annotations
 

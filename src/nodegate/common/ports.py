@@ -1,4 +1,4 @@
-"""Interfaces to everything external: node kinds, node sources, registries, the cluster store and the clock."""
+"""Interfaces to everything external: node kinds, node sources, registries, the cluster store and the clock. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules of `nodegate nodes roll`: the order of nodes, whether a pool can spare one, and whether one has recovered."""
+"""Rules of `nodegate nodes roll`: the order of nodes, whether a pool can spare one, and whether one has recovered. Pure."""
 
 from __future__ import annotations
 

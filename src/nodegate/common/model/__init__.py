@@ -1,4 +1,4 @@
-"""The data model shared by all packages. All values are immutable."""
+"""The data model shared by all packages. All values are immutable. Pure."""
 
 from nodegate.common.model.consensus import *  # noqa: F403
 from nodegate.common.model.health import *  # noqa: F403

@@ -1,4 +1,4 @@
-"""One-line alert titles with the impact: `eu-1 down, 4 of 5 serve, clients unharmed`. Pure, except for the counters."""
+"""One-line alert titles with the impact: `eu-1 down, 4 of 5 serve, clients unharmed`. Pure."""
 
 from __future__ import annotations
 

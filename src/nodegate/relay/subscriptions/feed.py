@@ -1,4 +1,4 @@
-"""Publish and subscribe for one pool: routes notifications to subscriptions and filters by topic. No I/O."""
+"""Publish and subscribe for one pool: routes notifications to subscriptions and filters by topic. No I/O. Pure."""
 
 from __future__ import annotations
 
