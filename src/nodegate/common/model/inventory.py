@@ -24,6 +24,9 @@ PROBATION_LABEL = "probation"
 PROBATION_PASSED = "passed"
 """With this value of that label, a third party's node is *established*. Without it, the node is on probation."""
 
+WEBSOCKET_URL = "websocket_url"
+"""The node option with a second URL, which may contain the key too."""
+
 
 class Intent(StrEnum):
     """A node's desired state, set by the operator and independent of its health."""

@@ -24,6 +24,7 @@ from pydantic import (
 
 from nodegate.common.addresses import url_host_port
 from nodegate.common.model import Ownership
+from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.common.redaction import ENV_KEY_PREFIX, looks_secret
 from nodegate.common.settings.checks import (
     Kind,
@@ -38,8 +39,6 @@ from nodegate.common.settings.labels import Labels
 
 KEY = "{key}"
 
-WEBSOCKET_URL = "websocket_url"
-"""The node option with a second URL, which may contain the key too."""
 
 FILE_KEY_PREFIX = "file:"
 """Prefix of a node key that refers to a file."""

@@ -9,6 +9,7 @@ from dataclasses import replace
 from nodegate.common.addresses import url_host_port
 from nodegate.common.memo import memoised
 from nodegate.common.model import ChangeKind, Node, Plan, Routing, Server, ServerState
+from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.common.model.lanes import (
     BACKEND_PREFIX,
     ISSUER_LANE,
@@ -18,7 +19,6 @@ from nodegate.common.model.lanes import (
     Lanes,
     backend_name,
 )
-from nodegate.common.settings.nodes import WEBSOCKET_URL
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied, diff
 from nodegate.core.planner.plan import Key, retired, server_attributes

@@ -10,6 +10,7 @@ from nodegate.common.addresses import has_final_slash, url_path, without_final_s
 from nodegate.common.errors import Malformed
 from nodegate.common.memo import memoised
 from nodegate.common.model import Change, ChangeKind, Node, Ownership, Plan, Server, Traffic
+from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.common.model.lanes import Topology, backend_name
 from nodegate.common.model.runtime_maps import (
     MAX_PATH_SEGMENTS,
@@ -22,7 +23,7 @@ from nodegate.common.model.runtime_maps import (
     transport_name,
 )
 from nodegate.common.settings import Settings
-from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL, checked_websocket_url
+from nodegate.common.settings.nodes import KEY, checked_websocket_url
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.lanes import websocket_endpoint, websocket_port

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from nodegate.common.addresses import has_final_slash, host_port, url_host_port, without_final_slash
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Node, Ownership, Reading, Scalar
-from nodegate.common.settings.nodes import WEBSOCKET_URL, checked_websocket_url
+from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.nodes.kinds.adapter import MAX_REPEATS, Conversation, OptionValidator, must_be, noting_timeouts
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, parse_single, single
 
@@ -26,9 +26,17 @@ _TIMEOUTS = "websocket_timeouts"
 """Learned option: in how many probes the search for the endpoint has timed out."""
 
 
+def _handshake_url(value: Scalar) -> str:
+    """Return the HTTP URL for a node's configured WebSocket URL. Raises ValueError."""
+    # The settings need pydantic. The relay imports the kinds' packages, and saves 8 MB without it.
+    from nodegate.common.settings.nodes import checked_websocket_url
+
+    return checked_websocket_url(str(value))
+
+
 def _url_error(value: Scalar) -> str | None:
     try:
-        checked_websocket_url(str(value))
+        _handshake_url(value)
     except ValueError as error:
         return str(error)
     return None
@@ -55,7 +63,7 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
     if ENDPOINT in node.options:
         return {}
     if WEBSOCKET_URL in node.options:
-        url = checked_websocket_url(str(node.options[WEBSOCKET_URL]))
+        url = _handshake_url(node.options[WEBSOCKET_URL])
         if has_final_slash(url) and (found := (yield from _endpoint(url, check))):
             return {ENDPOINT: found, _FINAL_SLASH: True}
         found = yield from _endpoint(without_final_slash(url), check)

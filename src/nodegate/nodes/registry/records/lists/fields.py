@@ -11,10 +11,11 @@ from pydantic import ValidationError
 
 from nodegate.common.addresses import bracketed
 from nodegate.common.model import OWNER_LABEL, Intent, Ownership
+from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NAME, ProviderSettings, provider_value
 from nodegate.common.settings.labels import MAX_VALUE_CHARS, parse_labels, pop_labels
-from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL
+from nodegate.common.settings.nodes import KEY
 from nodegate.common.settings.ownership import IN_DOUBT, affirms, suggests_third_party
 from nodegate.common.spelling import TRUE_WORDS, folded, resembles, says_no, says_third_party
 from nodegate.nodes.registry.records.node import NodeDocument
