@@ -47,17 +47,21 @@ Handler = Callable[[Sender, ParsedRequest], Awaitable[None]]
 RestHandler = Callable[[Sender, Decision, bytes], Awaitable[HttpResponse | None]]
 
 _PARSED_ROUTES = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY, Route.QUORUM})
-"""Their handlers read the calls' arguments."""
+"""The routes whose handlers read the calls' arguments. The bodies of other routes are not parsed here."""
 
 _MAX_REFUSED_VALUES = 100_000
-"""A batch with more gets a single error, because one for each call would stall a thread of HAProxy."""
+"""The most JSON values in a refused batch that still gets one error for each call.
+
+A larger batch gets a single error, because building so many would stall a thread of HAProxy."""
 
 _SMALL_BODY_BYTES = 512
-"""`REQUEST_BYTES` covers such a body, and its parsed form."""
+"""The largest body that needs no memory reservation of its own: `REQUEST_BYTES` covers it and its parsed form."""
 
 
 class Dispatcher:
-    """Handles these requests. `gateway` is the client for HAProxy."""
+    """Passes each request to the handler for the route that the guard has chosen.
+
+    `gateway` is the HTTP client with which the handlers send their calls through HAProxy."""
 
     def __init__(self, paths: Paths, gateway: Client, budget: MemoryBudget) -> None:
         self._budget = budget
@@ -119,7 +123,7 @@ class Dispatcher:
             reservation.release()
             if request.method == "GET":
                 decision = await self._validator.validate(request, b"")
-                # A block must not be lost to other clients' traffic.
+                # A validator must not miss its block because other clients have exhausted the memory budget.
                 if decision.route is Route.VALIDATOR:
                     return await sender.forward(admitted(decision, request), b"")
             return await self._refuse(sender, "body-room")
@@ -175,23 +179,29 @@ async def _forward(sender: Sender, request: ParsedRequest) -> None:
 
 
 async def _hold(sender: Sender, decision: Decision) -> None:
-    """Only run the executor. A full memory budget must not refuse the request, so HAProxy bounds the number and size."""
+    """Send a request on unchanged, so that the executor sees its whole response and can repeat it.
+
+    A full memory budget must not refuse such an ordinary request. HAProxy bounds their number and size instead."""
     body = b""
     while chunk := await sender.request.content.readany():
         body += chunk
-    if FILL not in sender.request.headers:  # that route has prepared the decision itself
+    # For a request that fills the head cache, HAProxy has already prepared the decision.
+    if FILL not in sender.request.headers:
         decision = for_nodes(decision, sender, body).as_second_trip()
     await sender.forward(decision, body, cached=True)
 
 
 async def _notify(sender: Sender, request: ParsedRequest) -> None:
+    """Send a JSON-RPC notification to a node, and give the client an empty response."""
     with await sender.send(request.body, admitted(request.decision, sender.request)) as response:
         sender.bill.check(response.status, response.headers)
         await sender.request.respond(HTTPStatus.OK, RESPONSE_HEADERS)
 
 
 async def _at_chosen_nodes(handle: RestHandler, sender: Sender, request: ParsedRequest) -> None:
-    """Respond with the result of `handle`. If it has none, the request goes to a node like any other."""
+    """Run a handler that chooses its own nodes, and relay its response.
+
+    If the handler returns None, the request is load balanced like any other."""
     try:
         response = await handle(sender, request.decision, request.body)
     except RelayRefusal as error:

@@ -32,17 +32,18 @@ REFUSAL_TTL = 600.0
 """Seconds for which a client's batches are split after its node has refused one."""
 
 MAX_REFUSALS = 10_000
-"""Clients that are remembered."""
+"""The most clients for which it is remembered that their node has refused a large batch."""
 
 MAX_COMPARED_BYTES = 2**20
-"""A longer response is streamed call by call."""
+"""The longest response that is buffered to compare its ids with the batch's. A longer one is streamed call by call."""
 
 MAX_TIMEOUT_MS = 3_600_000
 
 
 class LargeBatches:
-    """Handles batches that the guard allows as a whole. The relay does not know a request's node in advance, so it
-    remembers refusals by client, who stays with one node."""
+    """Handles batches that the guard allows as a whole, but that may exceed a node's limit.
+
+    The relay does not know a request's node in advance. Sessions are sticky, so it remembers refusals by client."""
 
     def __init__(self, validator: Validator, batches: Batches) -> None:
         self._validator = validator
@@ -50,18 +51,20 @@ class LargeBatches:
         self._refused_until: dict[tuple[str, str], float] = {}
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
-        """Raises like `Batches.serve`."""
+        """Send the batch whole, and serve in parts what the node does not take. Raises the errors of
+        `Batches.serve`."""
         decision = request.decision
         body = request.body
         assert decision.allowed is not None
         client = sender.pool, sender.request.headers[CLIENT_NETWORK]
         count = decision.allowed.batch_size
-        # A transaction must not be sent again after a doubtful refusal. Providers count and limit the calls of each part.
+        # Two batches are split at once. One with a transaction must not be sent again after what only looks like a
+        # refusal. In a pool with providers, the calls of each part are counted against their limits.
         is_metered = sender.pool in sender.request.headers.get(METERED, "").split(",")
         may_try = decision.allowed.idempotent and not is_metered
         if not may_try or self._refused_until.get(client, 0) > time.monotonic():
             return await self._batches.handle(sender, request)
-        # Each hundred calls get the time that they would have had as a part.
+        # The timeout is the sum of those that the batch's parts would have had.
         timeout = min(MAX_TIMEOUT_MS, decision.allowed.timeout_ms * -(-count // MAX_PART_CALLS))
         whole = replace(decision, allowed=replace(decision.allowed, timeout_ms=timeout)).uncached()
         writer = BatchWriter(sender.request)
@@ -82,7 +85,8 @@ class LargeBatches:
                 return await sender.relay(response)
             calls: Sequence[BatchCall] = await self._validator.validate_calls(sender, body)
             if response.status == HTTPStatus.TOO_MANY_REQUESTS and RULE in response.headers:
-                paid = Paid.NOTHING  # the client's budget may still cover some parts
+                # The whole batch exceeds the client's rate limit, but some of its parts may still fit.
+                paid = Paid.NOTHING
             elif needs_parts:
                 paid = Paid.RATE_LIMITS
             elif is_refused:
@@ -104,7 +108,9 @@ class LargeBatches:
 
 
 def _is_complete(response: HttpResponse, request: bytes) -> bool:
-    """True if the response is an array with the request's ids in order. Unusual spelling only costs the slower path."""
+    """Whether the response is an array with exactly the request's ids, in order.
+
+    An id that the node spells differently fails this test, which only means that the calls are matched one by one."""
     body = response.body
     return (
         response.rest is None
@@ -115,7 +121,9 @@ def _is_complete(response: HttpResponse, request: bytes) -> bool:
 
 
 def _ends_at_size_limit(sender: Sender, response: HttpResponse) -> bool:
-    """Once a batch's responses exceed its limit, geth returns an error for all further calls."""
+    """Whether the batch's response ends with a node's error about the size of its results.
+
+    Once a batch's responses exceed its limit, geth returns that error for all further calls."""
     tail = bytes(response.body[-SMALL_RESPONSE_BYTES:])
     start = tail.rfind(b'"error"')
     return start >= 0 and _is_size_limit(sender, b"{" + tail[start:])
@@ -128,7 +136,9 @@ def _is_size_limit(sender: Sender, response: bytes) -> bool:
 
 
 def _is_refusal(response: HttpResponse, count: int) -> bool:
-    """True if a node has left out calls without failing, or only has errors about the batch. Their wordings vary."""
+    """Whether a node has refused a batch of `count` calls for its length.
+
+    Nodes word that differently: they leave calls out without failing, or return only errors that mention the batch."""
     if response.rest is not None or RULE in response.headers:
         return False
     is_short = response.status < HTTPStatus.INTERNAL_SERVER_ERROR and response.body.count(b'"id"') < count

@@ -1,6 +1,6 @@
 """Split batches: each part is served like a request of its own.
 
-A batch is split when a call is refused, counted or rate limited separately, when it is too large for a node (`large_batches`), or to
+A batch is split when a call is refused, counted or rate limited separately, when it is too large for a node (`large`), or to
 spare a paid provider the cached calls. Responses keep the order of the calls, which some libraries rely on. A part
 that writes runs alone, so that a later read in the batch sees the write."""
 
@@ -35,27 +35,32 @@ from nodegate.relay.requests.sending.validation import Validator
 from nodegate.relay.tasks import cancel_all
 
 MAX_CONCURRENT_PARTS = 3
-"""Per batch, and only for read-only parts."""
+"""The most parts of one batch that are in flight at a time. Only read-only parts overlap."""
 
 _BYTES_PER_TEXT = 64
-"""Of a call that is only a view into its batch."""
+"""The memory for one call's text, which is only a view into its batch."""
 
 _IN_PLACE = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY})
-"""The routes whose handlers serve a part without a further pass through HAProxy. A broadcast, a quorum read or a notification
-needs that pass: HAProxy has to admit it before several nodes get it, and to record a write for read-your-writes."""
+"""The routes whose handlers are called directly for a part of a batch.
+
+Other parts go to HAProxy first, which may pass them back. A broadcast, a quorum read or a notification needs that:
+HAProxy has to admit it before several nodes get it, and to record a write for read-your-writes."""
 
 
 class Paid(Enum):
-    """What the calls of a batch have already counted for."""
+    """What the client has already been charged for a batch's calls, when the batch was first tried as a whole."""
 
     NOTHING = auto()
     RATE_LIMITS = auto()
-    EVERYTHING = auto()  # also their API key's bill
+    EVERYTHING = auto()
+    """The calls have counted against the rate limits, and are on the API key's bill."""
 
 
 def group_by_cache(calls: Iterable[BatchCall], hits: str) -> tuple[BatchCall, ...]:
-    """Regroup calls into cache hits (marked in `hits`, from a header), cacheable misses, and all others. A miss is
-    cached only if no uncacheable call goes with it."""
+    """Regroup a batch's calls into hits of the head cache, cacheable misses, and all others.
+
+    `hits` has one character per call, "1" for a hit. Misses are cached only if no uncacheable call is sent with
+    them."""
     return tuple(
         replace(call, group=_cache_group(call, mark)) for call, mark in zip(calls, hits, strict=True)
     )
@@ -68,7 +73,8 @@ def _cache_group(call: BatchCall, mark: str) -> int:
 
 
 class Batches:
-    """`gateway` is the client for HAProxy."""
+    """Splits batches into parts, serves each part, and joins the responses. `gateway` is the HTTP client for
+    HAProxy."""
 
     def __init__(
         self,
@@ -85,7 +91,7 @@ class Batches:
         self._finality = finality
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
-        """Raises like `serve`."""
+        """Validate each call of a batch, and serve the calls in parts. Raises the errors of `serve`."""
         writer = BatchWriter(sender.request)
         for body in await _slices(request.body, sender.reservation):
             reserved = sender.reservation.size
@@ -106,8 +112,10 @@ class Batches:
             groups.setdefault(call.group, []).append(call)
         waiting = list(groups.values())
         positions = {group: index for index, group in enumerate(groups)}
-        parts: dict[int, asyncio.Task[Part]] = {}  # by index in `waiting`, until they are forwarded
-        resources: list[ExitStack] = []  # of each part that has started
+        # The parts that have started but are not yet forwarded, by their index in `waiting`.
+        parts: dict[int, asyncio.Task[Part]] = {}
+        # Each part that has started keeps its memory and its connection in one of these stacks.
+        resources: list[ExitStack] = []
         with ExitStack() as stack:
             try:
                 for group, run in groupby(calls, key=attrgetter("group")):
@@ -156,7 +164,9 @@ class Batches:
     async def _decide(
         self, sender: Sender, calls: Sequence[BatchCall], text: bytes, paid: Paid
     ) -> Decision | None:
-        """The decision on a part. None leaves it to HAProxy, whose guard also knows what clients have sent and seen."""
+        """Return the guard's decision on a part, or None if HAProxy should validate it.
+
+        HAProxy is preferred, because its guard also knows what clients have sent and seen."""
         # Without a decision, HAProxy would return a body that exceeds its buffer to the relay.
         needs_decision = paid is not Paid.NOTHING or len(text) > MAX_BUFFERED_BODY_BYTES
         if not needs_decision and not any(call.route in _IN_PLACE for call in calls):
@@ -185,7 +195,8 @@ class Batches:
 
 
 async def _slices(body: bytes, reservation: Reservation) -> Iterable[bytes]:
-    """A validated batch as batches of at most `MAX_WHOLE_CALLS`, whose decisions fit into memory. Raises OverBudget."""
+    """Cut a batch into batches of at most `MAX_WHOLE_CALLS` calls, whose decisions fit into memory. Raises
+    OverBudget."""
     if body.count(b",") < MAX_WHOLE_CALLS or not is_array(body):
         return (body,)
     texts = await offload(len(body), call_texts, body)

@@ -1,5 +1,6 @@
-"""What single calls, batches and log ranges share when they use the persistent cache: reads within the memory budget, and
-what HAProxy needs to know about a miss."""
+"""Access to the persistent cache for single calls, batches and log ranges.
+
+It reads entries within the memory budget, offers nodes' results to the cache, and reports misses to HAProxy."""
 
 from __future__ import annotations
 
@@ -27,34 +28,39 @@ from nodegate.relay.requests.messages.bodies import SMALL_RESPONSE_BYTES, HttpRe
 from nodegate.relay.requests.sending.sender import Sender, heights_of
 
 MAX_REPORTED_HASHES = 32
-"""Per response, in the header `UNFINALIZED`."""
+"""The most hashes that one response reports to HAProxy as not yet finalized, in the header `UNFINALIZED`."""
 
 
 class CacheAccess(Struct):
-    """A pool's cache as one request sees it, with the ways in and out. `finalized` is the highest cacheable block.
-    `path` is as in `Query`."""
+    """One request's access to its pool's persistent cache: reads hits, and offers the results of misses."""
 
     cache: PoolCache
     finalized: int
+    """The highest block whose data may be cached."""
     admission: Admission
     rechecks: Rechecks
     envelopes: Envelopes
     path: str = ""
+    """The request's URL path if results depend on it, in which case it is part of the cache keys; otherwise empty."""
 
     def as_cacheable(self, call: Call) -> CacheableCall | None:
-        if self.path and call.method == logs.METHOD:  # the keys of log segments have no path
+        # Logs cannot be cached per URL path, because the keys of log segments have no path.
+        if self.path and call.method == logs.METHOD:
             return None
         state = self.cache.state
         return as_cacheable(call, state.methods, self.finalized, state.rules.get(call.method), self.path)
 
     def can_hit(self, call: Call) -> bool:
-        """False while it is unknown which envelope a node would give the call's result."""
+        """Whether a cached result can be served for this call.
+
+        With JSON-RPC 1.0, the relay must first have learnt which fields a node puts around the result of such a
+        call."""
         return (
             not self.cache.state.jsonrpc_1 or self.envelopes.result_start(self.cache.name, call) is not None
         )
 
     def hit_start(self, call: Call) -> bytes:
-        """A hit up to its result, after which a closing brace follows."""
+        """Return the beginning of the response to a hit. The cached result and a closing brace complete it."""
         if self.cache.state.jsonrpc_1 and (start := self.envelopes.result_start(self.cache.name, call)):
             return start
         return result_start(call.id)
@@ -63,20 +69,26 @@ class CacheAccess(Struct):
         return b"".join((self.hit_start(call), result, b"}"))
 
     def learn_envelope(self, node: str, call: Call, response: Buffer) -> None:
-        """Other clients' hits get this envelope, so a third party must not choose it."""
+        """Remember which fields a JSON-RPC 1.0 node puts around its result, so that hits look the same.
+
+        Other clients' hits get this envelope, so it is not learnt from a third party."""
         state = self.cache.state
         if state.jsonrpc_1 and (node in state.sources or not state.has_third_parties):
             self.envelopes.learn(self.cache.name, call, response)
 
     async def load(self, call: CacheableCall, reservation: Reservation) -> Buffer | None:
-        """The call's result. None on a miss, and if there is no memory for it: a node's response can be streamed."""
+        """Return the call's cached result. Return None on a miss, or if memory is short: a node's response can be
+        streamed."""
         entry = await self.reserved_entry(call.key, reservation)
         if entry is None:
             return None
         return self.result_in(entry, call)
 
     async def reserved_entry(self, key: str, reservation: Reservation) -> Compressed | None:
-        """The entry, if there is one or a second node now confirms it, and memory for its value."""
+        """Look an entry up, and reserve memory for its decompressed value. Return None on a miss, or if memory is
+        short.
+
+        A result that still awaits a second node's confirmation is confirmed first."""
         entry = await self.cache.get_one(key)
         if entry is None and await self.admission.confirm(self.cache, [key]):
             entry = await self.cache.get_one(key)
@@ -88,7 +100,8 @@ class CacheAccess(Struct):
         return entry
 
     def result_in(self, entry: Compressed, call: CacheableCall) -> Buffer | None:
-        """The result that is about to be served from the call's entry, which may be rechecked. None if it is damaged."""
+        """Decompress an entry for a hit; None if it is damaged. Now and then, also start to compare it with a node's
+        result."""
         value = entry.decompress()
         if value is not None and self.rechecks.is_due(self.cache):
             self._recheck(call, entry, value)
@@ -111,7 +124,7 @@ class CacheAccess(Struct):
         self.rechecks.start(self.cache, query, span, entry, value)
 
     async def take_miss(self, sender: Sender, call: CacheableCall | None, response: HttpResponse) -> None:
-        """Read a node's response, `offer` it, and mark it as a miss. After an error, it is closed."""
+        """Read a node's response, offer it to the cache, and mark it as a miss. An exception closes the response."""
         unfinalized = {}
         try:
             await read_ahead(response, sender.reservation, MAX_VALUE_BYTES)
@@ -123,7 +136,8 @@ class CacheAccess(Struct):
         mark_as_miss(sender, response, unfinalized)
 
     async def offer(self, call: CacheableCall, response: HttpResponse) -> dict[str, int | None]:
-        """`Admission.offer` for the response to a single call, unless that is incomplete."""
+        """Offer a complete, successful response to the cache. Return the hashes that are not finalized, with their
+        heights."""
         if response.rest is not None or response.status != HTTPStatus.OK:
             return {}
         self.learn_envelope(source_of(response), call, response.body)
@@ -131,7 +145,7 @@ class CacheAccess(Struct):
 
 
 def span_of(block: int | str) -> logs.Span | None:
-    """None for a hash."""
+    """Return the range that consists of this one block; None if the block is given by its hash."""
     return logs.Span(block, block) if isinstance(block, int) else None
 
 
@@ -141,8 +155,10 @@ def source_of(response: HttpResponse) -> str:
 
 
 def for_nodes(decision: Decision, sender: Sender, body: bytes) -> Decision:
-    """The decision with which a miss returns to HAProxy. It passes the head cache, which tracks the heights that clients
-    have seen, if HAProxy's buffer holds its `body`."""
+    """Return the decision with which the relay sends a cache miss through HAProxy to a node.
+
+    If the body fits into HAProxy's buffer, the call passes the head cache, which tracks the heights that clients have
+    seen."""
     headers = sender.request.headers
     decision = decision.admitted(
         rates_counted=bool(headers.get(RATED)), cached=len(body) <= MAX_BUFFERED_BODY_BYTES
@@ -153,7 +169,10 @@ def for_nodes(decision: Decision, sender: Sender, body: bytes) -> Decision:
 
 
 def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[str, str]:
-    """For a response from a node. `unfinalized` is what `Admission.offer` returns."""
+    """Return the headers that mark a response as a cache miss.
+
+    `unfinalized` maps hashes to their heights, if known. HAProxy bypasses the cache for them until they are
+    finalized."""
     headers = {"x-cache": "miss"}
     if unfinalized:
         # A hash that no node knows can only be in a future block. A false height must not keep a hash out of
@@ -165,7 +184,7 @@ def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[
 
 
 def mark_as_miss(sender: Sender, response: HttpResponse, unfinalized: Mapping[str, int | None]) -> None:
-    """Add the `miss_headers` to a successful response, unless it has them: the head cache may have served it."""
+    """Mark a successful response as a cache miss, unless the head cache has served it and has already marked it."""
     if response.status == HTTPStatus.OK:
         headers = CIMultiDict(miss_headers(sender, unfinalized))
         headers.update(response.headers)

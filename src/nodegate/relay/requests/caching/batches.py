@@ -22,33 +22,39 @@ from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
 from nodegate.relay.requests.sending.validation import Validator
 
 MAX_JOINED_BYTES = 4 * CHUNK_BYTES
-"""Adjacent hits with results of up to this size in all are decompressed and written at once."""
+"""The largest total size of adjacent hits that are decompressed and written at once."""
 
 
 class CachedBatch:
-    """The `Part` for a batch whose ids are distinct. Its misses go to a node together.
+    """Serves a batch, or a part of one, from the persistent cache, and sends its misses to a node together.
 
-    After `open`, `headers` are those for the client. `failure` is set if there are no hits, and the node's status is an error."""
+    The calls' ids must be distinct."""
 
     def __init__(
         self, sender: Sender, request: ParsedRequest, access: CacheAccess, validator: Validator
     ) -> None:
         self.headers = dict(RESPONSE_HEADERS)
+        """The response headers for the client. They are complete after `open`."""
         self.failure: HttpResponse | None = None
+        """The node's response, if it has an error status and the batch has no hits."""
         self._sender = sender
         self._request = request
         self._access = access
         self._validator = validator
         self._calls = [access.as_cacheable(call) or call for call in request.calls]
-        self._hits: dict[str, CacheableCall] = {}  # by call id, in order
+        self._hits: dict[str, CacheableCall] = {}
+        """The calls that the cache serves, by id and in the batch's order."""
         self._entries: Mapping[str, Compressed | None] = {}
-        self._logs: dict[str, list[Buffer]] = {}  # results from segments, by call id
+        self._logs: dict[str, list[Buffer]] = {}
+        """The results that were assembled from cached log segments, by call id."""
         self._hit_decision: Decision | None = None
         self._misses: NodePart | None = None
         self._next = 0
 
     async def open(self, resources: ExitStack, *, is_part: bool) -> None:
-        """Look the calls up, and send the misses. See `charge_hits` for `is_part`. Raises OSError and OverBudget."""
+        """Look the calls up, charge the hits, and send the misses. Raises OSError and OverBudget.
+
+        Set `is_part` if the calls are only a part of the client's batch."""
         cacheable = [call for call in self._calls if isinstance(call, CacheableCall)]
         if hits := await self._look_up(cacheable):
             _, decision = await self._subset(hits)
@@ -77,7 +83,7 @@ class CachedBatch:
             await self._misses.finish()
 
     async def _look_up(self, calls: Sequence[CacheableCall]) -> list[CacheableCall]:
-        """The calls that hit."""
+        """Return the calls that the cache can serve, including those whose results a second node confirms now."""
         cache = self._access.cache
         if cache.state.jsonrpc_1:
             calls = [call for call in calls if self._access.can_hit(call)]
@@ -100,7 +106,8 @@ class CachedBatch:
         return [call for call in calls if call.key in self._entries or call.id in self._logs]
 
     async def _load(self, keys: Sequence[str]) -> None:
-        """Replace the entries in memory with as many of these as one read loads."""
+        """Load the entries for these keys, as many as one read of the cache returns, in place of those loaded
+        before."""
         reservation = self._sender.reservation
         reservation.release(_size(self._entries))
         self._entries = {}
@@ -111,7 +118,8 @@ class CachedBatch:
             if reservation.try_resize(reservation.size - reserved + size):
                 self._entries = entries
                 return
-            del entries  # they would wait outside the budget, so they are read again
+            # The entries must not occupy unreserved memory during the wait, so they are read again afterwards.
+            del entries
             await reservation.grow(size - reserved)
             reserved = size
 
@@ -135,7 +143,7 @@ class CachedBatch:
         admission = access.admission
         cache = access.cache
 
-        # Must not refer to `self`: that cycle would keep the response until the next garbage collection.
+        # This closure must not refer to `self`: the cycle would keep the response until the next garbage collection.
         async def offer_streamed(index: int, text: bytearray) -> None:
             if isinstance(call := calls[index], CacheableCall):
                 access.learn_envelope(node, call, text)
@@ -173,7 +181,7 @@ class CachedBatch:
             await self._write_hit(call, writer)
 
     async def _write_hits_together(self, calls: Sequence[CacheableCall], writer: BatchWriter) -> bool:
-        """False, and nothing is written, unless their entries are all loaded, intact and small enough."""
+        """Write these hits at once. Return False without writing unless all are loaded, intact and small enough."""
         entries = [entry for call in calls if (entry := self._entries.get(call.key)) is not None]
         if len(entries) < len(calls):
             return False
@@ -189,7 +197,7 @@ class CachedBatch:
         return True
 
     async def _write_hit(self, call: CacheableCall, writer: BatchWriter) -> None:
-        """Write a hit with memory of its own. Its entry may not be loaded yet."""
+        """Write one hit under a memory reservation of its own. Load its entry first if necessary."""
         sender = self._sender
         with sender.reservation.budget.reserve(sender.reservation.client) as reservation:
             parts = self._logs.pop(call.id, None)
@@ -204,7 +212,8 @@ class CachedBatch:
                 for part in (*parts, b"}"):
                     await writer.body.write(part)
                 return
-        # The entry is damaged, has just been evicted, or does not fit into memory. The client has paid for a hit.
+        # The entry is damaged, has just been evicted, or does not fit into memory. A node serves the call instead, free
+        # of charge, because the client has already paid for a hit.
         decision = await self._validator.validate(sender.request, call.text)
         decision = for_nodes(decision, sender, call.text).without_cost()
         with await sender.send(call.text, decision if decision.allowed else None) as response:

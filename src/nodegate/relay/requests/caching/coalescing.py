@@ -13,24 +13,29 @@ from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.http.server import Request
 
 LIGHT_CLIENT_UNITS = 200
-"""A call waits for an identical one only if that one's client has used at most this many units more than twice its own."""
+"""The margin, in cost units, by which another client's recent usage may exceed twice that of a client that waits for
+its call.
+
+Fair queuing serves a heavier client late, so it would be faster not to wait."""
 
 THIRD_PARTY_WAIT = 0.5
-"""Seconds that a call waits in a pool with third parties: the identical one may be at a node that withholds its response."""
+"""Seconds that a call waits for an identical one in a pool with third parties, whose nodes may withhold a response."""
 
 _Name = tuple[str, str]
 """A pool, and the key of an entry."""
 
 
 class Flight:
-    """The call of `request` in flight. As a context manager, it is released at the end."""
+    """A cacheable call in flight, for which identical calls may wait. As a context manager, it wakes them at its
+    end."""
 
     __slots__ = ("_leaders", "_name", "_released", "request", "started")
 
     def __init__(self, leaders: dict[_Name, Flight], name: _Name, request: Request) -> None:
         self.request = request
         self.started = time.monotonic()
-        self._released: asyncio.Event | None = None  # only if another call waits
+        self._released: asyncio.Event | None = None
+        """The event that wakes the waiting calls. It is only created once a call waits."""
         self._leaders = leaders
         self._name = name
 
@@ -48,20 +53,25 @@ class Flight:
             self._released.set()
 
     async def wait(self) -> None:
-        """Until this leader is released."""
+        """Wait until this call's result has been offered to the cache, or the call has failed."""
         if self._released is None:
             self._released = asyncio.Event()
         await self._released.wait()
 
 
 class Coalescer:
+    """Tracks the cacheable calls in flight, so that identical calls can wait for the first one."""
+
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
         self._leaders: dict[_Name, Flight] = {}
 
     async def join(self, request: Request, cache: PoolCache, method: str, key: str) -> Flight:
-        """Wait for an identical call that is in flight, and for its evidence, unless fair queuing puts its client far
-        behind this one. The caller releases the flight once its result is in the cache, or has been offered to it."""
+        """Wait until an identical call in flight has been served and confirmed, or else let later calls wait for this
+        one.
+
+        There is no wait if fair queuing puts the other call's client far behind this one. The caller releases the
+        returned flight once its result is in the cache, or has been offered to it."""
         name = cache.name, key
         flight = Flight(self._leaders, name, request)
         leader = self._leaders.get(name)

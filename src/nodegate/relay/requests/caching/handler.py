@@ -44,11 +44,13 @@ from nodegate.relay.requests.sending.sender import Sender, heights_of
 from nodegate.relay.requests.sending.validation import Validator
 
 _BYPASS_HEADERS = ("authorization", "range", "if-none-match", "if-modified-since")
-"""The response may depend on these. An API key has been moved to another header by now."""
+"""The request headers that bypass the persistent cache, because the response may depend on them.
+
+An API key does not bypass it: HAProxy has moved that from `authorization` to another header."""
 
 
 class FinalizedRequests:
-    """The methods raise OverBudget and OSError."""
+    """Serves calls, batches and REST requests from the persistent cache. Its methods raise OverBudget and OSError."""
 
     def __init__(self, paths: Paths, validator: Validator, ranges: BlockRanges) -> None:
         directory = cache_directory(paths.directory.parent)
@@ -68,7 +70,7 @@ class FinalizedRequests:
             await part.close()
 
     async def confirm_backlog(self) -> None:
-        """Runs until cancelled."""
+        """Have second nodes confirm the results that are stored without confirmation, until this task is cancelled."""
         await backlog.confirm_forever(self._store, self._admission, self._markers)
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
@@ -81,13 +83,13 @@ class FinalizedRequests:
                 await sender.relay(response)
 
     def _access(self, sender: Sender) -> CacheAccess | None:
-        """None if the request has to bypass the cache."""
+        """Return the request's access to its pool's cache, or None if it has to bypass the cache."""
         if _must_bypass(sender.request):
             return None
         cache = self._store.pool(sender.pool)
         if cache is None:
             return None
-        # The guard may have seen a rewind before the cache.
+        # The lower height applies, because the guard may learn before the cache that the chain was rewound.
         finalized = min(cache.finalized, heights_of(sender.request).cacheable or 0)
         path = cache.state.path_of(sender.request.raw_path)
         return CacheAccess(cache, finalized, self._admission, self._rechecks, self._envelopes, path)
@@ -95,7 +97,7 @@ class FinalizedRequests:
     # Single calls
 
     async def respond(self, sender: Sender, decision: Decision, call: Call, *, is_part: bool) -> HttpResponse:
-        """The response to a single call. `is_part`: the call belongs to a split batch."""
+        """Serve one call from the cache, or else from a node. Set `is_part` if the call belongs to a split batch."""
         access = self._access(sender)
         cacheable = access.as_cacheable(call) if access else None
         if access is None or cacheable is None:
@@ -197,7 +199,7 @@ class FinalizedRequests:
     def _offer_document(
         self, access: CacheAccess, query: Query, key: str, block: int | str, response: HttpResponse
     ) -> dict[str, int | None]:
-        """Like `Admission.offer`."""
+        """Offer a finalized REST response to the cache. For any other, return its block's hash as not finalized."""
         if not _is_final(response, block):
             return {block: None} if isinstance(block, str) else {}
         cache = access.cache

@@ -17,8 +17,12 @@ from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
 
 
 async def charge_hits(sender: Sender, decision: Decision, *, is_part: bool) -> dict[str, str] | None:
-    """The headers for a response with hits, on which the guard has made `decision`. None if HAProxy does not admit them: the
-    calls then have to be sent like misses, and get its refusal. `is_part`: the hits belong to a split batch."""
+    """Have HAProxy charge cache hits, and return the headers for their response.
+
+    Return None if HAProxy does not admit them. The calls then have to be sent like misses, and get its refusal.
+
+    - `decision`: the guard's decision on the calls that have hit.
+    - `is_part`: the calls belong to a split batch."""
     cost = -(-decision.call.cost // HITS_PER_UNIT)
     attached = {HITS: base64.b64encode(decision.serialize_as_hit(cost).encode()).decode()}
     if not is_part and _is_counted(sender.request, decision):

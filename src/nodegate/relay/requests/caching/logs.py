@@ -23,16 +23,18 @@ from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.sending.sender import Sender
 
 MAX_SEGMENTS = 12_000
-"""Per range: enough for the longest one that the shipped policy allows, stored block by block."""
+"""The most cached log segments for one range: enough for the shipped policy's longest range, stored block by block."""
 
 MAX_GAPS = 4
-"""Calls to nodes for one range. With more gaps, everything from the first to the last is fetched at once."""
+"""The most uncached gaps of one range that are fetched separately. With more, one call covers the first to the last."""
 
 
 async def read_segments(
     access: CacheAccess, call: CacheableCall, reservation: Reservation
 ) -> list[Buffer] | None:
-    """The result of a call for a range, in parts. None unless segments cover all of it, and for other calls."""
+    """Assemble the logs of a call's range from cached segments, as the chunks of a JSON array.
+
+    Return None unless the call asks for a log range that the segments cover completely."""
     query = logs.parse_query(call)
     if query is None:
         return None
@@ -56,7 +58,7 @@ async def _read(
     steps: Sequence[logs.Step],
     reservation: Reservation,
 ) -> dict[logs.Span, Buffer] | None:
-    """The logs of the steps that have a segment, in order. None if one is unusable, or if they exceed the budget."""
+    """Read the cached parts of a log range, by span. Return None if a segment is unusable, or if memory is short."""
     wanted = [(step.span, query.key(step.segment)) for step in steps if step.segment]
     entries: Mapping[str, Compressed | None] = {}
     found: dict[logs.Span, Buffer] = {}
@@ -82,8 +84,9 @@ def _as_array(items: Iterable[Buffer]) -> list[Buffer]:
 
 
 class CachingRangeSender(RangeSender):
-    """Sends only what is not cached of a range and its parts, and offers the results to the cache. The `flight` is
-    released after the first of them."""
+    """Sends only the uncached parts of a log range to nodes, and offers their results to the cache.
+
+    Identical calls that wait for `flight` are woken after the first response."""
 
     def __init__(self, sender: Sender, access: CacheAccess, flight: Flight) -> None:
         super().__init__(sender)
@@ -103,7 +106,8 @@ class CachingRangeSender(RangeSender):
         cache = self._access.cache
         if cache.settings.combine_log_ranges:
             return await self._combine(call, decision)
-        if decision.call.cost:  # this call goes to HAProxy, which charges and logs it
+        # The call that carries the request's cost has to reach HAProxy, which charges and logs it.
+        if decision.call.cost:
             return None
         await self._access.admission.wait_for(cache, [call.key])
         result = await self._access.load(call, self.sender.reservation)
@@ -123,7 +127,7 @@ class CachingRangeSender(RangeSender):
         if not found:
             return None
         gaps = [step.span for step in steps if step.segment is None]
-        # Only a call that reaches HAProxy is charged.
+        # Without gaps, no call reaches HAProxy, so the hit has to be charged separately.
         if decision.call.cost and not gaps and await charge_hits(self.sender, decision, is_part=True) is None:
             reservation.try_resize(reserved)
             return None

@@ -26,11 +26,11 @@ from nodegate.relay.requests.sending.own_reads import read_record
 from nodegate.relay.requests.sending.sender import Sender
 
 _DIGEST_BYTES: Final = 7
-"""Lua's integers have a sign."""
+"""The length of a block hash's digest. With eight bytes, it would not fit into Lua's signed integers."""
 
 
 class _Tagged(NamedTuple):
-    """A block as the record has it."""
+    """A `safe` or `finalized` block as the guard stores it: its height, and a short digest of its hash."""
 
     height: int
     digest: int
@@ -42,7 +42,9 @@ class _Tagged(NamedTuple):
 
 
 class FinalityTags:
-    """Handles the calls for these tags. `reads_socket` leads to the record."""
+    """Handles calls for the `safe` or `finalized` block, so that no client gets an older one than before.
+
+    `reads_socket` is HAProxy's socket through which the relay reads and stores each client's last block."""
 
     def __init__(self, reads_socket: Path) -> None:
         self._reads = Client(reads_socket)
@@ -70,8 +72,10 @@ class FinalityTags:
         return await as_response_to(call.id, response, sender.reservation)
 
     async def _record(self, sender: Sender, tag: str, block: BlockRef, *, replaces: bool = False) -> _Tagged:
-        """Record the block unless the client has had a higher one, and return the recorded one. Without the record, as in
-        an HAProxy of an earlier release, no block is higher."""
+        """Store the block as the client's last one for this tag, unless that is higher. Return the stored block.
+
+        If `replaces` is set, a higher block is overwritten. If HAProxy cannot store it, as in an earlier release, the
+        given block is returned."""
         tagged = _Tagged.of(block)
         query = RecordQuery(
             pool=sender.pool,

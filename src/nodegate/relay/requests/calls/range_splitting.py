@@ -37,7 +37,7 @@ from nodegate.relay.requests.sending.client_blocks import fetch_block
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender, heights_of
 
 MAX_PARTS = 200
-"""Per range. A client whose range needs more gets the node's error, which states the limit."""
+"""The most parts into which a range is split. If it needs more, the client gets the node's error, with its limit."""
 
 MAX_CONCURRENT_PARTS = 3
 
@@ -68,32 +68,36 @@ class _Limit(NamedTuple):
 
 
 class RangeSender:
-    """Sends the calls for a range and for its parts. `encoded`: the client gets the response to the whole range as it is, so
-    that may be compressed."""
+    """Sends the calls for a block range and for its parts.
+
+    Set `encoded` if the client gets the response to the whole range unchanged, so that it may be compressed."""
 
     def __init__(self, sender: Sender, *, encoded: bool = False) -> None:
         self.sender = sender
         self._encoded = encoded
 
     def send(self, call: Call, decision: Decision, *, whole: bool) -> Awaitable[HttpResponse]:
-        """`Sender.fetch` if `whole`, or else `Sender.send`."""
+        """Send a call. If `whole` is set, read all of its response; otherwise the rest may still be arriving."""
         if whole:
             return self.sender.fetch(call.text, decision)
         return self.sender.send(call.text, decision, encoded=self._encoded)
 
 
 class BlockRanges:
+    """Serves calls for block ranges, and splits a range that a node refuses as too large."""
+
     def __init__(self) -> None:
-        self._limits: dict[tuple[str, str], _Limit] = {}  # by pool and method
+        self._limits: dict[tuple[str, str], _Limit] = {}
+        """The limits on ranges that nodes have recently stated, by pool and method."""
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
-        """Raises OverBudget, and OSError once the response has begun."""
+        """Serve a client's call for a block range. Raises OverBudget, and OSError once the response has begun."""
         decision = admitted(request.decision, sender.request)
         with await self.respond(RangeSender(sender, encoded=True), decision, request.calls[0]) as response:
             await sender.relay(response)
 
     async def respond(self, ranges: RangeSender, decision: Decision, call: Call) -> HttpResponse:
-        """The response to an admitted call. Raises OverBudget."""
+        """Return the response for the call's whole range, fetched in parts if necessary. Raises OverBudget."""
         sender = ranges.sender
         try:
             requested = parse_range(call, heights_of(sender.request).head)
@@ -102,7 +106,8 @@ class BlockRanges:
         key = sender.pool, decision.call.method
         blocks, until = self._limits.get(key, (0, 0.0))
         refusal = None
-        # A remembered limit only saves a request. It never refuses one: that is up to a node.
+        # The whole range is tried unless a remembered limit shows that splitting is needed and possible. Such a limit
+        # never refuses a call: that is up to a node.
         if requested is None or until < time.monotonic() or not blocks < len(requested) <= blocks * MAX_PARTS:
             with ExitStack() as stack:
                 try:
@@ -113,11 +118,12 @@ class BlockRanges:
                 error = None if refusal is None else _classify(sender, response)
                 if requested is None or error is None or (limit := block_limit(error)) is None:
                     response = await as_response_to(call.id, response, sender.reservation)
-                    stack.pop_all()  # the caller closes it
+                    # The response stays open, and the caller closes it.
+                    stack.pop_all()
                     return response
             blocks = limit
             decision = decision.without_cost()
-            # A limit on results depends on how many logs this one filter matches.
+            # Only a limit on blocks is remembered. One on results depends on how many logs this filter matches.
             if error.error_class is ErrorClass.RANGE_LIMIT and error.limit:
                 self._limits[key] = _Limit(blocks, time.monotonic() + LIMIT_TTL)
         try:
@@ -143,7 +149,8 @@ async def _fetch_parts(
     reserved = sender.reservation.size
     for _ in range(MAX_FETCHES):
         last = await _last_block(sender, decision, requested)
-        if last is None or last.height < requested.first:  # as for any node, the parts' responses decide
+        # Without a last block there is no reorg to check for, and the nodes' responses to the parts decide.
+        if last is None or last.height < requested.first:
             return await _RangeFetcher(ranges, call, decision).fetch(requested, blocks, refusal)
         height = last.height if requested.end == LATEST else requested.last
         pinned = replace(requested, last=height, end=hex(height))
@@ -200,7 +207,8 @@ class _RangeFetcher:
         finally:
             for task in tasks:
                 task.cancel()
-            tasks.clear()  # a failure's traceback refers to this frame, and would keep their results alive
+            # A failure's traceback refers to this frame, and would keep the tasks' results alive.
+            tasks.clear()
 
     async def _fetch_part(self, part: Range) -> list[memoryview]:
         async with self._slots:

@@ -26,11 +26,11 @@ from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender, tra
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_ATTEMPTS_PER_NODE = 4
-"""Nodes to try for each wanted one, at most."""
+"""The most nodes that are tried for each node that a broadcast should reach."""
 
 
 class Broadcasts:
-    """`path` is HAProxy's socket for calls to a specific node."""
+    """Sends JSON-RPC transactions to several nodes. `path` is HAProxy's socket for calls to a specific node."""
 
     def __init__(self, path: Path, members: MembersFile) -> None:
         self._members = members
@@ -44,7 +44,9 @@ class Broadcasts:
             await reads.session.close()
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
-        """Send an allowed call to the decided number of nodes; the first confirmed success wins, else the client's own node."""
+        """Send a transaction to as many nodes as the policy says.
+
+        The client gets the first confirmed success, or else the response of its usual node."""
         decision = admitted(request.decision, sender.request)
         body = request.body
         if (reads := self._reads.get(sender.pool)) is None:
@@ -74,11 +76,13 @@ class Broadcasts:
             response = own.result() if is_first else await accepted or await own
         finally:
             own.cancel()
-        # A node that has died with its copy may have passed it on. HAProxy then turns "already known" into the hash.
+        # "Already known" may be due to a copy that a node passed on before it died. If the call is sent again as a
+        # resend, HAProxy replaces that error with the transaction's hash.
         is_doubtful = "" in reached and _is_known(sender, response)
         if is_doubtful and (transaction := sender.guard.transaction(decision.call.method, body)):
             response = await _send_as_client(sender, decision.without_cost(), body, {RESENT: transaction})
-        if _is_accepted(response, decision.id):  # even if only a copy was served
+        # An accepted transaction is billed, even if only one of the free copies has succeeded.
+        if _is_accepted(response, decision.id):
             sender.bill.replace(decision)
         if decision.id == NO_ID:
             return await sender.request.respond(HTTPStatus.OK, RESPONSE_HEADERS)
@@ -88,7 +92,9 @@ class Broadcasts:
 
 
 def _servers_for_copies(members: Members, *, trusted_only: bool) -> list[str]:
-    """In random order, but trusted nodes first: an owner must not get more transactions by adding nodes."""
+    """Return the servers for a broadcast's copies in random order, but with trusted nodes first.
+
+    Otherwise a volunteer could get more transactions by adding nodes."""
     nodes = members.first_tier(members.trust.trusted if trusted_only else members.servers)
     random.shuffle(nodes)
     nodes.sort(key=lambda node: not members.trust.is_trusted(node))
@@ -127,8 +133,10 @@ async def _send_copies(
     accepted: asyncio.Future[bytes],
     reached: set[str],
 ) -> None:
-    """`send` a transaction to up to `nodes` of the `servers`. `accepted` gets the first confirmed success, or else b"".
-    `reached` gets the nodes that have responded, and "" for a copy whose fate is in doubt."""
+    """Send copies of a transaction to the servers in order, until `nodes` of them have responded.
+
+    - `accepted`: is set to the first confirmed success, or else to b"".
+    - `reached`: collects the nodes that have responded, and "" if it is unknown whether some copy has arrived."""
     senders: dict[bytes, list[str]] = {}
     try:
         async with fan_out(send, servers, needed=lambda: nodes - len(reached - {""})) as responses:

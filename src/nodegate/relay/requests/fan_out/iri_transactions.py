@@ -1,7 +1,8 @@
-"""IRI's getTrytes. A node returns all nines for a transaction that it lacks; those are fetched from other nodes. A list whose
-response exceeds HAProxy's buffer comes here from the start, a short one by a referral.
+"""Completes the results of IRI's getTrytes. A node returns all nines for a transaction that it lacks, so that one is
+fetched from other nodes.
 
-Another node's transaction has to satisfy the rule of trust. Its Curl hash would prove it, but is too slow in Python."""
+A call whose response exceeds HAProxy's buffer starts here. A short one comes here once HAProxy has found a gap. A third
+party's transaction needs confirmation. Its Curl hash would prove it, but is too slow in Python."""
 
 from __future__ import annotations
 
@@ -26,10 +27,11 @@ from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
 TRANSACTION_TRYTES = 2673
 
 MAX_REFETCHES = 5
-"""Nodes to ask for missing transactions, of which one may be the first again: nodes do not report which ones they have."""
+"""The most nodes that are asked for missing transactions. Nodes do not report which ones they have, so they are tried
+at random, which may include the first node again."""
 
 REFETCH_TIMEOUT = 15.0
-"""Seconds for all of those. Anything still missing then stays missing."""
+"""Seconds for fetching all of a call's missing transactions. Anything still missing then stays missing."""
 
 _TRANSACTION = re.compile(f"[9A-Z]{{{TRANSACTION_TRYTES}}}")
 _MISSING = "9" * TRANSACTION_TRYTES
@@ -39,14 +41,16 @@ Fetched = tuple[str, bytes | bytearray]
 """A node's id, and its response."""
 
 Fetch = Callable[[bytes, str], Awaitable[Fetched | None]]
-"""Sends a call to the node that a `PICK` chooses. None if there is no such node, or it fails."""
+"""Sends a body to the node that a value of the header `PICK` names. Returns None if there is no such node, or it
+fails."""
 
 
 async def handle_get_trytes(
     lanes: Lanes, members: MembersFile, sender: Sender, request: ParsedRequest
 ) -> None:
-    """Handle an allowed call. If the memory budget is short, return the first node's response as it is. Raises
-    OverBudget and OSError."""
+    """Serve a call of getTrytes, and add the transactions that its node lacks. Raises OverBudget and OSError.
+
+    If the memory budget is short, the client gets the first node's response as it is."""
     decision = admitted(request.decision, sender.request)
     refetch = decision.without_cost().in_lane(HISTORY_LANE)
 
@@ -60,7 +64,8 @@ async def handle_get_trytes(
     response = await sender.fetch(request.body, decision)
     transactions = None
     may_lack_some = _MISSING.encode() in response.body
-    if may_lack_some and sender.reservation.try_grow(2 * len(response.body)):  # for two copies
+    # The response needs memory twice more: parsed, and encoded again.
+    if may_lack_some and sender.reservation.try_grow(2 * len(response.body)):
         picks = await lanes.picks(sender, refetch, random.randrange(1000), backups=False)
         trust = members.of(sender.pool).trust
         transactions = await completed(json_object(request.body), response.body, picks, fetch, trust)
@@ -74,8 +79,7 @@ async def handle_get_trytes(
 async def completed(
     call: dict[str, Any], response: bytes | bytearray, picks: Sequence[str], fetch: Fetch, trust: Trust
 ) -> list[str] | None:
-    """The transactions of the response to `call`, with missing ones from the nodes that `picks` choose. None if they have
-    none to add."""
+    """Return the transactions in a response, with the missing ones fetched from other nodes; None if none was added."""
     hashes = call.get("hashes", [])
     transactions = _transactions(response)
     if len(transactions) != len(hashes) or _MISSING not in transactions:

@@ -37,7 +37,7 @@ HEDGE_DELAY = 1.0
 """Seconds without a response after which a further node gets the call."""
 
 MAX_REPEATS = 3
-"""Of a call on which nodes disagree, while they have different heads."""
+"""The most further rounds of voting on a call, while the nodes disagree and have different heads."""
 
 REPEAT_DELAY = 0.5
 """Seconds before nodes that disagree get the call again, unless their heights explain it: one of them may have been
@@ -50,35 +50,41 @@ SPARE_NODES = 2
 """How many nodes that fail are replaced by others."""
 
 MAX_NAMED_PICKS = 32
-"""Nodes that are tried in a pool with third parties. The call's lane may have only a few of them."""
+"""The most nodes that are tried for a quorum in a pool with third parties. Only a few may serve the call's lane."""
 
 OUTVOTED, FAILED = "outvoted", "failed"
 """The first word of a report in the header `QUORUM`. A sentence for the operator follows."""
 
 _CLIENT_LIMITS = ("key-quota-", "budget-", "address-")
-"""The beginnings of the rules that refuse a call for its cost."""
+"""The prefixes of the rule names with which HAProxy refuses a call for a client's quota or rate limit."""
 
 _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
-"""Bitcoin nodes return status 500 for a client's mistake."""
+"""The HTTP statuses of responses that count as votes. Bitcoin nodes return 500 for a client's mistake."""
 
 _EVM_METHODS = ("eth_", "debug_", "trace_")
 
 
 @dataclass(slots=True)
 class _Round:
-    """`groups` are the ids of the nodes by their vote, and `responses` has one for each vote. `picks` has the `PICK` of
-    each node. `refusal` is the gateway's response to one of the calls, if it has refused any for a limit."""
+    """One round of voting on a call. A node's vote is a digest of its response."""
 
     needed: int
+    """The number of equal votes that make a quorum."""
     members: Members
     cosmetic: frozenset[str]
+    """The fields in which correct nodes may differ, and which votes therefore ignore."""
     query: Query | None = None
     doubtful: list[tuple[str, str, bytes, HttpResponse]] = field(default_factory=list)
-    """The votes of nodes that may lack the data. Each counts only once a node that has it has voted the same."""
+    """The votes of nodes that may lack the call's data, as arguments of `add`. Each counts only once a node with the
+    data has voted the same."""
     groups: dict[bytes, list[str]] = field(default_factory=dict)
+    """The ids of the nodes, by their vote."""
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
+    """One response for each distinct vote."""
     picks: dict[str, str] = field(default_factory=dict)
+    """The value of the header `PICK` that reaches each voter, by node id."""
     refusal: HttpResponse | None = None
+    """HAProxy's response, if it has refused one of the calls for a rate limit or quota."""
 
     @property
     def voters(self) -> int:
@@ -86,7 +92,7 @@ class _Round:
 
     @property
     def lacking(self) -> int:
-        """The votes that the largest group still needs."""
+        """The number of votes that the leading result still needs for a quorum."""
         if self.winner is not None:
             return 0
         return max(1, self.needed - max(map(len, self.groups.values()), default=0))
@@ -98,7 +104,8 @@ class _Round:
 
     @property
     def winner(self) -> HttpResponse | None:
-        """Third parties add to a quorum, but only for the result that the rule of trust elects."""
+        """The response that has a quorum, if any. Third parties' votes count only for the result that the trust rules
+        elect."""
         vote = self.members.trust.elect({node: vote for vote, nodes in self.groups.items() for node in nodes})
         if vote is None or len(self.groups[vote]) < self.needed:
             return None
@@ -114,7 +121,7 @@ class _Round:
         return " against ".join(", ".join(nodes) for nodes in groups)
 
     def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
-        # HAProxy goes on to another node if the chosen one refuses the connection.
+        # A node may respond twice, because HAProxy goes on to another node if the chosen one refuses the connection.
         if node in self.picks:
             return
         self.picks[node] = pick
@@ -168,7 +175,9 @@ async def handle_quorum_read(
 async def _decide(
     sender: Sender, lanes: Lanes, decision: Decision, call: Call, needed: int, members: Members
 ) -> tuple[_Round, BlockRef | None]:
-    """The last round of votes, and the newest block that its winner may show. Raises OverBudget."""
+    """Have nodes vote on a call, repeatedly if they disagree. Raises OverBudget.
+
+    Return the last round, and the newest block that the winning response may reveal to the client."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
     at_latest = is_evm and reads_latest(call)
     cosmetic = differences_of("evm").cosmetic if is_evm else frozenset()
@@ -178,7 +187,8 @@ async def _decide(
     query = sender.results and sender.results.query(decision.call.method, call.params)
     new_round = partial(_Round, needed, members, cosmetic, query)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
-    if query:  # the few nodes with old data may not be among those
+    # The few nodes that have the call's old data may not have been chosen, so they are added.
+    if query:
         having = nodes_that_have(STATE_INDEX if query.rules.state_index else query.need, query.holdings)
         picks += [pick for pick in map(named_pick, having) if pick not in picks][: needed + SPARE_NODES]
     charge = OneCharge(decision, sender.bill)
@@ -191,14 +201,15 @@ async def _decide(
         heads = await _heads(sender, decision, voters) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
             await asyncio.sleep(REPEAT_DELAY)
-        # If the highest nodes still disagree, one may be on a fork, so the lower ones vote too. A third party could
-        # then choose an old block.
+        # If the highest nodes still disagree, one may be on a fork, so the lower ones vote too. That is not done in a
+        # pool with third parties, one of which could force the call to an old block by reporting a low head.
         wanted = needed
         if repeat and not members.trust.owners:
             wanted = max(needed, sum(head.height >= floor for head in heads.values()))
         repeated, able = _at_common_block(call, heads, wanted) or (call, picks)
         votes = await _vote(sender, charge, repeated.text, new_round(), able)
-        if len(set(heads.values())) <= 1:  # no new block or reorg explains a further disagreement
+        # If all voters have the same head, no new block or reorg explains a disagreement, and a repeat cannot help.
+        if len(set(heads.values())) <= 1:
             break
     charge.settle()
     if votes.winner is None or not is_evm:
@@ -211,7 +222,8 @@ async def _decide(
 
 
 def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> tuple[Call, list[str]] | None:
-    """The call at the newest block that enough nodes have, and their picks; None if it cannot name a block."""
+    """Pin a call to the newest block that `needed` nodes have. Return it with those nodes, or None if that is
+    impossible."""
     common = newest_common(heads.values(), needed)
     if common is None or (pinned := at_block(call, common.height)) is call:
         return None
@@ -239,7 +251,7 @@ def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decisi
 
 
 async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> dict[str, BlockRef]:
-    """The heads of those of these nodes that return one in time, by their picks. Raises OverBudget."""
+    """Fetch the latest block of each chosen node. Nodes that return none in time are left out. Raises OverBudget."""
 
     async def head_of(pick: str) -> BlockRef | None:
         with suppress(TimeoutError):
@@ -280,7 +292,8 @@ async def _vote(
                 continue
             if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
                 votes.refusal = response
-                break  # only one call is charged, so the others must not serve the client
+                # Only one of the calls is charged. If it is refused, the free ones must not serve the client.
+                break
             await _count(votes, pick, response, sender, partial(further_call, pick))
     return votes
 

@@ -18,7 +18,8 @@ from nodegate.relay.tasks import BackgroundTasks
 
 
 class RestBroadcasts:
-    """Owns the copies that are still in flight after their client has its response."""
+    """Sends REST requests to several nodes, and owns the copies that are still in flight after the client's
+    response."""
 
     def __init__(self, lanes: Lanes) -> None:
         self._lanes = lanes
@@ -28,7 +29,7 @@ class RestBroadcasts:
         await self._tasks.close()
 
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
-        """Send the request to the decided number of nodes at once. Returns the first response with status 200, or else the
+        """Send the request to the policy's number of nodes at once. Returns the first response with status 200, or else the
         one with the lowest status; None if the request has to go to a single node."""
         assert decision.allowed is not None
         nodes = decision.allowed.nodes
@@ -36,17 +37,20 @@ class RestBroadcasts:
         headers = {"content-type": request.headers.get("content-type", "application/json")}
         lane = Lane(self._lanes, sender, decision)
         try:
-            picks = (await lane.picks(backups=False))[: 2 * nodes]  # each node has one substitute
+            # Twice as many nodes are listed, so that each has a substitute if it fails.
+            picks = (await lane.picks(backups=False))[: 2 * nodes]
             if len(picks) == 1:
                 return None
             lane = await lane.detached(len(body), nodes)
         except (RelayRefusal, OverBudget):
-            return None  # the number of nodes may be a second old, and one node is better than none
+            # The request still goes to one node: the list of nodes may be a second old, and one is better than none.
+            return None
 
         async def send_copy(pick: str) -> HttpResponse:
             try:
                 return await lane.send(pick, request.method, request.raw_path, body, headers)
-            except OverBudget:  # the other copies must go on
+            # A lack of memory fails only this copy, and the others go on.
+            except OverBudget:
                 return error_response(HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
 
         accepted: asyncio.Future[HttpResponse] = asyncio.get_running_loop().create_future()
@@ -63,8 +67,10 @@ async def _send_copies(
     nodes: int,
     accepted: asyncio.Future[HttpResponse],
 ) -> HttpResponse:
-    """`send` copies until that many `nodes` have judged the request, and return the response with the lowest status.
-    `accepted` gets the first one with status 200. Until then, a node that has failed gets one more copy."""
+    """Send copies until `nodes` nodes have responded without a server error. Return the response with the lowest
+    status.
+
+    `accepted` is set to the first response with status 200. Until then, a node that has failed gets one more copy."""
     responses: list[HttpResponse] = []
     async with fan_out(
         send,

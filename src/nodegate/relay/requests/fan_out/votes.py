@@ -21,7 +21,8 @@ def vote_of(body: bytes | bytearray, cosmetic: Set[str] = frozenset()) -> bytes 
         response = json.loads(body, object_pairs_hook=partial(_comparable_fields, cosmetic))
         if not isinstance(response, dict) or not response.keys() & {"jsonrpc", "id"}:
             return None
-        response.pop("jsonrpc", None)  # JSON-RPC 1.0 has none
+        # The version field is ignored, because JSON-RPC 1.0 has none.
+        response.pop("jsonrpc", None)
         if isinstance(error := response.get("error"), dict):
             response["error"] = [error.get("data") or error.get("message")]
         return hashlib.sha256(json.dumps(response, sort_keys=True).encode()).digest()
@@ -30,7 +31,7 @@ def vote_of(body: bytes | bytearray, cosmetic: Set[str] = frozenset()) -> bytes 
 
 
 def _comparable_fields(cosmetic: Set[str], pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    # A client's parser may take another one of two equal fields than this one does.
+    # Duplicate keys are refused, because the client's parser may keep another of their values than this one does.
     if len(fields := dict(pairs)) != len(pairs):
         raise ValueError("duplicate field")
     return {name: value for name, value in fields.items() if value is not None and name not in cosmetic}

@@ -1,4 +1,4 @@
-"""Responses within the memory budget: reading those from HAProxy, and writing those to clients."""
+"""Reads responses from HAProxy and writes responses to clients, within the memory budget."""
 
 from __future__ import annotations
 
@@ -22,25 +22,30 @@ from nodegate.relay.jsonrpc import Buffer, error_responses
 from nodegate.relay.memory.budget import Reservation
 
 CHUNK_BYTES = 65_536
-"""How much is read, scanned or written at a time. A node that fails within the first chunk has not responded."""
+"""The bytes of a body that are read, scanned or written at a time.
+
+If a node's response breaks off within the first chunk, it counts as no response at all."""
 
 REQUEST_BYTES = 32_768
-"""Reserved for each request in flight: its task, its connection, and a small response."""
+"""The memory that is reserved for each request in flight: its task, its connection, and a small response."""
 
 SMALL_RESPONSE_BYTES = 4096
-"""Covered by `REQUEST_BYTES`, so that the result of a transaction is never lost for lack of memory."""
+"""The largest response that needs no memory reservation of its own, because `REQUEST_BYTES` covers it.
+
+So the result of a transaction is never lost for lack of memory."""
 
 STREAM_BYTES = 6 * CHUNK_BYTES
-"""Reserved for the socket buffers of a response that is streamed."""
+"""The memory that is reserved for the socket buffers of a streamed response."""
 
 MAX_HELD_BYTES = 4 * 2**20
-"""A response is held back up to this size, so that another node's can still replace it."""
+"""How much of a response is buffered before the client gets any, so that another node's can still replace it."""
 
 GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 
 MAX_INFLATION = 100
+"""The highest compression ratio that is accepted, against decompression bombs. A node's JSON reaches about 10."""
 FREELY_INFLATED_BYTES = 16 * 2**20
-"""Beyond this size, a body may be only that many times as long as it has arrived. A node's JSON reaches about a tenth of that."""
+"""The decompressed bytes that a body may have in addition to what `MAX_INFLATION` allows."""
 
 _FRAMING = frozenset({"content-encoding", "content-length"})
 
@@ -48,17 +53,19 @@ _STREAM_TYPES = ("application/grpc", "text/event-stream")
 
 
 class HttpResponse(Struct, kw_only=True):
-    """An HTTP response from HAProxy. `body` is complete, or only the beginning if there is a `rest`.
+    """An HTTP response from HAProxy, of which a part may still be arriving.
 
-    Whoever gets one from a call closes it, usually as a context manager. That abandons the rest, and releases the
-    `reserved` bytes of the `reservation`."""
+    Its receiver must close it, usually as a context manager. That abandons the unread part and releases its memory."""
 
     status: int
     headers: Mapping[str, str]
     body: bytes | bytearray
+    """The body as far as it has been read."""
     rest: Content | None = None
+    """The stream with the unread part of the body; None if `body` is complete."""
     reservation: Reservation | None = None
     reserved: int = 0
+    """The bytes of `reservation` that this response holds until it is closed."""
 
     @property
     def is_from_node(self) -> bool:
@@ -110,7 +117,7 @@ class Read(Enum):
 
 
 async def receive(reply: Reply, reservation: Reservation, read: Read = Read.FIRST_CHUNK) -> HttpResponse:
-    """Raises OverBudget and OSError."""
+    """Read as much of a reply's body as `read` says, and reserve memory for it. Raises OverBudget and OSError."""
     content = reply.content
     if read is not Read.HEAD and (small := content.read_if_complete(SMALL_RESPONSE_BYTES)) is not None:
         return HttpResponse(status=reply.status, headers=reply.headers, body=small)
@@ -130,7 +137,8 @@ async def receive(reply: Reply, reservation: Reservation, read: Read = Read.FIRS
                 await reservation.grow(size - response.reserved)
                 response.reserved = size
     except BaseException:
-        text.clear()  # the traceback may keep this frame until the next garbage collection
+        # Free the buffer now: the traceback may keep this frame until the next garbage collection.
+        text.clear()
         response.close()
         raise
     if content.at_eof():
@@ -139,8 +147,9 @@ async def receive(reply: Reply, reservation: Reservation, read: Read = Read.FIRS
 
 
 async def hold_back(response: HttpResponse, reservation: Reservation) -> None:
-    """Read on, as far as `MAX_HELD_BYTES` and spare memory allow, unless the response is a stream. Raises OSError, and
-    then closes the response."""
+    """Buffer more of a response, as far as `MAX_HELD_BYTES` and spare memory allow, so that it can still be replaced.
+
+    Event streams and gRPC are not buffered. Raises OSError, and then closes the response."""
     content = response.rest
     if content is None or response.headers.get("content-type", "").startswith(_STREAM_TYPES):
         return
@@ -195,7 +204,7 @@ async def chunks_of(text: Buffer) -> AsyncIterator[bytes]:
 
 
 async def plain_chunks(response: HttpResponse, *, with_end: bool = False) -> AsyncIterator[bytes]:
-    """The whole body without its compression, and an empty chunk `with_end`. Raises OSError."""
+    """Yield the whole body, decompressed, in chunks. If `with_end` is set, an empty chunk follows. Raises OSError."""
     inflater = zlib.decompressobj(GZIP_OR_ZLIB) if "content-encoding" in response.headers else None
     allowance = FREELY_INFLATED_BYTES
     async for received in _received_chunks(response):
@@ -226,13 +235,14 @@ async def _received_chunks(response: HttpResponse) -> AsyncIterator[bytes]:
 
 
 def without_framing(headers: Mapping[str, str]) -> CIMultiDict[str]:
-    """The headers for a body that has been decompressed and changed."""
+    """Return the headers without the body's length and encoding, for a body that has been decompressed and changed."""
     return CIMultiDict(each for each in headers.items() if each[0].lower() not in _FRAMING)
 
 
 class BodyWriter:
-    """A response to `request`. A short body is sent at the end, a long one as it is written, with backpressure. `status`
-    and `headers` may change until it `has_started`."""
+    """Writes a response to a client. A short body is sent at the end, a long one as it is written, with backpressure.
+
+    The caller may change `status` and `headers` until the first bytes have been sent."""
 
     def __init__(self, request: Request, headers: Mapping[str, str]) -> None:
         self.status: int = HTTPStatus.OK
@@ -254,7 +264,7 @@ class BodyWriter:
         await self._request.write(text)
 
     async def end(self) -> None:
-        """Returns when the body has been sent: until then it has to stay reserved."""
+        """Finish the response, and wait until the body has been sent. Its memory has to stay reserved until then."""
         if not self.has_started:
             await self._request.respond(self.status, self.headers, self._unsent)
             return

@@ -13,16 +13,18 @@ from nodegate.relay.jsonrpc import Call
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Range:
-    """The blocks from `first` to `last`. `end` is the call's own `toBlock`: "latest" may have moved on meanwhile."""
+    """An inclusive range of block heights."""
 
     first: int
     last: int
     end: str
+    """The value to send as `toBlock`. It stays a tag such as "latest", which may have moved beyond `last` by then."""
 
     def __len__(self) -> int:
         return self.last - self.first + 1
 
     def parts(self, blocks: int) -> Iterator[Self]:
+        """Split the range into consecutive ranges of at most `blocks` blocks."""
         for first in range(self.first, self.last + 1, blocks):
             last = min(self.last, first + blocks - 1)
             yield replace(self, first=first, last=last, end=self.end if last == self.last else hex(last))
@@ -47,7 +49,7 @@ def with_range(call: Call, part: Range) -> Call:
 
 
 def ending_at(call: Call, head: int) -> bytes | None:
-    """A single call for a range up to `latest`, with the number `head` instead. None for any other request."""
+    """Return the body of a call whose range ends at `latest`, with the height `head` instead; None for other calls."""
     try:
         requested = parse_range(call, head)
     except Malformed:

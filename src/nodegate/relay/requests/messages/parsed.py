@@ -11,13 +11,16 @@ from nodegate.relay.jsonrpc import Call
 
 
 class ParsedRequest(Struct):
-    """`calls` is empty unless the handler of the decision's route reads JSON-RPC arguments."""
+    """A client's request, with the guard's decision on it."""
 
     decision: Decision
     body: bytes
     calls: list[Call]
+    """The JSON-RPC calls in the body. The list is empty unless the route's handler reads their arguments."""
 
 
 def admitted(decision: Decision, request: Request) -> Decision:
-    """The decision with which calls on behalf of `request` return to HAProxy: see `Decision.admitted`."""
+    """Return the decision for the calls that the relay sends on behalf of `request`.
+
+    HAProxy passes calls with this decision to a node, and does not count the method's rate limits twice."""
     return decision.admitted(rates_counted=bool(request.headers.get(RATED)))

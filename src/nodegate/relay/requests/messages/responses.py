@@ -30,10 +30,10 @@ from nodegate.relay.requests.messages.bodies import (
 from nodegate.relay.requests.messages.scanner import Piece, Scanner
 
 MAX_BUFFERED_BYTES = 16 * 2**20
-"""A response to one call is held back up to this size, so that an error can replace it if its node fails halfway."""
+"""How much of one call's response is buffered, so that an error can replace it if its node fails halfway."""
 
 MAX_CALLS = 10_000
-"""More than any policy with WebSockets allows in a batch."""
+"""The most ids, or errors without an id, that are kept for one body. No policy with WebSockets allows such a batch."""
 
 MISSING_RESPONSE = error_object(INTERNAL_ERROR, "no response to this call")
 
@@ -65,8 +65,9 @@ def _key(call_id: str | None) -> object:
 
 
 async def as_response_to(call_id: str, http: HttpResponse, reservation: Reservation) -> HttpResponse:
-    """`http`, changed to have only the response to this call, or else an error. One that is streamed or compressed stays as
-    it is."""
+    """Change an HTTP response so that it holds exactly the JSON-RPC response to one call, or else an error for it.
+
+    A streamed or compressed response stays as it is."""
     if http.rest is not None or "content-encoding" in http.headers:
         return http
     if not http.body.startswith(b"{") or parse_responses(http.body, [call_id]) is None:
@@ -96,13 +97,15 @@ class Responses:
         self._anonymous: list[bytes] = []
 
     async def for_call(self, call_id: str) -> AsyncIterator[bytes]:
-        """The response to one call, in chunks. Raises BrokenResponse, only for one that could not be held back."""
+        """Yield the response to one call, in chunks. Raises BrokenResponse if one that is too large to buffer breaks
+        off."""
         key = _key(call_id)
         text = bytearray()
         while not self._received[key] and (piece := await self._next()):
             text += piece.data
             if len(text) > MAX_BUFFERED_BYTES or not self._reserve(len(piece.data)):
-                # Some nodes write the id last. Nearly all keep the order of the calls.
+                # Some nodes write the id last. Nearly all keep the order of the calls, so a response without an id so
+                # far is taken to be this call's.
                 if _key(piece.id) == key or (piece.id is None and not piece.is_last):
                     async for chunk in self._stream(text, piece, key):
                         yield chunk
@@ -123,7 +126,8 @@ class Responses:
             yield error_responses([call_id], self._error or MISSING_RESPONSE)
 
     async def finish(self) -> list[bytes]:
-        """Read to the end, or HAProxy logs a client abort. Returns the errors without an id (invalid calls)."""
+        """Read the rest of the body, so that HAProxy logs no client abort. Return the errors without an id (invalid
+        calls)."""
         text = bytearray()
         while piece := await self._next():
             if len(text) <= SMALL_RESPONSE_BYTES:
@@ -158,7 +162,8 @@ class Responses:
         if call_id is not None and self._expected[key := _key(call_id)] > 0:
             self._expected[key] -= 1
             self._received[key].append(text)
-            if key is None:  # it may be meant for all calls
+            # An error with the id null may be meant for all calls of the request.
+            if key is None:
                 self._error = self._error or _error_in(text)
         else:
             self._note_error(call_id, text)
@@ -171,7 +176,7 @@ class Responses:
                 self._anonymous.append(bytes(text))
 
     async def _next(self) -> Piece | None:
-        """None at the end, also where the body is cut off."""
+        """Return the next piece of the body; None at its end, or where it is cut off."""
         while not self._pieces and not self._ended:
             if self._scanned >= CHUNK_BYTES:
                 await take_turn()
@@ -185,7 +190,8 @@ class Responses:
         return self._pieces.popleft() if self._pieces else None
 
     def _reserve(self, size: int) -> bool:
-        if self._http.rest is None:  # it is in memory, and reserved
+        # A completely read body already has its memory reserved.
+        if self._http.rest is None:
             return True
         fits = self._reservation.try_grow(size)
         self._reserved += size * fits

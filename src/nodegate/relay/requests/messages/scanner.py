@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 MAX_ID_BYTES = 8192
-"""The guard allows ids of 1,024 bytes, and a node may escape each of them."""
+"""The longest JSON-RPC id that the scanner recognises. The guard allows 1,024 bytes, and a node may escape each."""
 
 _IN_STRING = rb'[^"\\]*+(?:\\.[^"\\]*+)*'
 _STRING = rb'"%b"' % _IN_STRING
 _FLAT_OBJECT = rb'\{(?:[^"{}]++|%b)*\}' % _STRING
 
-# Each of these matches what can be skipped, which may be nothing.
+# Each of the following patterns matches text that the scanner can skip. The match may be empty.
 _WHITESPACE = re.compile(rb"\s*")
 _TO_QUOTE = re.compile(_IN_STRING, re.DOTALL)
 _TO_OBJECT = re.compile(rb'(?:[^"{]++|%b)*' % _STRING, re.DOTALL)
@@ -27,28 +27,32 @@ _RESPONSE_START = re.compile(rb'[\[,]\s*(?=\{\s*"(?:jsonrpc|id|result|error)")')
 
 
 class Piece(NamedTuple):
-    """The next bytes of an object. `id` is its id as JSON, once that has been seen."""
+    """The part of one top-level JSON object that lies within one chunk of the body."""
 
     data: bytes
     id: str | None
+    """The object's JSON-RPC id as JSON text; None until the scanner has seen it."""
     is_last: bool
+    """Whether the object ends with this piece."""
 
 
 class Scanner:
     """Scans one body: an object, or an array of objects. Anything between the objects is dropped."""
 
     def __init__(self) -> None:
-        self._depth = 0  # of braces; brackets do not matter
+        self._depth = 0
+        """The number of open braces. Brackets do not matter."""
         self._in_string = False
         self._id: str | None = None
-        self._undecided = b""  # the end of the previous chunk: half an escape, or what may become the id
+        self._undecided = b""
+        """The end of the previous chunk that could not be scanned yet: half an escape, or the start of an id."""
 
     @property
     def is_between_objects(self) -> bool:
         return not self._depth and not self._in_string
 
     def feed(self, chunk: bytes) -> list[Piece]:
-        """The pieces in the next chunk. An empty chunk ends the body."""
+        """Scan the next chunk, and return the pieces of objects in it. An empty chunk ends the body."""
         text = self._undecided + chunk
         pieces = []
         start = offset = 0
@@ -100,8 +104,10 @@ def _end_of(pattern: re.Pattern[bytes], text: bytes | bytearray, start: int) -> 
 
 
 def response_spans(text: bytes, *, is_last: bool) -> Iterator[tuple[int, int]]:
-    """The start and end of what may be whole responses in any part of a batch's response. It needs no scan of what
-    precedes them, but the caller has to parse each: an array within a result may look alike."""
+    """Yield the start and end offsets of what look like single responses, in any excerpt of a batch's response.
+
+    This needs no scan of the text before the excerpt. But the caller has to parse each span, because objects in an
+    array within a result may look alike."""
     start = None
     for match in _RESPONSE_START.finditer(text):
         if start is not None:

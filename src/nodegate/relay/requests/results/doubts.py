@@ -1,8 +1,11 @@
-"""Clears a pruned node's result that only looks like a gap, so that recent data does not depend on an archive node.
+"""Finds out whether a pruned node's result only looks incomplete, so that recent data needs no archive node.
 
-- An IOTA transaction has no events. The node returns the same for one that it has pruned, so it is asked for the transaction.
-- An IOTA object has no display. Its type may have none, or its display may be older than the node's index. An archive node
-  is asked once for each type. That concerns only the past, so it may be behind."""
+There are two cases:
+
+- An IOTA transaction has no events. A node returns the same empty list for a transaction that it has pruned, so it is
+  asked whether it has the transaction.
+- An IOTA object has no display. Its type may have none, or the display may be older than the node's index. An archive
+  node is asked once for each type. The question concerns only the past, so that node may be behind."""
 
 from __future__ import annotations
 
@@ -19,20 +22,28 @@ from nodegate.relay.requests.results.transactions import Fetch
 MAX_TYPES = 16_384
 
 KEEP_SECONDS = 3600.0
-"""A type may get an entry later, and a node may then be restored from a newer snapshot."""
+"""How long it is remembered that an object type has no entry, such as a display.
+
+The type may get one later, and a node that is then restored from a newer snapshot would lack it."""
 
 
 class Doubts:
-    """Those of one pool. It remembers the types that have no entry (`chain.type_entries` in the policy)."""
+    """Checks one pool's results that may be incomplete, and remembers which object types have no entry.
+
+    An entry is data that belongs to a type, such as IOTA's display; see `chain.type_entries` in the policy."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._plain_until: dict[int, float] = {}  # by the hash of the type's name, which may be long
+        self._plain_until: dict[int, float] = {}
+        """Until when each type is known to have no entry. The key is the hash of the type's name, which may be long."""
 
     async def cleared(
         self, query: Query, gaps: Gaps, response: bytes, node: Fetch, archive: Fetch | None = None
     ) -> Gaps:
-        """The gaps of a response, after further calls to its `node`, and to an `archive` with the longest index."""
+        """Return the gaps of a response, without the suspected ones if further calls show that it is complete.
+
+        - `node`: sends a call like the one that has returned the response.
+        - `archive`: sends a call to a node with the longest index."""
         if gaps.counts or gaps.pruned or gaps.undated or is_error(response):
             return gaps
         if query.rules.transaction_lookup and query.since:
@@ -44,6 +55,7 @@ class Doubts:
         return Gaps(unfound=gaps.unfound) if is_right else gaps
 
     async def _are_plain(self, query: Query, response: bytes, node: Fetch, archive: Fetch | None) -> bool:
+        """Whether all objects that the response shows without an entry are of types that really have none."""
         entries = query.rules.type_entries
         if entries is None or not (types := types_without_entry(entries, response)):
             return False

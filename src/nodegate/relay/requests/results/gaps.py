@@ -1,6 +1,7 @@
-"""Finds what a response may lack, by its method's rules in the policy, and whether it counts nevertheless. Pure.
+"""Finds what a node's response may lack, and whether the client may get it nevertheless. Pure.
 
-Most gaps show in the text. A list that begins or ends with the node's data does not show that, so it is only in doubt."""
+The method's rules in the policy say how a gap shows in the text, and most gaps do. But a list that is cut off where the
+node's history begins looks complete. Such a result is *in doubt*, unless its node is known to have the old data."""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ from nodegate.relay.requests.results.items import result_items
 NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
 
 MAX_LAG_BLOCKS = 100
-"""No node in service is further behind its pool, so a last page that ends earlier has been cut short."""
+"""The most blocks that a node in service is behind its pool. A last page that ends earlier has been cut short."""
 
 _HEIGHT = re.compile(r"[0-9]{1,19}")
 _NOT_FOUND = re.compile(NOT_FOUND.encode())
@@ -40,7 +41,7 @@ _LACKS_DATA = frozenset({ErrorClass.NOT_FOUND, ErrorClass.MISSING, ErrorClass.PR
 
 
 class Worth(IntEnum):
-    """What a response is, from best to worst."""
+    """The kinds of response, ordered from the most to the least useful for the client."""
 
     RESULT = auto()
     CLIENTS_ERROR = auto()
@@ -49,20 +50,21 @@ class Worth(IntEnum):
 
 
 class Gaps(NamedTuple):
-    """What one response lacks."""
+    """What one node's response lacks, such as pruned parts or items that were not found."""
 
     worth: Worth = Worth.RESULT
     unfound: tuple[bytes, ...] = ()
-    """The strings for the items that the node has not found. It may be behind, or pruned."""
+    """The excerpts of the response that report an item as not found. The node may be behind, or pruned."""
     pruned: int = 0
-    """The number of parts that it shows to be pruned."""
+    """The number of parts of the result that the response shows to be pruned."""
     undated: int = 0
-    """The number of items without their block. They are pruned, or too new to have one."""
+    """The number of items that name no block. They are pruned, or too new to be in one."""
     is_in_doubt: bool = False
-    """It may lack more than it shows."""
+    """Whether the result may lack more than its text shows."""
     need: Need = Need()
+    """The old data that a node must have before this response can be believed."""
     counts: bool = True
-    """Its node has the data of that `need`."""
+    """Whether the responding node has the data in `need`, so that the client may get this response."""
 
     @property
     def reason(self) -> RetryReason | None:
@@ -76,7 +78,9 @@ class Gaps(NamedTuple):
         return len(self.unfound) + self.pruned + self.undated
 
     def improves_on(self, earlier: Gaps) -> bool:
-        """True if it is the better response. A result in doubt may be the shorter list, which has fewer gaps to show."""
+        """Whether this response is more complete than an earlier one.
+
+        Any result replaces one that is in doubt: that may be a shorter list, which has fewer gaps to show."""
         if earlier.is_in_doubt and not earlier.counts and self.worth is Worth.RESULT:
             return True
         return self._rank < earlier._rank
@@ -90,14 +94,16 @@ FAILURE = Gaps(Worth.FAILURE)
 
 
 class Query(NamedTuple):
-    """A call, with what is known about the nodes of its pool."""
+    """A client's call, with what is needed to judge its results: its method's rules, and the data that each node
+    has."""
 
     method: str
     rules: ResultRules
     params: Any
-    """Its arguments. Those of a REST request are the segments of its path."""
+    """The call's arguments. Those of a REST request are the segments of its path."""
     heights: Heights
     holdings: Mapping[str, Holdings]
+    """The old data that each node keeps, by server name."""
 
     def gaps(
         self, server: str, status: int, text: bytes, found: Classification, *, is_whole: bool = True
@@ -118,10 +124,12 @@ class Query(NamedTuple):
         return gaps._replace(counts=self.has(gaps.need, server))
 
     def has(self, need: Need, *servers: str) -> bool:
+        """Whether these servers together have as much of the needed data as any node of the pool."""
         return availability(need, servers, self.holdings) is Availability.HAS
 
     def lacks_state(self, server: str) -> bool:
-        """True if none of this server's results for the call counts, because they come from an incomplete index."""
+        """Whether the call reads an index of the current state, such as that of owners, which this server may lack in
+        part."""
         return self.rules.state_index and not self.has(STATE_INDEX, server)
 
     @property
@@ -138,7 +146,8 @@ class Query(NamedTuple):
 
     @property
     def listing_need(self) -> Need:
-        """The data from which a node lists the result's items. Nothing in the result shows a gap there."""
+        """The data that a node needs in order to list all items of the result. Without it, items are silently
+        absent."""
         if not self.rules.history or self.rules.cursor_is_height:
             return self.need
         return self.need._replace(data=(Data.INDEXES,))
@@ -151,7 +160,9 @@ class Query(NamedTuple):
 
     @property
     def begins_early(self) -> bool:
-        """True for an ascending page that may begin before some node's data. A node that knows an id has all after it."""
+        """Whether the call asks for an ascending page that may begin before some node's oldest data.
+
+        A cursor that is an id rules that out: a node that knows the id has everything after it."""
         if not self.rules.cursor or self.is_descending:
             return False
         if self.rules.cursor_is_height:
@@ -168,7 +179,10 @@ class Query(NamedTuple):
         return not self.rules.last_page or bool(_matches((self.rules.last_page,), text))
 
     def is_unproven(self, earlier: Gaps, server: str, text: bytes) -> bool:
-        """True if a third party has found only items so recent that the node of the `earlier` response would have them."""
+        """Whether a third party has found only items so recent that the node of the `earlier` response would have them
+        too.
+
+        Pruning does not explain the difference then, so the third party may have made them up."""
         is_trusted = self.holdings.get(server, Holdings()).claim is Claim.TRUSTED
         is_lookup = self.rules.is_dated and not self.rules.cursor and earlier.reason is RetryReason.BEHIND
         if is_trusted or not is_lookup or not (items := result_items(text)):
@@ -183,10 +197,12 @@ class Query(NamedTuple):
 
         def covers(own: Gaps, other: Gaps) -> bool:
             if len(counting) > 1 and (own.worth, own.missing) <= (other.worth, other.missing):
-                return True  # it was asked again after it had caught up
+                # A node with the old data was asked again after it had caught up, and lacks no more than the other.
+                return True
             if own.worth is not Worth.NOT_FOUND:
                 return set(own.unfound) <= set(other.unfound)
-            # An error for a list does not say which item is missing. A single item that this node lacks is new.
+            # "Not found" for a list does not say which item is missing, so it settles nothing. A single item that a
+            # node with the old data lacks can only be new.
             return not is_list and (other.worth is Worth.NOT_FOUND or not (other.pruned or self.rules.cursor))
 
         return len(responses) > 1 and any(all(covers(own, other) for other in responses) for own in counting)
@@ -204,7 +220,9 @@ class Query(NamedTuple):
         return self._is_kept_by_all(self._cursor if self.rules.cursor_is_height else self.since)
 
     def _is_kept_by_all(self, height: Any) -> bool:
-        """False also for an unusual spelling of a number, which a node may still read."""
+        """Whether every node still has the block at this height.
+
+        An unusual spelling of a number counts as not kept, because a node may read it as an old height."""
         return _HEIGHT.fullmatch(str(height)) is not None and int(height) >= kept_by_all(self.heights)
 
     def _gaps_of_result(self, text: bytes, *, is_whole: bool) -> Gaps:
@@ -234,14 +252,15 @@ class Query(NamedTuple):
 
     def _is_page_in_doubt(self, text: bytes) -> bool:
         rules = self.rules
-        if not rules.cursor or self.since:  # a node fails a query for a block or transaction that it lacks
+        # A query for a given block or transaction is never in doubt: a node that lacks it returns an error.
+        if not rules.cursor or self.since:
             return False
         is_last = self.is_last_page(text)
         if self.is_descending:
             return is_last
         if not rules.cursor_is_height:
             return self.begins_early
-        # A page of heights that lacks any is shorter, and so is the last one.
+        # A page of blocks with a gap is shorter than requested, so the node marks it as the last page.
         return is_last and (self.begins_early or self._ends_early(text))
 
     def _ends_early(self, text: bytes) -> bool:
@@ -251,11 +270,13 @@ class Query(NamedTuple):
 
 
 def kept_by_all(heights: Heights) -> int:
-    """The first block that every node has. They go on pruning between two probes, so only the newer half of what they all
-    had is safe."""
+    """Return the lowest height that every node of the pool can be assumed to have.
+
+    Nodes go on pruning between two probes, so only the newer half of the blocks that they all had is safe."""
     if heights.head is None:
         return ALL_BLOCKS
-    common = heights.blocks.old or heights.head  # 0 may also mean that a node's start is unknown
+    # An oldest height of 0 may mean that it is unknown, so only the head is safe in that case.
+    common = heights.blocks.old or heights.head
     return common + max(0, heights.head - common) // 2
 
 
@@ -277,5 +298,7 @@ def _matches(texts: Sequence[str], response: bytes) -> tuple[bytes, ...]:
 
 @lru_cache(maxsize=256)
 def _pattern(text: str) -> re.Pattern[bytes]:
-    """A proxy in front of a node may add spaces."""
+    """Compile a policy's search text, in which `*` stands for any part of a JSON string.
+
+    Spaces may follow colons and commas, because a proxy in front of a node may reformat its responses."""
     return re.compile(b"".join(_SPELLINGS.get(char) or re.escape(char.encode()) for char in text))

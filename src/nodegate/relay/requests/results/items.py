@@ -27,7 +27,9 @@ def result_items(response: bytes) -> list[Item]:
 
 
 def types_without_entry(entries: TypeEntries, response: bytes) -> dict[bytes, str]:
-    """The type of each item whose entry is empty, by its id. It is "" if the response does not name it."""
+    """Map the id of each item whose per-type entry is empty, such as an IOTA object's display, to the item's type.
+
+    The type is "" if the response does not name it."""
     return {
         bytes(item.get(entries.id, b"")): bytes(item.get(entries.type, b""))
         .decode(errors="replace")

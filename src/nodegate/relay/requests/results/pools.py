@@ -1,4 +1,4 @@
-"""Gathers what it takes to judge the results of one pool."""
+"""Gives access to what is needed to judge a pool's results: its policy's rules, its heights, and its nodes' data."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nodegate.relay.requests.results.gaps import Query
 
 
 class Pools(Guards):
-    """The pools' policies, with what this process knows about their nodes."""
+    """The guards with all pools' policies, and what this relay process knows about the pools' nodes."""
 
     def __init__(self, paths: Paths) -> None:
         super().__init__(paths.map_file(GUARD))
@@ -25,11 +25,12 @@ class Pools(Guards):
 
 
 class Results(NamedTuple):
-    """One of the `pools`. Its `heights` are read only for a method that has rules."""
+    """The inputs for judging whether the results of one pool's nodes are complete."""
 
     pools: Pools
     pool: str
     heights: Callable[[], Heights]
+    """Returns the pool's block heights. It is a function, because most calls do not need them parsed."""
 
     @property
     def doubts(self) -> Doubts:

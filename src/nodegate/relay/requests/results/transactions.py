@@ -1,6 +1,7 @@
-"""Completes the result of a transaction by its method's `fill` in the policy.
+"""Completes the result of a submitted transaction, as the key `fill` of its method's policy describes.
 
-A node that has known the transaction already omits some fields. One that cannot derive them yet returns an error instead."""
+An IOTA node that already knew the transaction omits some fields, such as the balance changes. A node that cannot derive
+those fields yet returns an error instead, although the transaction has been executed."""
 
 from __future__ import annotations
 
@@ -19,21 +20,23 @@ from nodegate.relay.requests.results.gaps import argument
 from nodegate.relay.requests.results.items import fields_of
 
 FILL_TIMEOUT = 10.0
-"""Seconds. A node in service is no further behind. After that, the client gets the result as it is."""
+"""Seconds to wait until a node can return a transaction's missing fields. After that, the client gets the result as it
+is. No node in service is further behind."""
 
 POLL_INTERVAL = 0.25
 
 Fetch = Callable[[bytes], Awaitable[bytes | None]]
-"""Sends a call. None if it is refused."""
+"""Sends the body of a JSON-RPC call, and returns that of its response; None if the call is refused or fails."""
 
 RESEND_DELAYS = (0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 1.5)
 """Seconds before each time that an executed transaction is sent again."""
 
 
 async def resend_executed(rule: FillRule, call: Call, fetch: Fetch) -> bytes | None:
-    """The result of a transaction whose node could not derive its changes; None if there is none.
+    """Send an executed transaction again until a node returns its result. Return that response, or None.
 
-    The same bytes take effect only once. The last attempt asks for no changes, which even a node that stays behind can serve."""
+    The same transaction takes effect only once. The last attempt asks for none of the derived fields, so that even a
+    node that stays behind can serve it."""
     params = copy.deepcopy(call.params)
     if isinstance(options := argument(params, rule.options), dict):
         options |= dict.fromkeys(rule.fields, False)
@@ -45,7 +48,9 @@ async def resend_executed(rule: FillRule, call: Call, fetch: Fetch) -> bytes | N
 
 
 async def with_missing_fields(rule: FillRule, params: Any, response: bytes, fetch: Fetch) -> bytes | None:
-    """The response with the fields that the call's options ask for. None if it has them, or none can be added."""
+    """Look up the fields that the call's options ask for but its result lacks, and return the response with them.
+
+    Return None if no field is missing, or none can be added."""
     options = argument(params, rule.options)
     envelope = fields_of(response)
     result = fields_of(envelope.get("result", b""))
@@ -66,7 +71,9 @@ async def with_missing_fields(rule: FillRule, params: Any, response: bytes, fetc
 
 
 async def _look_up(call: bytes, fetch: Fetch) -> dict[str, Raw]:
-    """The network has accepted the transaction, but no node may have executed it yet."""
+    """Repeat the lookup of a transaction until it has a result, and return the result's fields; none after a timeout.
+
+    The network has accepted the transaction, but no node may have executed it yet."""
     with suppress(TimeoutError):
         async with asyncio.timeout(FILL_TIMEOUT):
             while (response := await fetch(call)) is not None:

@@ -12,40 +12,50 @@ from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, pa
 from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
 
 MAX_SENDS = 6
-"""Of one request. Its lane usually ends the attempts sooner, by the pool's `retries` and by their reasons. A send does not
-count if the lane names the next node: it has applied these limits then, and HAProxy's retry would have no others."""
+"""The most attempts that the executor makes for one request.
+
+The pool's `retries` usually end them sooner. An attempt does not count if routing has named its node: routing has then
+applied its own limits, which are the only ones that HAProxy's retry would have."""
 
 STALL_SECONDS = 1.0
+"""An attempt has stalled if it takes at least this long, and then loses its connection."""
 MAX_STALLS = 2
-"""Nodes that took that long over the request, and then were lost. The request may be what freezes or crashes them."""
+"""The stalled attempts after which a request is given up, because it may be what freezes or crashes the nodes."""
 
 UNAVAILABLE_STATUSES = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
 
 _POOL_WIDE_RULES = frozenset({"queue", "no-node", "block-unavailable"})
-"""HAProxy's rules that apply to all nodes, so that a repeat cannot help."""
+"""The reasons for a refusal by HAProxy that concern all nodes of the pool, so that a repeat cannot help."""
 
 _DOUBTFUL = frozenset(
     {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID, RetryReason.INTERNAL, RetryReason.ELSEWHERE}
 )
-"""After these, the node may have accepted a transaction. In a pool with third parties, status 503 counts as `ELSEWHERE`."""
+"""The failures after which the node may nevertheless have accepted a transaction.
+
+`ELSEWHERE` is among them because it includes status 503 in a pool with third parties."""
 
 
 class Rejection(Struct, frozen=True):
-    """`attempts` are all of the request's discarded ones; none if no lane has named the node of this one."""
+    """The finding that an attempt's response should be discarded, with what the next attempt needs to know."""
 
     attempts: tuple[Attempt, ...] = ()
+    """All discarded attempts of the request so far; empty if HAProxy has not named the node of this one."""
     advice: Advice = Advice()
+    """Routing's advice for the next attempt, such as its node or lane."""
 
     @property
     def may_have_arrived(self) -> bool:
+        """Whether a node may have executed the request despite the failure."""
         return not self.attempts or any(each.reason in _DOUBTFUL for each in self.attempts)
 
 
 def rejection_of(
     status: int, headers: Mapping[str, str], found: RetryReason | None, *, is_unbuffered: bool
 ) -> Rejection | None:
-    """None if the response is accepted. Its lane has checked the beginning, and `found` is the fault in the rest, if any.
-    HAProxy cannot retry a request that `is_unbuffered`."""
+    """Return the rejection of a response, or None if it is accepted. HAProxy has already checked its beginning.
+
+    - `found`: the fault that the executor has found in the whole response, if any.
+    - `is_unbuffered`: the request exceeds HAProxy's buffer, so HAProxy could not retry it by itself."""
     if tried := headers.get(TRIED):
         return Rejection(parse_attempts(tried), parse_advice(tried))
     if is_unbuffered and status in UNAVAILABLE_STATUSES and headers.get(RULE) not in _POOL_WIDE_RULES:
@@ -62,17 +72,17 @@ def rejection_of(
 
 
 class Spent(Struct, frozen=True):
-    """What a request's attempts have used of its budget."""
+    """How much a request has used of its limits on attempts, stalls and time."""
 
     sends: int = 0
     stalls: int = 0
     seconds: float = 0.0
 
     def after_attempt(self, elapsed: float, rejection: Rejection, *, is_lost: bool) -> Spent:
-        """The attempt has ended `elapsed` seconds after the start of the first."""
+        """Add a rejected attempt that has ended `elapsed` seconds after the start of the first one."""
         has_stalled = is_lost and elapsed - self.seconds >= STALL_SECONDS
         return Spent(self.sends + (not rejection.advice.server), self.stalls + has_stalled, elapsed)
 
     def allows_another(self, timeout: float) -> bool:
-        """`timeout` is that of the request's method."""
+        """Whether the limits allow another attempt. `timeout` is the method's time limit, in seconds."""
         return self.sends < MAX_SENDS and self.stalls < MAX_STALLS and self.seconds < timeout

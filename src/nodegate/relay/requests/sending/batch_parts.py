@@ -1,4 +1,4 @@
-"""The parts of a batch, and the array in which their responses reach the client."""
+"""Assembles the response to a batch from its parts. A part is a group of the batch's calls that are served together."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ from nodegate.relay.requests.messages.responses import Responses
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS
 
 MAX_PARSED_BYTES = 4 * 2**20
-"""A longer response to a part is scanned in chunks, between which other clients are served."""
+"""The longest response that is parsed at once. A longer one is scanned in chunks, so that other clients are served."""
 
 
 class BatchWriter:
-    """The array of responses to the client. Libraries retry after status 429, which is safe only if no call was
-    executed. So the status is held back until a call is allowed, or the batch ends."""
+    """Writes the JSON array of a batch's responses to the client.
+
+    Libraries retry after status 429, which is safe only if no call was executed. So the status is not sent until a call
+    has been allowed, or the batch ends."""
 
     def __init__(self, request: Request) -> None:
         self.body = BodyWriter(request, RESPONSE_HEADERS)
@@ -62,14 +64,15 @@ class Part(Protocol):
         """Write the next `count` responses. Raises OSError and OverBudget."""
 
     async def finish(self) -> None:
-        """Read what is left of a node's response, or HAProxy logs a client abort."""
+        """Read what is left of a node's response, so that HAProxy logs no client abort."""
 
 
 class NodePart:
-    """The `Part` in the HTTP response to the calls with these `ids`.
+    """A part of a batch whose responses come from one HTTP response of a node.
 
-    `parsed` has the responses if they are all there, and in memory. Otherwise they are streamed, and `on_streamed` gets the
-    index and a copy of each one that fits into the cache and the memory budget."""
+    - `ids`: the ids of the part's calls, in order.
+    - `on_streamed`: gets the index and a copy of each streamed response that fits into the cache and the memory
+      budget."""
 
     def __init__(
         self,
@@ -79,6 +82,7 @@ class NodePart:
         on_streamed: Callable[[int, bytearray], Awaitable[None]] | None = None,
     ) -> None:
         self.parsed: list[Response] | None = None
+        """The calls' responses, if all are present and in memory. Otherwise it is None, and they are streamed."""
         if http.rest is None and len(http.body) <= MAX_PARSED_BYTES:
             self.parsed = parse_responses(http.body, ids)
         self._stream = Responses(http, ids, reservation) if self.parsed is None else None

@@ -1,6 +1,6 @@
 """Gives each call of a batch the outcome that it would have alone.
 
-A lane checks only the beginning of a response, and retries a batch as a whole. So the executor sends the calls again whose
+A lane checks only the beginning of a response, and retries a batch as a whole. So the relay sends the calls again whose
 responses still lack something, and puts the new responses in their places.
 
 For example, an indexer asks for the receipts of 40 blocks, and its node returns `null` for the 30th. The lane has seen only
@@ -39,67 +39,78 @@ from nodegate.relay.requests.messages.responses import Responses
 from nodegate.relay.requests.messages.scanner import is_array, response_spans
 
 MAX_LACKING_BYTES = 16_384
-"""A longer response to a call is passed on unread. Errors and misses are short."""
+"""The longest response to one call that is checked for errors and missing data. Those responses are always short."""
 
 MAX_WAITING_BYTES = 4 * CHUNK_BYTES
-"""Of the responses after a lacking one, while further ones are looked for. Those are then sent again together."""
+"""How much of a batch's response is buffered after a failed call, so that further ones can be repeated with it."""
 
 MAX_TOGETHER = 50
-"""Calls in one repeat, so that its lane can check all of them."""
+"""The most calls that are repeated in one batch. It is small enough for HAProxy to check all their responses."""
 
 MAX_CONCURRENT = 8
-"""Repeats of one batch."""
+"""The most requests in flight that repeat calls of one batch."""
 
 _MARGIN_BYTES = 1024
-"""The lane needs a whole error to classify it."""
+"""The end of HAProxy's inspected bytes that counts as unchecked, because an error there may have been cut off."""
 
 _ABOUT_NO_CALL = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID, RetryReason.OLDER})
+"""The reasons for a retry that concern the batch as a whole, and not one of its calls."""
 
 _NO_RESPONSE_STATUSES = frozenset(
     {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT}
 )
 
 Send = Callable[[Sequence[bytes], RetryReason | None], Awaitable[HttpResponse | None]]
-"""Sends some calls of the batch again, at no charge. After this fault, they avoid the batch's node. None if there is no
-response, or no time left."""
+"""Sends some calls of the batch again, at no charge. Returns None if there is no response, or no time is left.
+
+The second argument is the node's fault, if any. With a fault, the calls avoid the node that has served the batch."""
 
 
 def has_retried_calls(attempts: Sequence[Attempt]) -> bool:
-    """True if the batch has left a node for the sake of some call. The last node may lack what that one had."""
+    """Whether the batch was retried on another node because one of its calls had failed.
+
+    The last node may then lack results that an earlier node had."""
     return any(each.reason not in _ABOUT_NO_CALL for each in attempts)
 
 
 def checked_bytes(body: bytes, allowed: AllowedCall, attempts: Sequence[Attempt]) -> int:
-    """The length of the beginning of a response in which the lane has found nothing that another node could improve."""
+    """Return how many leading bytes of a batch's response HAProxy has checked, so that their calls need no repeat."""
     has_seen_request = len(body) <= MAX_BUFFERED_BODY_BYTES and allowed.batch_size <= MAX_PART_CALLS
-    # A batch that reads pending state stays with its node.
+    # HAProxy does not retry a batch that reads pending state, so that one counts as unchecked too.
     if not has_seen_request or allowed.newest_block == PENDING_BLOCK or has_retried_calls(attempts):
         return 0
     return INSPECTED_BYTES - _MARGIN_BYTES
 
 
 def decision_for_part(decision: Decision, count: int) -> Decision:
-    """The decision on some of its batch's calls. They are free, and may go to any node."""
+    """Derive the decision for repeating `count` calls from that of their batch. They are free, and may go to any
+    node."""
     allowed = decision.allowed
     assert allowed is not None
     newest = ANY_BLOCK if allowed.newest_block == PENDING_BLOCK else allowed.newest_block
-    # A batch of one would be taken for a call of the decision's method.
+    # With a size of 1, HAProxy would take the batch for a single call of the method that the decision names.
     allowed = replace(allowed, batch_size=max(2, count), newest_block=newest)
     return replace(decision, allowed=allowed).uncached().without_cost().as_second_trip()
 
 
 class _Lacking(NamedTuple):
-    """A `call` with this `id`, whose present response is `text`. That has a `fault` if it is the node's error."""
+    """A call of the batch whose response is a node's fault or a miss, so that another node may do better."""
 
     id: str
     call: bytes
+    """The JSON text of the call."""
     text: bytes
+    """The JSON text of its present response."""
     fault: RetryReason | None
+    """The node's fault if the response is an error; None for a miss such as `null`."""
 
 
 class BatchCalls:
-    """The calls of the batch `body`. Responses within the first `checked_bytes` stay. `one_by_one`: the others are not
-    sent again together, because the lane has tried that."""
+    """Finds the failed calls in the response to a batch, repeats them, and inserts their new responses.
+
+    - `body`: the batch that was sent.
+    - `checked_bytes`: the length of the response's beginning that needs no further check.
+    - `one_by_one`: repeat each call alone, because HAProxy has already retried them together."""
 
     def __init__(
         self,
@@ -120,12 +131,13 @@ class BatchCalls:
         self._resources = ExitStack()
 
     async def completed(self, response: HttpResponse) -> HttpResponse:
-        """`response`, or one that replaces it and is not compressed. Raises OSError."""
+        """Return the response with its failed calls repeated. A changed response is not compressed. Raises OSError."""
         is_whole = response.rest is None
         try:
             if not await self._needs_repeats(response):
                 return response
-        except OSError:  # the client gets a damaged response as it is
+        # A response that cannot be decompressed goes to the client as it is.
+        except OSError:
             return response
         self._resources.enter_context(response)
         headers = without_framing(response.headers)
@@ -143,9 +155,10 @@ class BatchCalls:
         return result
 
     async def _needs_repeats(self, response: HttpResponse) -> bool:
-        """Also true for a response that is still arriving, since its rest is unknown."""
+        """Whether any call in the response may have failed. That includes a response whose rest is still arriving."""
         is_plain = response.rest is None and "content-encoding" not in response.headers
-        if is_plain and len(response.body) <= self._checked_bytes:  # as for most batches
+        # Most batches are so small that HAProxy has checked their whole response.
+        if is_plain and len(response.body) <= self._checked_bytes:
             return False
         start = HttpResponse(status=response.status, headers=response.headers, body=response.body)
         if response.status != HTTPStatus.OK or not is_array(await _first(plain_chunks(start))):
@@ -158,10 +171,12 @@ class BatchCalls:
         return False
 
     async def _parts(self, response: HttpResponse) -> AsyncIterator[list[bytes | _Lacking]]:
-        """The whole text, chunk by chunk. Raises OSError."""
+        """Yield the response chunk by chunk, split into text that stays and calls that have failed. Raises OSError."""
         text = b""
-        offset = 0  # of `text` in the response
-        repeated: set[str] = set()  # a node must not cause more repeats by responding twice
+        # `offset` is the position of `text` in the whole response.
+        offset = 0
+        # Each id is repeated only once, so that a node cannot cause more repeats by responding twice.
+        repeated: set[str] = set()
         async for chunk in plain_chunks(response, with_end=True):
             text += chunk
             parts: list[bytes | _Lacking] = []
@@ -173,7 +188,7 @@ class BatchCalls:
                     repeated.add(lacking.id)
                     parts += [text[done:start], lacking]
                     done = end
-            # A short response may go on in the next chunk.
+            # The end of the text is kept, because a failed call's response may continue in the next chunk.
             passed = max(done, len(text) - MAX_LACKING_BYTES) if chunk else len(text)
             yield [*parts, text[done:passed]]
             offset += passed
@@ -195,13 +210,13 @@ class BatchCalls:
         is_fault = reading.outcome.is_fault and not reading.is_throttling
         if not is_fault and not self._guard.is_miss(method, text):
             return None
-        # Only the lane knows whether a null is the node's fault.
+        # A null is repeated without blaming the node: only routing knows whether the node should have had the data.
         is_error = is_fault and reading.error_class is not None
         return _Lacking(own_id, call, text, RetryReason(reading.outcome) if is_error else None)
 
     @cached_property
     def _calls(self) -> dict[object, tuple[str, bytes]]:
-        """The id and the text of each call whose response can be distinguished from the others."""
+        """The id and the text of each call, by normalised id. Calls that share an id are left out."""
         ids = [str(each, "utf-8") for each in batch_ids(self._body) or ()]
         counts = Counter(map(id_key, ids))
         calls = zip(ids, call_texts(self._body), strict=False)
@@ -215,7 +230,8 @@ class BatchCalls:
             size += sum(len(each.text if isinstance(each, _Lacking) else each) for each in parts)
             has_lacking = any(isinstance(each, _Lacking) for each in waiting)
             if has_lacking:
-                headers.popall(SOURCE, None)  # or the cache would take another node's result for this one's
+                # The results now come from several nodes, so the persistent cache must not credit one node with them.
+                headers.popall(SOURCE, None)
             if not has_lacking or size >= MAX_WAITING_BYTES:
                 async for chunk in self._with_repeats(waiting):
                     yield chunk
@@ -248,7 +264,8 @@ class BatchCalls:
         yield bytes(text)
 
     async def _repeat(self, calls: Sequence[_Lacking], resources: ExitStack) -> dict[str, Responses | None]:
-        """By id, where the call's new response is; None if the present one stays."""
+        """Send these calls again. Map each id to the responses that hold its new one, or to None if its old one
+        stays."""
 
         async def send(group: Sequence[_Lacking]) -> Responses | None:
             if (response := await self._send([each.call for each in group], group[0].fault)) is None:
@@ -268,7 +285,9 @@ class BatchCalls:
 
 
 def _is_outcome(response: HttpResponse) -> bool:
-    """False if the repeat itself has failed, or was refused. That no node is known to have a block is an outcome."""
+    """Whether a repeat's response should replace the call's old one. It does not if the repeat failed or was refused.
+
+    The refusal that no node has the needed block does replace it: the call would get that error alone, too."""
     if rule := response.headers.get(RULE):
         return rule == "block-unavailable"
     return response.status not in _NO_RESPONSE_STATUSES and response.body.lstrip().startswith((b"{", b"["))

@@ -1,6 +1,6 @@
-"""Calls to chosen nodes of a lane: which nodes it has, and which of the calls is charged.
+"""Supports handlers that choose nodes themselves: lists a lane's nodes, and charges the client for only one call.
 
-A *pick* is a value of the header `PICK`, and names one node."""
+A *pick* is a value of the header `PICK`, with which the relay has HAProxy send a call to one given node."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def named_pick(server: str) -> str:
 
 
 class Lanes:
-    """Lists the nodes of lanes. `reads_socket` is where HAProxy serves its record."""
+    """Asks HAProxy which nodes serve a lane. `reads_socket` is HAProxy's socket for the relay's own queries."""
 
     def __init__(self, reads_socket: Path) -> None:
         self._reads = Client(reads_socket)
@@ -35,8 +35,10 @@ class Lanes:
     async def picks(
         self, sender: Sender, decision: Decision, seed: int, *, backups: bool = True
     ) -> list[str]:
-        """One for each node in the lane of `decision`, best first. The `seed` orders equal nodes. Without `backups`, those
-        are left out while there are other nodes. Raises OverBudget."""
+        """Return a value of the header `PICK` for each node in the decision's lane, best node first. Raises OverBudget.
+
+        - `seed`: orders equally good nodes.
+        - `backups`: if false, backup nodes are left out while there are other nodes."""
         query = RecordQuery(
             pool=sender.pool,
             backend=backend_name(sender.pool, decision.call.lane),
@@ -53,8 +55,10 @@ class Lanes:
 
 
 async def _picks_of_old_worker(sender: Sender, decision: Decision, seed: int, *, backups: bool) -> list[str]:
-    """During an upgrade. An HAProxy of 0.6.0 lists a lane only when it refuses a call for a position beyond its end. One of
-    0.5.0 only counts its nodes, and takes their positions."""
+    """List a lane's nodes through an HAProxy of an earlier release, which may still run during an upgrade.
+
+    Release 0.6.0 names them only when it refuses a call for a position beyond the last node. Release 0.5.0 only counts
+    them, so they are chosen by position."""
 
     def by_position(position: int) -> str:
         return f"{seed} {position}" if backups else f"{seed} {position} primary"
@@ -68,24 +72,25 @@ async def _picks_of_old_worker(sender: Sender, decision: Decision, seed: int, *,
 
 
 class OneCharge:
-    """A client's request is charged once, however many chosen nodes get it. Its first call carries the `decision` with the
-    cost, and the others are `free`. `bill` is that of the request."""
+    """Charges a client's request once, however many nodes get a copy of it. Only the first copy carries the cost."""
 
     def __init__(self, decision: Decision, bill: Bill) -> None:
         self.free = decision.without_cost()
+        """The decision without its cost, for all further calls."""
         self._decision = decision
         self._bill = bill
         self._is_due = True
         self._lacks_receipt = False
 
     async def send(self, call: Callable[[Decision], Awaitable[HttpResponse]]) -> HttpResponse:
-        """Make the `call` with one of the two decisions."""
+        """Make a call: with the request's cost if that is still due, and otherwise free of charge."""
         if not self._is_due:
             return await call(self.free)
         self._is_due = False
         try:
             response = await call(self._decision)
-        except BaseException:  # also if it is cancelled because another node was faster
+        # The receipt is also lost if the call is cancelled because another node was faster.
+        except BaseException:
             self._lacks_receipt = True
             raise
         # HAProxy charges nothing for a node that has left the lane, so the next call takes the cost.
@@ -93,6 +98,7 @@ class OneCharge:
         return response
 
     def settle(self) -> None:
-        """Before the client gets its response: bill the request if only free calls have served it."""
+        """Bill the request if the charged call has brought no receipt. Call this before the client gets its
+        response."""
         if self._is_due or self._lacks_receipt:
             self._bill.replace(self._decision)

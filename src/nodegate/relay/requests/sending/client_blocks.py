@@ -1,4 +1,4 @@
-"""The blocks behind a client's calls: which one it has seen, which one a node must have, and which one a response shows."""
+"""Identifies EVM blocks: the newest that a client has seen, one with a given number or tag, or that of a response."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ def floor_of(request: Request) -> int:
 async def fetch_block(
     sender: Sender, decision: Decision, name: str, *, node: Mapping[str, str] | None = None
 ) -> BlockRef | None:
-    """The block with this number or tag, fetched free of charge in the lane of a call with `decision`. None without a
-    result. Raises OverBudget."""
+    """Fetch the height and hash of the block with this number or tag; None without a result. Raises OverBudget.
+
+    The call is free of charge, and uses the decision's lane. `node` has the headers that choose a node, if any."""
     body = encode_call("eth_getBlockByNumber", [name, False])
     try:
         response = await sender.fetch(body, decision.without_cost(), node)
@@ -34,7 +35,7 @@ async def fetch_block(
 
 
 async def block_in_response(sender: Sender, response: HttpResponse) -> BlockRef | None:
-    """`block_in` the result of a whole response. Raises OverBudget."""
+    """Return the block that a response's result is or belongs to, if any. Raises OverBudget."""
     with sender.reservation.budget.reserve(sender.reservation.client) as parsed:
         await parsed.grow(parsed_size(response.body))
         return block_in(await offload(len(response.body), json_field, response.body, "result"))
@@ -48,6 +49,7 @@ def block_in(result: object) -> BlockRef | None:
         return None
     height = optional_quantity(result.get("blockNumber", result.get("number")))
     block_hash = optional_hash(result.get("blockHash", result.get("hash")))
-    if height is None or block_hash is None or not block_hash.strip("0x"):  # a preconfirmed receipt has zeros
+    # A preconfirmed receipt is in no block yet, and has a block hash of zeros.
+    if height is None or block_hash is None or not block_hash.strip("0x"):
         return None
     return BlockRef(height=height, hash=block_hash)

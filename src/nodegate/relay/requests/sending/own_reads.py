@@ -1,4 +1,4 @@
-"""The relay's own small requests to HAProxy that change nothing, such as a query for the record of the nodes."""
+"""The relay's own small, read-only requests to HAProxy, such as a query for what the guard knows about the nodes."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from nodegate.relay.http.messages import Content, Fields
 from nodegate.relay.requests.messages.bodies import CHUNK_BYTES
 
 MAX_BODY_BYTES = 2**20
-"""Of a referral, a record or a block without its transactions' bodies."""
+"""The largest body that is read whole. It suffices for HAProxy's messages, and a block without transaction bodies."""
 
 
 async def read_whole(content: Content) -> bytes:
-    """Raises OSError, also if the body is too large."""
+    """Read a whole body. Raises OSError if it breaks off, or exceeds `MAX_BODY_BYTES`."""
     if (body := content.read_if_complete(MAX_BODY_BYTES)) is not None:
         return body
     parts = bytearray()
@@ -29,7 +29,9 @@ async def read_whole(content: Content) -> bytes:
 async def exchange(
     client: Client, method: str, target: str, fields: Fields, body: bytes
 ) -> tuple[Reply, bytes]:
-    """The reply and its body. A request that has met a closing connection is sent again. Raises OSError."""
+    """Send a request, and return the reply with its whole body. Raises OSError.
+
+    If the idle connection was just closing, the request is sent again on a new one."""
     try:
         reply = await client.request(method, target, fields, body, reuse=True)
     except ConnectionResetError:
@@ -39,7 +41,9 @@ async def exchange(
 
 
 async def read_record(reads: Client, query: RecordQuery) -> RecordText:
-    """`reads` is the client for that frontend. Raises OSError."""
+    """Query the guard's record, which has the state of a lane's nodes and what clients have seen. Raises OSError.
+
+    `reads` is the HTTP client for HAProxy's socket for the relay's own queries."""
     fields = [("host", "reads"), (REFERRAL, "1")]
     reply, body = await exchange(reads, "POST", RECORD_PATH, fields, referrals.encode(query))
     if reply.status != HTTPStatus.OK:

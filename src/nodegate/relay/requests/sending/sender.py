@@ -1,5 +1,5 @@
 """Sends a client's request, or parts of it, to HAProxy, which counts, limits and logs them for that client. Each one
-goes through the `executor`."""
+goes through `pipeline`."""
 
 from __future__ import annotations
 
@@ -40,19 +40,21 @@ from nodegate.relay.requests.sending.job import Job, decision_header, waited_in
 from nodegate.relay.requests.sending.pipeline import run_job
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
-"""For a response that the relay has assembled. Its parts are already in the access log."""
+"""The headers of a response that the relay has assembled. HAProxy does not log it, because it has logged the parts."""
 
 HOP_HEADERS = frozenset({"connection", "content-length", "expect", "keep-alive", "transfer-encoding"})
-"""They describe one connection, or the framing of one message."""
+"""The hop-by-hop headers, which are not passed on: they describe one connection, or the framing of one message."""
 
 _CLIENT_ONLY_HEADERS = re.compile(
     rf"x-nodegate-|x-forwarded-|sec-websocket-|(?:{'|'.join(sorted(HOP_HEADERS))}|accept-encoding|te|upgrade)$",
     re.IGNORECASE,
 )
-"""Client headers that are not copied to its calls."""
+"""Matches the client's headers that are not copied to the calls that the relay makes on its behalf."""
 
 _TRACE_HEADERS = frozenset({"traceparent", "tracestate"})
-"""W3C Trace Context. Repeated lines are combined: `tracestate` is a list, and a repeated `traceparent` stays invalid."""
+"""The headers of W3C Trace Context.
+
+Their repeated lines are combined: `tracestate` is a list, and a repeated `traceparent` must stay invalid."""
 
 _INTERNAL_HEADERS = re.compile(r"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
 """Headers with which HAProxy identifies the client."""
@@ -91,7 +93,7 @@ def client_headers(request: Request) -> Iterable[tuple[str, str]]:
 
 
 def identity_headers(headers: Mapping[str, str]) -> dict[str, str]:
-    """The headers that identify a returning request's client to HAProxy."""
+    """Select the headers by which HAProxy attributes a request from the relay to the original client."""
     own = {name: headers.get(name, "") for name in _IDENTITY_HEADERS}
     own["host"] = headers.get("host", "calls")
     if PROTO in headers:
@@ -100,7 +102,9 @@ def identity_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def trace_headers(request: Request) -> dict[str, str]:
-    """The request's trace context, for a call that has none of its other headers. A valid one is printable ASCII."""
+    """Return the request's trace context headers, for a call that carries none of the client's other headers.
+
+    Values that are not printable ASCII are invalid, and are left out."""
     present = (name for name in _TRACE_HEADERS if name in request.headers)
     found = {name: ",".join(request.headers.getall(name)).expandtabs(1) for name in present}
     return {name: text for name, text in found.items() if text.isascii() and text.isprintable()}
@@ -120,9 +124,12 @@ def _is_copied(header: str) -> bool:
 
 
 class Sender:
-    """Sends calls on behalf of a client's `request` to `gateway`; responses count against `reservation`.
-    They go to `target`, at first the request's path and query. Requests with a decision need `guards`. Their receipts
-    go on `bill`, which the caller has to settle; only calls that are free need none."""
+    """Sends calls through HAProxy on behalf of one client's request, and relays responses to that client.
+
+    - `gateway`: the HTTP client for HAProxy.
+    - `reservation`: the share of the memory budget against which responses count.
+    - `guards`: the pools' policies, which are needed for calls that carry a decision.
+    - `bill`: collects the calls' receipts, and has to be settled by the caller. Free calls need none."""
 
     def __init__(
         self,
@@ -138,6 +145,7 @@ class Sender:
         self.pool = request.headers[ROUTE].partition("/")[0]
         self.bill = bill or Bill(self.pool)
         self.target = request.raw_path
+        """The path and query to which the calls go. A handler may change it."""
         self._gateway = gateway
 
     @property
@@ -149,15 +157,17 @@ class Sender:
     def send(
         self, body: bytes, decision: Decision | None = None, *, encoded: bool = False
     ) -> Awaitable[HttpResponse]:
-        """Send a part, with the guard's `decision` if known. A very large response has only begun. If `encoded`, it is
-        in an encoding that the client accepts. Raises OverBudget and OSError."""
+        """POST a body, and return the response, of which the rest may still be arriving. Raises OverBudget and OSError.
+
+        - `decision`: the guard's decision on the body. Without one, HAProxy validates it.
+        - `encoded`: allow the response to be compressed in an encoding that the client accepts."""
         headers = call_headers(self.request.headers)
         if encoded and (accepted := self.request.headers.get("accept-encoding")):
             headers["accept-encoding"] = accepted
         return self._exchange("POST", headers.items(), body, decision, Read.FIRST_CHUNK)
 
     def get(self, decision: Decision) -> Awaitable[HttpResponse]:
-        """Like `send`, for the client's GET request."""
+        """Send the client's GET request, and return the response, of which the rest may still be arriving."""
         headers = call_headers(self.request.headers)
         del headers["content-type"]
         return self._exchange("GET", headers.items(), b"", decision, Read.FIRST_CHUNK)
@@ -165,14 +175,17 @@ class Sender:
     async def fetch(
         self, body: bytes, decision: Decision | None = None, node: Mapping[str, str] | None = None
     ) -> HttpResponse:
-        """Like `send`, but read the whole response. It stays reserved, and need not be closed. `node` are headers that
-        choose the node."""
+        """POST a body, and read the whole response. Its memory stays reserved, and it need not be closed.
+
+        `node` has the headers that choose a node, if any."""
         return await self.fetch_at("POST", self.target, body, decision, node or {})
 
     async def fetch_at(
         self, method: str, target: str, body: bytes, decision: Decision | None, headers: Mapping[str, str]
     ) -> HttpResponse:
-        """Like `fetch`, with any method and target. The lower-case `headers` are added to the client's."""
+        """Send a request with any method and target, and read the whole response.
+
+        The `headers`, in lower case, are added to the client's."""
         fields = {**call_headers(self.request.headers), **headers}
         response = await self._exchange(method, fields.items(), body, decision, Read.WHOLE, target)
         response.reserved = 0
@@ -180,7 +193,7 @@ class Sender:
 
     @contextmanager
     def unbilled(self) -> Iterator[None]:
-        """The calls that are sent meanwhile are not billed."""
+        """Keep the calls that are sent within this context off the API key's bill."""
         bill = self.bill
         try:
             with Bill(self.pool) as self.bill:
@@ -189,18 +202,20 @@ class Sender:
             self.bill = bill
 
     async def report(self, decision: Decision, hits: Mapping[str, str]) -> bool:
-        """Have HAProxy admit calls that no node gets, and charge them by the header `HITS`. False if it refuses them,
-        or is of an earlier release. Raises OSError."""
+        """Report cache hits to HAProxy, which admits, charges and logs them without calling a node. Raises OSError.
+
+        Return False if HAProxy refuses them, or is of an earlier release."""
         headers = {**call_headers(self.request.headers), **decision_header(decision), **hits}
-        # Neither retried, which would charge twice, nor sent on a connection that may be closing.
+        # A retry would charge twice, so the report takes a new connection: an idle one may just be closing.
         reply = await self._gateway.request("POST", self.request.raw_path, headers.items(), b"", reuse=False)
         with reply:
             self.bill.add(reply.headers.pop(CHARGED, ""))
             return HITS in reply.headers
 
     async def forward(self, decision: Decision, body: bytes, *, cached: bool = False) -> None:
-        """Send the client's request as it came, and stream the response to the client, with gRPC's trailers. That needs
-        nothing of the memory budget. It bypasses the head cache unless `cached`. Raises OSError."""
+        """Send the client's request as it came, and stream the response back, with gRPC's trailers. Raises OSError.
+
+        This works even if the memory budget is exhausted. The head cache is bypassed unless `cached` is set."""
         request = self.request
         identity = identity_headers(request.headers)
         dropped = HOP_HEADERS | identity.keys()
@@ -214,13 +229,15 @@ class Sender:
             length = response.headers.get("content-length")
             self.bill.check(response.status, response.headers)
             headers = _relayed_headers(response)
-            if response.rest is None and request.method != "HEAD":  # one write wakes HAProxy only once
+            # A complete response is sent in one write, which wakes HAProxy only once.
+            if response.rest is None and request.method != "HEAD":
                 await request.respond(response.status, headers, response.body)
                 return
             await self._stream(response, headers, int(length) if length else None)
 
     async def relay(self, response: HttpResponse, call_id: str = "") -> None:
-        """Stream a response to the client. A small one that lacks the response to `call_id` becomes an error."""
+        """Stream a response to the client. If `call_id` is given, a small response without that id is replaced by an
+        error."""
         if call_id:
             response = await as_response_to(call_id, response, self.reservation)
         self.bill.check(response.status, response.headers)
@@ -249,7 +266,7 @@ class Sender:
         read: Read,
         target: str = "",
     ) -> HttpResponse:
-        # An idle connection may be closing, which only a request that may be repeated can afford.
+        # An idle connection may just be closing, so only a request that is safe to repeat may use one.
         reuse = bool(decision and decision.allowed and decision.allowed.idempotent)
         job = Job(
             method=method,
@@ -273,8 +290,9 @@ class Sender:
 
     @property
     def _waited_ms(self) -> int:
-        """It is kept with the client's request, which the senders of all its parts share. Parts that wait at the same time
-        count once."""
+        """How long the client's request has waited for nodes to catch up.
+
+        It is kept in the request's headers, which the senders of all its parts share. Concurrent waits count once."""
         return waited_in(self.request.headers.get(WAITED, ""))
 
     def _optional_guard(self) -> Guard | None:
@@ -282,7 +300,7 @@ class Sender:
 
 
 def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:
-    """A response without cache hits is in the access log already."""
+    """Return a response's headers for the client. Unless it has cache hits, HAProxy is told not to log it again."""
     headers = CIMultiDict(response.headers)
     for name in HOP_HEADERS:
         headers.popall(name, None)

@@ -19,17 +19,19 @@ from nodegate.relay.requests.sending.job import decision_in
 from nodegate.relay.requests.sending.sender import Sender, client_headers, heights_of, policy_of
 
 _OWN_FORWARDING_HEADERS = re.compile(r"forwarded$|x-forwarded-|x-real-ip$", re.IGNORECASE)
-"""HAProxy has removed the client's, or set these itself for service routes. So they are no sign of a proxy: `Via` is."""
+"""The forwarding headers that are hidden from the guard, which would take them as a sign that the client is a proxy.
+
+HAProxy has removed the client's own, so any that remain are HAProxy's. The guard still sees `Via`."""
 
 
 def attached_decision(request: Request) -> Decision | None:
-    """HAProxy's decision on a client's request, if it has attached that."""
+    """Return the guard's decision on a client's request, if HAProxy has passed it on in a header."""
     attached = request.headers.get(DECISION)
     return decision_in(attached) if attached else None
 
 
 class Validator:
-    """Its methods raise what `Guards.for_policy` does."""
+    """Validates requests against their pool's policy, as HAProxy would. Raises the errors of `Guards.for_policy`."""
 
     def __init__(self, paths: Paths) -> None:
         self.guards = Pools(paths)
@@ -48,11 +50,11 @@ class Validator:
         return await offload(len(body), guard.validate_calls, body=body, **arguments)
 
     def url_arguments(self, request: Request, method: str) -> Mapping[str, str]:
-        """What `url_calls.to_json_rpc` needs to know about the method that `request` calls."""
+        """Return the policy's description of a method's arguments, for converting a call in a URL to JSON-RPC."""
         return self.guards.url_arguments(policy_of(request), method)
 
     def _guard_for(self, request: Request) -> tuple[Guard, dict[str, Any]]:
-        """The guard for a request, and its keyword arguments."""
+        """Return the guard with the request's policy, and the keyword arguments that describe the request to it."""
         if "x-api-key" in request.headers:
             refresh_keys(self._api_keys)
         guard = self.guards.for_policy(policy_of(request))

@@ -1,1 +1,3 @@
-"""The requests of methods with `registrations = true`. Start at `handler`."""
+"""Handlers for beacon validators' registrations and block requests. Start at `handler`.
+
+The policy marks these methods with `registrations = true`."""

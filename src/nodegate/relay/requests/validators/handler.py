@@ -1,4 +1,5 @@
-"""Routes validators' requests: `registrations` go to all nodes, and block requests (`proposals`) to a prepared one."""
+"""Routes validators' requests: registrations go to all nodes, and a block request to a node that has the fee
+recipient."""
 
 from __future__ import annotations
 
@@ -32,7 +33,8 @@ class ValidatorRequests:
         await self._store.close()
 
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
-        """The response; None for a route that needs no registrations. Raises RelayRefusal and OverBudget."""
+        """Serve a registration or a block request; return None for any other path. Raises RelayRefusal and
+        OverBudget."""
         request = sender.request
         lane = Lane(self._lanes, sender, decision)
         scope = partial(Scope, sender.pool, now=time.time(), head=heights_of(request).head)

@@ -35,8 +35,7 @@ def error_response(status: int, message: str) -> HttpResponse:
 
 
 class Lane:
-    """The nodes that serve the lane of `decision`. Responses count against the reservation of `sender`. The client is
-    charged once, for one of the requests that are not `free`."""
+    """Sends requests to chosen nodes of one lane, on behalf of a client's request, which is charged only once."""
 
     def __init__(self, lanes: Lanes, sender: Sender, decision: Decision) -> None:
         self._lanes = lanes
@@ -49,8 +48,10 @@ class Lane:
         return self._sender.reservation
 
     async def detached(self, body_size: int, copies: int) -> Lane:
-        """This lane with memory of its own, for copies of a body that go on if the client leaves. The caller has to
-        release its reservation. Raises OverBudget."""
+        """Return a copy of this object with a memory reservation of its own, for requests that go on if the client
+        leaves.
+
+        The caller has to release that reservation. Raises OverBudget."""
         lane = copy.copy(self)
         lane._sender = copy.copy(self._sender)
         lane._sender.reservation = self.reservation.budget.reserve(self.reservation.client)
@@ -58,7 +59,9 @@ class Lane:
         return lane
 
     async def picks(self, *, backups: bool = True) -> list[str]:
-        """As `Lanes.picks`, in an order that depends on the client. Raises RelayRefusal if the lane has no node."""
+        """Return a value of the header `PICK` for each node, in an order that depends on the client.
+
+        Raises RelayRefusal if the lane has no node."""
         seed = zlib.crc32(self._sender.request.headers[CLIENT_NETWORK].encode())
         if not (picks := await self._lanes.picks(self._sender, self._charge.free, seed, backups=backups)):
             raise RelayRefusal("no-node", HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
@@ -90,5 +93,5 @@ class Lane:
         return response
 
     def settle(self) -> None:
-        """See `OneCharge.settle`."""
+        """Bill the client's request if none of the requests to nodes has been charged for it."""
         self._charge.settle()

@@ -38,22 +38,26 @@ MAX_NODES = 8
 """Nodes to ask for one block."""
 
 MAX_WITHOUT_LOOKUP = 256
-"""Up to this many fee recipients, sending all is cheaper than asking the node who proposes."""
+"""The most fee recipients that are all sent before a block request. With more, it is cheaper to look the proposer
+up."""
 
 FEE_RECIPIENT_BYTES = 250
-"""The memory for one that was read from the store."""
+"""The memory that one fee recipient takes after it has been read from the store."""
 
 _ACCEPT_JSON = {"accept": "application/json"}
 
 _UNCOMPRESSED = {"Cache-Control": "no-store, no-transform"}
-"""Keeps HAProxy from compressing a block, which takes too long for megabytes of blobs."""
+"""The response header that keeps HAProxy from compressing a block, which takes too long for megabytes of blobs."""
 
 _CLIENT_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_ACCEPTABLE})
 """Statuses after which no further node is asked."""
 
 
 class Proposal:
-    """The request for `target`, which asks for the block of `slot`. `scope` selects a topic in the request's pool."""
+    """A validator's request that a node build the block of one slot.
+
+    - `scope`: returns where the pool's registrations of a given type are stored.
+    - `target`: the path and query of the request."""
 
     def __init__(
         self, lane: Lane, store: RegistrationStore, scope: Callable[[Topic], Scope], slot: int, target: str
@@ -65,7 +69,7 @@ class Proposal:
         self._target = target
 
     async def produce(self) -> HttpResponse:
-        """The first block, or else an error. Raises RelayRefusal and OverBudget."""
+        """Return the first block that any node builds, or else an error. Raises RelayRefusal and OverBudget."""
         picks = await self._lane.picks()
         errors: list[HttpResponse] = []
         async with fan_out(
@@ -89,7 +93,7 @@ class Proposal:
             message = f"no block was built, because the node did not accept the fee recipient ({reason})"
             return error_response(HTTPStatus.SERVICE_UNAVAILABLE, message)
         preferences = await self._read(PROPOSER_PREFERENCES)
-        # A node that already has them may reject them.
+        # The response is ignored, because a node that already has the proposer's preferences may reject them.
         await self._post(
             pick, PROPOSER_PREFERENCES, [each for each in preferences if each.last_slot == self._slot]
         )
@@ -102,14 +106,16 @@ class Proposal:
         return response
 
     async def _prepare(self, pick: str) -> list[HttpResponse]:
-        """Send all fee recipients if there are few, and otherwise the proposer's. Returns as `_post` does."""
+        """Send a node all fee recipients if there are few, and otherwise the proposer's. Return the node's
+        responses."""
         few = await self._read(FEE_RECIPIENTS, limit=MAX_WITHOUT_LOOKUP + 1)
         if len(few) <= MAX_WITHOUT_LOOKUP:
             responses = await self._post(pick, FEE_RECIPIENTS, few)
-            # A rejection may be due to another validator's item.
+            # Status 400 may be due to another validator's fee recipient, so the proposer's is then sent alone.
             if not responses or responses[-1].status != HTTPStatus.BAD_REQUEST:
                 return responses
-        needed = await self._read(FEE_RECIPIENTS, key=await self._proposer(pick))  # all, if it is unknown
+        # If the proposer is unknown, all fee recipients are read.
+        needed = await self._read(FEE_RECIPIENTS, key=await self._proposer(pick))
         with self._lane.reservation.budget.reserve(self._lane.reservation.client) as reservation:
             await reservation.grow(len(needed) * FEE_RECIPIENT_BYTES, within=0)
             return await self._post(pick, FEE_RECIPIENTS, needed)
@@ -126,12 +132,13 @@ class Proposal:
             return None
 
     async def _get(self, pick: str, path: str) -> Any:
-        """The `data` of a response. Raises ValueError, KeyError or TypeError if it has none."""
+        """GET a path from a node, and return the response's `data`. Raises ValueError, KeyError or TypeError if it has
+        none."""
         response = await self._lane.send(pick, "GET", path, headers=_ACCEPT_JSON, free=True)
         return json.loads(response.body)["data"]
 
     async def _post(self, pick: str, topic: Topic, registrations: list[Registration]) -> list[HttpResponse]:
-        """The responses to the requests for these, up to the first error."""
+        """Send registrations to a node in batches, and return the responses up to the first error."""
         headers = {**_ACCEPT_JSON, **topic.headers}
         responses = []
         for body in batches(registrations):
@@ -143,6 +150,7 @@ class Proposal:
     async def _read(self, topic: Topic, *, key: str | None = None, limit: int = -1) -> list[Registration]:
         try:
             return await self._store.read(self._scope(topic), key=key, limit=limit)
-        except Unavailable as error:  # the node most likely has them, so this must not cost the block
+        # The node most likely has the registrations already, so a failing store must not cost the block.
+        except Unavailable as error:
             log.error("%s", error)
             return []

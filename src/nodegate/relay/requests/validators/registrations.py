@@ -25,16 +25,21 @@ PARSED_SIZE_FACTOR = 3
 """The memory for parsed registrations, as a multiple of the size of their body."""
 
 MAX_BODY_MIB = 12
-"""About 28,000 builder registrations as JSON. With its copies, such a body fills a client's share of the memory budget."""
+"""The largest body of a registration request: about 28,000 builder registrations as JSON.
+
+With its parsed copies, such a body fills a client's share of the memory budget."""
 
 _SSZ_UNSUPPORTED = frozenset({HTTPStatus.UNSUPPORTED_MEDIA_TYPE, HTTPStatus.BAD_REQUEST})
-"""Only JSON is mandatory for nodes. Prysm parses every body as JSON, and so responds with 400."""
+"""The statuses with which a node rejects an SSZ body, which is then sent as JSON.
+
+Only JSON is mandatory for nodes. Prysm parses every body as JSON, and so responds with 400."""
 
 Copies = Sequence[asyncio.Task[HttpResponse]]
 
 
 class Registrar:
-    """Owns the requests to nodes that are still in flight after their client has its response."""
+    """Sends registrations to all nodes and stores them. It owns the copies still in flight after the client's
+    response."""
 
     def __init__(self, store: RegistrationStore) -> None:
         self._store = store
@@ -44,13 +49,14 @@ class Registrar:
         await self._tasks.close()
 
     async def register(self, lane: Lane, scope: Scope, content_type: str, body: bytes) -> HttpResponse:
-        """The response for the client. Raises RelayRefusal and OverBudget."""
+        """Send a client's registrations to all nodes, and return the client's response. Raises RelayRefusal and
+        OverBudget."""
         if len(body) > MAX_BODY_MIB * 2**20:
             raise _refusal("registration-limit", f"{MAX_BODY_MIB} MiB per request")
         await lane.reservation.grow(PARSED_SIZE_FACTOR * len(body))
         registrations = await self._validated(scope, content_type, body)
         picks = await lane.picks()
-        # It goes on if the client leaves, or nodes could have newer registrations than the store.
+        # The work goes on if the client leaves. Otherwise nodes could have newer registrations than the store.
         lane = await lane.detached(len(body), len(picks))
         is_ssz = content_type == SSZ and scope.topic.ssz is not None
 
@@ -81,7 +87,8 @@ class Registrar:
         try:
             has_room = await self._store.has_room(scope, registrations)
         except Unavailable:
-            return registrations  # the nodes still need them, and storing them reports the error
+            # The nodes need the registrations even if the store fails. The attempt to store them reports the error.
+            return registrations
         if not has_room:
             raise full
         return registrations
