@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.core.health.activity import AFTER_CHANGE
+from nodegate.core.health.activity import BUSY_AFTER_CHANGE
 from nodegate.tools.lab.evm.rpc_provider import LabProvider
 from support import TEST_TIMEOUT, until
 from support.gateway import Gateway, quick_lab, unharmed
@@ -28,7 +28,9 @@ async def test_an_idle_pool_is_checked_less_until_a_request_arrives() -> None:
                 await until(lambda: counted.calls["eth_chainId"] >= before["eth_chainId"] + 10)
                 return (counted.calls - before).keys() == {"eth_chainId", "eth_getBlockByNumber"}
 
-            await until(are_ten_probes_brief, what="the pool is idle", within=AFTER_CHANGE + TEST_TIMEOUT)
+            await until(
+                are_ten_probes_brief, what="the pool is idle", within=BUSY_AFTER_CHANGE + TEST_TIMEOUT
+            )
             assert (await gateway.nodes())["counted"]["software_version"] == version is not None
 
             before = counted.calls.copy()

@@ -11,10 +11,10 @@ from nodegate.common.model import Instant, Node, Running, Seconds, Status
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.core.facts import ReconcileFacts
 
-AFTER_REQUEST = Seconds(3.0)
+BUSY_AFTER_REQUEST = Seconds(3.0)
 """How long a request keeps its pool busy: long enough for a round of comparisons."""
 
-AFTER_CHANGE = Seconds(30.0)
+BUSY_AFTER_CHANGE = Seconds(30.0)
 """The same for a start, and for a node that is new or has another status."""
 
 CLIENT_TTL = Seconds(30.0)
@@ -56,13 +56,13 @@ class Activity:
                 requests[pool_and_lane(backend)[0]] += traffic.requests
         busy_until = {}
         for pool in (_GATEWAY, *facts.health.pools):
-            until = self.busy_until.get(pool, now + AFTER_CHANGE)
+            until = self.busy_until.get(pool, now + BUSY_AFTER_CHANGE)
             if requests[pool] != self.requests.get(pool, 0) or pool in unsettled:
-                until = max(until, now + AFTER_REQUEST)
+                until = max(until, now + BUSY_AFTER_REQUEST)
             busy_until[pool] = until
         for pool, nodes in facts.index.pools.items():
             if pool in busy_until:
-                busy_until[pool] = max(busy_until[pool], _last_change(nodes, facts) + AFTER_CHANGE)
+                busy_until[pool] = max(busy_until[pool], _last_change(nodes, facts) + BUSY_AFTER_CHANGE)
         return Activity(requests=requests, busy_until=busy_until, served=self._served(running, now), at=now)
 
     def _served(self, running: Running, now: Instant) -> dict[str, tuple[int, Instant]]:

@@ -44,7 +44,7 @@ from nodegate.common.settings import HealthSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import reported_chain
 from nodegate.core.health.formats import plain, short
-from nodegate.core.health.host_clock import common_age, keeps_pace, naming_the_clock
+from nodegate.core.health.host_clock import common_age, keeps_pace, with_clock_hint
 from nodegate.core.health.pool import is_level_with_pool, pool_findings
 from nodegate.core.health.quorum import Quorum, quorum_of
 from nodegate.core.health.rules import CHAIN, SYNCING, Finding, assess, down, format_reasons
@@ -94,7 +94,7 @@ class _PoolContext:
     common_age: float | None
 
 
-class _Count(NamedTuple):
+class _Hysteresis(NamedTuple):
     status: Status
     streak: int
     failures: int
@@ -182,7 +182,7 @@ def _after_reading(
     )
     is_following = keeps_pace(old, reading, at)
     if is_following:
-        findings = naming_the_clock(findings, context.common_age)
+        findings = with_clock_hint(findings, context.common_age)
     if context.network is not None:
         findings = without_network_faults(findings, reading, context.network, quorum.criteria.max_lag)
     sample = sample_of(observation, old, context.clock_error)
@@ -270,21 +270,21 @@ def _since(old: NodeHealth | None, status: Status, at: Instant) -> Instant:
 
 def _count(
     old: NodeHealth | None, target: Status, settings: HealthSettings, *, first: bool, immediate: bool
-) -> _Count:
+) -> _Hysteresis:
     """Status, streak and failures after one more observation that indicates `target` (see the table above)."""
     failures = 0
     if target is Status.DOWN:
         failures = old.failures + 1 if old else 1
     if failures and (immediate or (old is not None and _proves_down(old, first=first))):
-        return _Count(Status.DOWN, 0, max(failures, settings.fall))
+        return _Hysteresis(Status.DOWN, 0, max(failures, settings.fall))
     if old is None or first:
-        return _Count(target, 0, failures)
+        return _Hysteresis(target, 0, failures)
     if failures >= settings.fall:
-        return _Count(Status.DOWN, 0, failures)
+        return _Hysteresis(Status.DOWN, 0, failures)
     if old.status is Status.UNKNOWN:
-        return _Count(Status.UNKNOWN if failures else target, failures, failures)
+        return _Hysteresis(Status.UNKNOWN if failures else target, failures, failures)
     if target is old.status:
-        return _Count(target, 0, failures)
+        return _Hysteresis(target, 0, failures)
     return _contradicted(old, target, failures, settings)
 
 
@@ -294,23 +294,23 @@ def _proves_down(old: NodeHealth, *, first: bool) -> bool:
     return relapse or (first and old.observed_at is not None)
 
 
-def _contradicted(old: NodeHealth, target: Status, failures: int, settings: HealthSettings) -> _Count:
+def _contradicted(old: NodeHealth, target: Status, failures: int, settings: HealthSettings) -> _Hysteresis:
     """Count an observation that contradicts the status, before `fall` consecutive failures are reached."""
     if old.status is Status.UP:
         streak = old.streak + 1
         if streak >= settings.fall:
-            return _Count(Status.DEGRADED, 0, failures)
-        return _Count(Status.UP, streak, failures)
+            return _Hysteresis(Status.DEGRADED, 0, failures)
+        return _Hysteresis(Status.UP, streak, failures)
     if target is Status.DOWN:
-        return _Count(old.status, failures, failures)
+        return _Hysteresis(old.status, failures, failures)
     streak = 1 if old.failures else old.streak + 1
     if streak >= settings.rise:
-        return _Count(target, 0, 0)
-    return _Count(old.status, streak, 0)
+        return _Hysteresis(target, 0, 0)
+    return _Hysteresis(old.status, streak, 0)
 
 
 def _reasons(
-    count: _Count, target: Status, findings: Sequence[Finding], settings: HealthSettings
+    count: _Hysteresis, target: Status, findings: Sequence[Finding], settings: HealthSettings
 ) -> tuple[str, ...]:
     if target is count.status is Status.UP:
         return ()

@@ -34,7 +34,7 @@ def common_age(samples: Iterable[Sample]) -> float | None:
     return None
 
 
-def naming_the_clock(findings: Sequence[Finding], age: float | None) -> Sequence[Finding]:
+def with_clock_hint(findings: Sequence[Finding], age: float | None) -> Sequence[Finding]:
     """The findings of a node that keeps pace, in a pool whose blocks have this common `age`."""
     if age is None or abs(age) <= MAX_CLOCK_SKEW:
         return findings

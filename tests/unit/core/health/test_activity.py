@@ -21,7 +21,7 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.activity import AFTER_CHANGE, AFTER_REQUEST, CLIENT_TTL, Activity
+from nodegate.core.health.activity import BUSY_AFTER_CHANGE, BUSY_AFTER_REQUEST, CLIENT_TTL, Activity
 
 POOLS = ("one", "two")
 NODES = tuple(Node(id=pool, url="http://192.0.2.1", kind="evm", pool=pool) for pool in POOLS)
@@ -56,8 +56,8 @@ def after(
 @pytest.fixture
 def idle() -> Activity:
     started = after(Activity(), 0)
-    assert not after(started, AFTER_CHANGE - 1).idle_pools
-    activity = after(started, AFTER_CHANGE)
+    assert not after(started, BUSY_AFTER_CHANGE - 1).idle_pools
+    activity = after(started, BUSY_AFTER_CHANGE)
     assert activity.is_idle
     assert activity.idle_pools == set(POOLS)
     return activity
@@ -66,7 +66,7 @@ def idle() -> Activity:
 def test_a_request_keeps_only_its_pool_busy(idle: Activity) -> None:
     busy = after(idle, 100, requests=1)
     assert (busy.is_idle, busy.idle_pools) == (False, {"two"})
-    assert after(busy, 100 + AFTER_REQUEST, requests=1).is_idle
+    assert after(busy, 100 + BUSY_AFTER_REQUEST, requests=1).is_idle
 
 
 def test_a_request_that_reaches_no_node_keeps_the_gateway_busy(idle: Activity) -> None:
@@ -80,8 +80,8 @@ def test_an_open_question_keeps_a_pool_busy(idle: Activity) -> None:
 @pytest.mark.parametrize("health", [{"streak": 1}, {"status": Status.UNKNOWN}, {"since": 100}])
 def test_a_change_of_health_keeps_a_pool_busy(idle: Activity, health: dict[str, object]) -> None:
     changed = after(idle, 100, **health)
-    assert after(changed, 99 + AFTER_CHANGE).idle_pools == {"two"}
-    assert after(changed, 100 + AFTER_CHANGE).is_idle
+    assert after(changed, 99 + BUSY_AFTER_CHANGE).idle_pools == {"two"}
+    assert after(changed, 100 + BUSY_AFTER_CHANGE).is_idle
 
 
 def test_a_node_has_clients_for_a_while_after_each_request(idle: Activity) -> None:

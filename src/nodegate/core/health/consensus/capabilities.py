@@ -11,7 +11,7 @@ from nodegate.core.health.consensus.block_parameter import ParameterProbe
 from nodegate.core.health.consensus.log_retention import LogLimit, LogSearch
 from nodegate.core.health.consensus.schedule import (
     CALLS_PER_ROUND,
-    MAX_ADVANCE,
+    MAX_BUDGET_ADVANCE,
     MAX_ROUND_NODES,
     ROUND_INTERVAL,
     Candidate,
@@ -169,7 +169,7 @@ class Capabilities:
 
 def _can_afford(node: Node) -> bool:
     """A provider with a tiny quota is not probed at all."""
-    return (metered_interval(node) or 0.0) * METERED_SLOWDOWN <= MAX_ADVANCE
+    return (metered_interval(node) or 0.0) * METERED_SLOWDOWN <= MAX_BUDGET_ADVANCE
 
 
 def _oldest(witnesses: Sequence[LogWitness], floor: int) -> LogWitness | None:

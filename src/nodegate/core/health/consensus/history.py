@@ -37,12 +37,10 @@ class History:
     @property
     def heights(self) -> tuple[int, ...]:
         """The heights that the next round must query."""
-        heights: list[int] = []
-        if self.is_doubted:
-            heights += ORIGIN_HEIGHTS
-        if self.finalized:
-            heights.append(self.finalized.height)
-        return tuple(heights)
+        origin = ORIGIN_HEIGHTS if self.is_doubted else ()
+        if self.finalized is None:
+            return origin
+        return (*origin, self.finalized.height)
 
     def checked(self, chain: str, agreed: Mapping[int, str], head: BlockRef) -> History:
         """The history after a round that queried `heights`, and in which the nodes of `chain` `agreed` on these hashes."""

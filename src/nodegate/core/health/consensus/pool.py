@@ -51,7 +51,7 @@ from nodegate.core.health.consensus.schedule import (
 MAX_DISPUTED_HEIGHTS = 3
 """Heights that a round queries again because nodes differed there."""
 
-DISTANT_ROUND = Seconds(2.0)
+SLOW_ROUND_DURATION = Seconds(2.0)
 """Seconds that a round takes at 300 ms. None starts so shortly before an ejection is due, which would have to wait for it."""
 
 MAX_SPOT_INTERVAL = Seconds(12.0)
@@ -181,7 +181,7 @@ class PoolState:
             deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
             # The round at a deadline is repeated once, because a reorg may have spoilt it.
             is_urgent = any(self.round_at - MIN_ROUND_INTERVAL < deadline <= now for deadline in deadlines)
-            is_imminent = any(now < deadline <= now + DISTANT_ROUND for deadline in deadlines)
+            is_imminent = any(now < deadline <= now + SLOW_ROUND_DURATION for deadline in deadlines)
             is_due = is_urgent or (now - self.round_at >= RECHECK_DELAY and not is_imminent)
         else:
             interval = IDLE_ROUND_INTERVAL if is_idle else ROUND_INTERVAL
@@ -190,8 +190,9 @@ class PoolState:
             name for hashes in heads.values() for name in _minority(hashes)
         }
         if is_due and self.is_settled and not suspects:
-            is_full = self.is_spot_check_due(view, now)
-            candidates = self.schedule.without_resting(candidates, view.trust, now, is_full=is_full)
+            candidates = self.schedule.without_idle_third_parties(
+                candidates, view.trust, now, has_spot_check=self.is_spot_check_due(view, now)
+            )
         if not is_due or not (members := self.schedule.choose(candidates, suspects, view.trust, now)):
             return None
         probed = {each.node.id: each.height for each in members}
@@ -371,7 +372,7 @@ class PoolState:
         spot: SpotCheck,
         responses: Mapping[str, Mapping[Check, Evidence]],
         results: Sequence[votes.Result],
-        is_turn: bool,
+        is_partial: bool,
     ) -> PoolState:
         """The state with what a spot check shows about the chain."""
         ejected = self.disputes.ejected
@@ -380,7 +381,7 @@ class PoolState:
             passed = [(each.node_id, each.check) for each in results if not each.mismatch]
             counts = {(name, check): len(responses[name][check].items or ()) for name, check in passed}
             block = samples.IndexedBlock(sample=spot.activity, counts=counts)
-            return replace(self, indexed=samples.with_indexed(self.indexed, block, is_turn=is_turn))
+            return replace(self, indexed=samples.with_indexed(self.indexed, block, is_partial=is_partial))
         logs = [each[Check.LOGS] for each in responses.values() if Check.LOGS in each]
         is_settled = all(check is not Check.LOGS for _, check in self.disputes.pending)
         if is_settled and len(logs) > 1 and all(each.plausibility is Plausibility.MISSING for each in logs):

@@ -47,13 +47,13 @@ class IndexedBlock:
 
 
 def with_indexed(
-    blocks: Sequence[IndexedBlock], new: IndexedBlock, *, is_turn: bool = False
+    blocks: Sequence[IndexedBlock], new: IndexedBlock, *, is_partial: bool = False
 ) -> tuple[IndexedBlock, ...]:
-    """`blocks`, which are newest first, with the `new` one unless that shows less. `is_turn`: it is from some nodes of a
+    """`blocks`, which are newest first, with the `new` one unless that shows less. `is_partial`: it is from some nodes of a
     large pool, so the others' absence is no loss."""
     height = new.sample.block.height
     if blocks:
-        lacks_nodes = not is_turn and not blocks[0].nodes_with_logs <= new.nodes_with_logs
+        lacks_nodes = not is_partial and not blocks[0].nodes_with_logs <= new.nodes_with_logs
         is_weaker = not new.nodes_with_logs or lacks_nodes
         if is_weaker and 0 <= height - blocks[0].sample.block.height < MAX_INDEXED_AGE:
             return tuple(blocks)

@@ -44,7 +44,7 @@ MIN_METERED_INTERVAL = Seconds(60.0)
 RESERVED_ROUNDS = 3
 """Rounds that a provider's budget keeps for disputes, which need a tie-breaker and a recheck."""
 
-MAX_ADVANCE = Seconds(6 * 3600.0)
+MAX_BUDGET_ADVANCE = Seconds(6 * 3600.0)
 """How far ahead of its budget a provider may be checked. One with a tiny quota must earn its rounds first."""
 
 
@@ -91,12 +91,12 @@ class Schedule:
             others = [each for each in others if each.node.id not in postponed]
         return [*first, *others[: MAX_ROUND_NODES - len(first)]]
 
-    def without_resting(
-        self, candidates: Sequence[Candidate], trust: Trust, now: Instant, *, is_full: bool
+    def without_idle_third_parties(
+        self, candidates: Sequence[Candidate], trust: Trust, now: Instant, *, has_spot_check: bool
     ) -> Sequence[Candidate]:
         """The nodes for a round without open questions. A third party without clients is compared as rarely as an idle
         pool, because its owner pays for the traffic. Its vote is not needed while trusted nodes check each other.
-        It waits for a round that `is_full`, or it could miss every spot check of a slow chain."""
+        It waits for a round that `has_spot_check`, or it could miss every spot check of a slow chain."""
         trusted = sum(
             trust.is_trusted(each.node.id) and not metered_interval(each.node) for each in candidates
         )
@@ -108,7 +108,7 @@ class Schedule:
             if each.has_clients
             or each.node.id not in trust.owners
             or each.node.id not in self.checked_at
-            or (is_full and now - self.checked_at[each.node.id] >= IDLE_ROUND_INTERVAL)
+            or (has_spot_check and now - self.checked_at[each.node.id] >= IDLE_ROUND_INTERVAL)
         ]
 
     def _rounds_left(self, node: Node, now: Instant) -> float:
@@ -119,7 +119,7 @@ class Schedule:
 
     def _spent_until(self, node: Node, interval: float, now: Instant) -> float:
         refill = (RESERVED_ROUNDS + 1) * interval
-        until = self.spent_until.get(node.id, now + max(0.0, refill - MAX_ADVANCE))
+        until = self.spent_until.get(node.id, now + max(0.0, refill - MAX_BUDGET_ADVANCE))
         return min(until, now + refill)  # the interval is shorter after a provider has left standby
 
     def after(self, nodes: Sequence[Node], checked: Collection[str], now: Instant) -> Schedule:

@@ -119,8 +119,8 @@ pub const Index = struct {
 
     pub fn find(self: *const Index, secret: []const u8) ?Match {
         if (self.isEmpty()) return null;
-        const padded = Remembered.pad(secret) orelse return self.by_digest.get(digestOf(secret));
-        const slot = Remembered.slotOf(secret);
+        const padded = CachedDigest.pad(secret) orelse return self.by_digest.get(digestOf(secret));
+        const slot = CachedDigest.slotOf(secret);
         if (slot.has(padded)) return self.by_digest.get(slot.digest);
         const digest = digestOf(secret);
         const match = self.by_digest.get(digest) orelse return null;
@@ -137,14 +137,14 @@ fn digestOf(secret: []const u8) Digest {
 
 /// SHA-256 takes more instructions than everything else that is done for a key, so each thread remembers the digests of
 /// valid keys.
-const Remembered = struct {
+const CachedDigest = struct {
     secret: Padded,
     digest: Digest,
 
     /// A secret and zeros. The last byte is its length plus one, so that an unused slot matches nothing.
     const Padded = [48]u8;
     const capacity = 32_768;
-    threadlocal var slots: ?*[capacity]Remembered = null;
+    threadlocal var slots: ?*[capacity]CachedDigest = null;
 
     /// Null if the secret is too long to be remembered.
     fn pad(secret: []const u8) ?Padded {
@@ -155,15 +155,15 @@ const Remembered = struct {
         return padded;
     }
 
-    fn slotOf(secret: []const u8) *Remembered {
+    fn slotOf(secret: []const u8) *CachedDigest {
         if (slots == null) {
-            const memory = std.c.calloc(capacity, @sizeOf(Remembered)) orelse @panic("no memory");
+            const memory = std.c.calloc(capacity, @sizeOf(CachedDigest)) orelse @panic("no memory");
             slots = @ptrCast(@alignCast(memory));
         }
         return &slots.?[std.hash.Wyhash.hash(0, secret) % capacity];
     }
 
-    fn has(self: *const Remembered, secret: Padded) bool {
+    fn has(self: *const CachedDigest, secret: Padded) bool {
         const Words = [@sizeOf(Padded) / 8]u64;
         const remembered = std.mem.bytesToValue(Words, &self.secret);
         return std.crypto.timing_safe.eql(Words, remembered, std.mem.bytesToValue(Words, &secret));
