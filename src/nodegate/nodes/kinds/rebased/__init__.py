@@ -48,9 +48,12 @@ _VERSION_AT = "version_at"
 _KNOWN_METHOD = "known_method"
 """Learned options; never part of a node's record."""
 
+METRICS_PORT: Final = 9184
+"""The default port of a node's Prometheus metrics."""
+
 PEERS: Final = (
     "IOTA Rebased's nodes do not list their peers. They are p2p-config.seed-peers in the node's fullnode.yaml, and "
-    "the node's page in the dashboard shows what its metrics on port 9184 report"
+    f"the node's page in the dashboard shows what its metrics on port {METRICS_PORT} report"
 )
 
 CLOSED: Final = "the HAProxy of the official setup does so to an address with more than 64 connections: see its limits_9000.map"

@@ -9,6 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from nodegate.nodes.kinds.rebased import METRICS_PORT
+from nodegate.nodes.kinds.url_hints import ENGINE_PORT
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeKind:
@@ -31,6 +34,8 @@ class NodeKind:
     home: str = ""
     grpc: int | None = None
     packages: tuple[str, ...] = ()
+    other_apis: tuple[int, ...] = ()
+    """The usual ports, apart from `port` and `grpc`, through which clients could bypass the gateway."""
 
     def defaults(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Fill in defaults for [node]. A `command` means that the program is already on the host."""
@@ -56,9 +61,11 @@ KINDS: Mapping[str, NodeKind] = {
         name="iota-node", program="iota-node", port=9000, peers=((8084, "udp"),), gateway="rebased",
         files={f"config/{name}": name for name in ("fullnode.yaml", "genesis.blob", "migration.blob")},
         home="/opt/iota", fd_limit=65_536, stop=120, grpc=50051, packages=("ca-certificates", "libpq5"),
+        other_apis=(METRICS_PORT,),
     ),
     "geth": NodeKind(
         name="geth", program="geth", port=8545, peers=((30303, "tcp"), (30303, "udp")), gateway="evm",
+        other_apis=(8546, ENGINE_PORT),
         fd_limit=65_536,  # half of them are for its database
         stop=300,  # it flushes the latest state to disk first
     ),

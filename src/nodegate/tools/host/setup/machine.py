@@ -21,6 +21,7 @@ from nodegate.tools.host.provision.role.roles.nodehost.files import facts, firew
 from nodegate.tools.host.provision.run import playbook_program
 
 SSHD_FILE = "/etc/ssh/sshd_config.d/00-nodehost.conf"
+"""The same as `nodehost_sshd_file`, which the role defines itself because it also runs in operators' own playbooks."""
 ANSIBLE_SYSTEMS = ("debian 13",)
 """Systems whose own Ansible is new enough for provisioning."""
 

@@ -16,9 +16,6 @@ from nodegate.tools.host.setup.answers import Answers
 DEFAULT_SSH_PORT = 22
 HEADING = "# This host's firewall and hardening. To apply a change: sudo nodegate provision /etc/nodegate/fleet.toml\n"
 
-_OTHER_API_PORTS = {"evm": (8546, 8551), "rebased": (9184, 50051)}
-"""By kind, the usual ports beside the main API through which clients could bypass the gateway."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ports:
@@ -32,13 +29,18 @@ def ports_for(listening: Iterable[str], node_ports: Collection[tuple[str, int]])
     """Close the APIs of the local nodes, given by kind and port, and keep everything else open.
 
     A node's usual peer ports stay open even if it does not listen there yet, as while it restores a snapshot."""
-    apis = {f"{each}/tcp" for kind, port in node_ports for each in (port, *_OTHER_API_PORTS.get(kind, ()))}
+    apis = {f"{each}/tcp" for kind, port in node_ports for each in (port, *_other_api_ports(kind))}
     names = dict.fromkeys(listening)
     peers = [f"{port}/{protocol}" for kind, _ in node_ports for port, protocol in _peer_ports(kind)]
     return Ports(
         kept=tuple(dict.fromkeys([*peers, *(name for name in names if name not in apis)])),
         closed=tuple(name for name in names if name in apis),
     )
+
+
+def _other_api_ports(kind: str) -> list[int]:
+    matching = (each for each in KINDS.values() if each.gateway == kind)
+    return [port for each in matching for port in (each.grpc, *each.other_apis) if port is not None]
 
 
 def _peer_ports(kind: str) -> tuple[tuple[int, str], ...]:

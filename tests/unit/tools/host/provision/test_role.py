@@ -18,6 +18,7 @@ from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.reading import FleetFile, read_fleet
 from nodegate.tools.host.provision.run import ROLE, Options, provision
 from nodegate.tools.host.provision.variables import host_variables
+from nodegate.tools.host.setup.machine import SSHD_FILE
 from support.hosts.hostprogram import unfilled_jar
 from support.packages import needs_program
 
@@ -134,6 +135,7 @@ def test_the_files_that_the_role_writes_have_the_fleets_values(source: FleetFile
     assert firewall.index("dport 19522") < firewall.index("@tor4 counter drop") < firewall.index("dport 443")
     assert "203.0.113.9, 203.0.113.10" in firewall
     assert "PermitRootLogin no\n" in texts["/etc/ssh/sshd_config.d/00-nodehost.conf"]
+    assert wanted["sshd_file"] == SSHD_FILE
     unit = texts["/etc/systemd/system/iri.service"]
     assert """ "{{ lookup('pipe', 'id') }}" "{% raw" "50%%"\n""".replace("{% raw", "{%% raw") in unit
     assert texts["/etc/default/iri"].endswith('MODE="a \\"b\\" \\$c"\n')
