@@ -29,6 +29,7 @@ from nodegate.haproxy.config.frontend.acme import ACME_CLIENT_PORT
 from nodegate.haproxy.runtime.certificate import certificate_expiry
 from nodegate.tools.host.copies import keep_copy
 from nodegate.tools.host.doctor.gather.base import Unknown, show
+from nodegate.tools.host.provision.role.roles.nodehost.files.facts import lineages_of
 
 CERTBOT = Path("/etc/letsencrypt/live")
 """certbot's directory with the latest certificate per name."""
@@ -123,13 +124,13 @@ def covers(file: Path, name: str) -> bool:
 def _lineage(name: str) -> str:
     """certbot's name for the certificate. Reusing that of another program's would replace its domains and its hook."""
     renewals = CERTBOT.with_name("renewal")
-    separate = f"{name}-nodegate"
+    usual, separate = lineages_of(name)
     if (renewals / f"{separate}.conf").exists():
         return separate
-    renewal = renewals / f"{name}.conf"
+    renewal = renewals / f"{usual}.conf"
     if renewal.exists() and b"-m nodegate certificate install" not in renewal.read_bytes():
         return separate
-    return name
+    return usual
 
 
 def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:

@@ -77,6 +77,8 @@ class HostReport:
     kept: bool = False
     is_local: bool = False
     """The host is this machine, whose `login` the owner has yet to confirm or has used already."""
+    pending_steps: tuple[str, ...] = ()
+    """The names of the steps that the role's inspection has found necessary (`differences` in its `state.py`)."""
 
     @property
     def is_well(self) -> bool:
@@ -125,6 +127,8 @@ class Progress:
             return None
         if kind == "diff":
             host.diffs.append(str(event["text"]))
+        elif kind == "steps":
+            host.pending_steps = tuple(event["names"])
         elif kind == "ok":
             _record_success(host, event)
         else:

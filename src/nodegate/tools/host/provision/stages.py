@@ -11,8 +11,8 @@ from typing import NamedTuple
 from nodegate.tools.host.provision.document import Fleet, Host
 from nodegate.tools.host.provision.events import HostOutcome, HostReport
 
-JOIN = "Would do: join the Consul cluster"
-CERTIFY = "Would do: get a certificate"
+JOIN = "join"
+CERTIFY = "certificate"
 
 
 class Stage(NamedTuple):
@@ -31,7 +31,7 @@ def needs_stages(fleet: Fleet) -> bool:
 def why_no_cluster(fleet: Fleet, preview: Mapping[str, HostReport]) -> str | None:
     """The reason not to start at all: the cluster does not run, and only some of its servers can be provisioned."""
     ready = [host.name for host in fleet.servers if host.name in preview and preview[host.name].is_well]
-    joining = [name for name in ready if JOIN in preview[name].changes]
+    joining = [name for name in ready if JOIN in preview[name].pending_steps]
     absent = [host.name for host in fleet.servers if host.name not in ready]
     if joining and joining == ready and absent:
         return (
@@ -47,13 +47,14 @@ def stages(fleet: Fleet, hosts: Sequence[Host], preview: Mapping[str, HostReport
     because any gateway can receive a challenge."""
     changing = [host for host in hosts if preview[host.name].outcome is HostOutcome.CHANGED]
     servers = [host for host in changing if host in fleet.servers]
-    joining = tuple(host for host in servers if JOIN in preview[host.name].changes)
+    joining = tuple(host for host in servers if JOIN in preview[host.name].pending_steps)
     found = [
         *(Stage((host,), is_required=True) for host in servers if host not in joining),
         Stage(joining, is_required=True),
         Stage(tuple(host for host in changing if host not in servers)),
         Stage(
-            tuple(host for host in changing if CERTIFY in preview[host.name].changes), gets_certificates=True
+            tuple(host for host in changing if CERTIFY in preview[host.name].pending_steps),
+            gets_certificates=True,
         ),
     ]
     return [stage for stage in found if stage.hosts]

@@ -12,7 +12,7 @@ from nodegate.tools.host.provision.events import HostOutcome, HostReport
 from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.variables import host_variables
-from support.hosts.rolefiles import FILES
+from support.hosts.rolefiles import wanted
 from support.manual import Page
 
 FLEET = """\
@@ -157,12 +157,12 @@ def preview(**changes):
         name: HostOutcome.UNREACHABLE if each is None else HostOutcome.CHANGED if each else HostOutcome.SAME
         for name, each in changes.items()
     }
-    reports = {name: HostReport(name, outcomes[name], changes=list(changes[name] or ())) for name in changes}
+    reports = {name: HostReport(name, outcomes[name], pending_steps=changes[name] or ()) for name in changes}
     return {"n.example" if name == "n" else name: report for name, report in reports.items()}
 
 
 NEW = (stages.JOIN, stages.CERTIFY)
-EDIT = ("Compare files: /etc/x",)
+EDIT = ("files",)
 
 
 @pytest.mark.parametrize(
@@ -186,6 +186,11 @@ def test_a_new_cluster_is_not_begun_without_all_its_servers(tmp_path):
     assert "also needs b, c" in stages.why_no_cluster(fleet, preview(a=NEW, b=None))
 
 
-def test_the_role_names_the_steps_that_decide_the_order(state):
-    assert f"Would do: {state.JOIN}" == stages.JOIN
-    assert stages.CERTIFY.removeprefix("Would do: ") in (FILES.parent / "tasks/preview.yml").read_text()
+@pytest.mark.parametrize("is_new", [True, False])
+def test_the_role_names_the_steps_that_decide_the_order(state, monkeypatch, is_new):
+    consul_changes = [state.JOIN if is_new else "add the policy a"]
+    monkeypatch.setitem(state.differences.__globals__, "pending", lambda _: consul_changes)
+    empty = {name: [] for name in ("files", "uploads", "directories", "users", "packages", "units")}
+    certificate = {"domain": "a.example", "file": "/missing.pem"} if is_new else {}
+    steps = state.differences(wanted(**empty, pip="", pip_mark="/nowhere", certificate=certificate))["steps"]
+    assert (stages.JOIN in steps, stages.CERTIFY in steps) == (is_new, is_new)

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -150,6 +151,16 @@ def test_a_failed_command_reports_its_earlier_changes_and_its_own_message(
     loop = {"msg": "One or more items failed", "results": [{"failed": True, "msg": "why"}, {"msg": "fine"}]}
     plugin.v2_runner_on_failed(result("Upload files", **loop))
     assert said(capsys)[0]["message"] == "why"
+
+
+def test_the_inspection_passes_on_only_its_step_names(
+    plugin: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
+    task = yaml.safe_load((ROLE / "roles/nodehost/tasks/main.yml").read_text())[0]
+    plugin.v2_runner_on_ok(result(task["name"], stdout=json.dumps({"steps": ["join"], "texts": "secret"})))
+    output = capsys.readouterr().out
+    assert "secret" not in output
+    assert after(output) == HostReport("a", pending_steps=("join",))
 
 
 def test_each_completed_action_emits_one_event(plugin: Any, capsys: pytest.CaptureFixture[str]) -> None:

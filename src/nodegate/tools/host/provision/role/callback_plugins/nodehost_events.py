@@ -16,6 +16,8 @@ description: Prints one JSON object for each start of a task and each result.
 """
 
 
+INSPECTION = "Look at the host"
+"""The task that prints the host's pending work as JSON (`files/state.py`)."""
 ONE_A_LINE = (
     "Let the administrator use sudo", "Make directories", "Write files", "Write SSH and firewall", "Compare files",
     "Start services", "Restart services", "Run Consul", "Wait for Consul",
@@ -58,7 +60,10 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
         self._emit(event="task", task=task.get_name().rpartition(" : ")[2])
 
     def v2_runner_on_ok(self, result: Any) -> None:
-        if self._task_name(result) in ONE_A_LINE:
+        if self._task_name(result) == INSPECTION:
+            names = json.loads(result.result["stdout"])["steps"]
+            self._emit(event="steps", host=result.host.get_name(), names=names)
+        elif self._task_name(result) in ONE_A_LINE:
             self._lines(result)
         # A loop's items were already reported one by one.
         elif "results" not in result.result:

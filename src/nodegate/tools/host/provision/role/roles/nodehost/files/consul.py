@@ -61,9 +61,13 @@ def has_joined(cluster: Item) -> bool:
     server = cluster.get("server")
     if server is None:
         return bool(request("/status/leader"))
-    servers = health(server)["Servers"] or ()  # a new leader has no report yet
-    voters = [each["Name"] for each in servers if each["Healthy"] and each["Voter"]]
-    return server["name"] in voters
+    return is_voter(server, health(server))
+
+
+def is_voter(server: Item, report: Item) -> bool:
+    """True if the cluster's health report lists the server as a healthy voter."""
+    servers = report["Servers"] or ()  # a new leader has no report yet
+    return any(each["Name"] == server["name"] and each["Healthy"] and each["Voter"] for each in servers)
 
 
 def acl_changes(server: Item) -> Iterator[Change]:
@@ -113,14 +117,11 @@ def consul_refusals(wanted: Item, *, restarts: bool) -> Iterator[str]:
             "file, with which this host was provisioned"
         )
     server = cluster.get("server")
+    if not restarts or not server or server["count"] <= 1:
+        return
     with suppress(OSError, ValueError):
-        if (
-            restarts
-            and server
-            and server["count"] > 1
-            and has_joined(cluster)
-            and not health(server)["FailureTolerance"]
-        ):
+        report = health(server)
+        if is_voter(server, report) and not report["FailureTolerance"]:
             yield (
                 "this change restarts Consul, which would lose its majority because another server is down: start that "
                 "one, or first replace it in a run without other changes"

@@ -162,6 +162,11 @@ def key_lines(login: str) -> list[tuple[str, str, str]]:
     return found
 
 
+def lineages_of(domain: str) -> tuple[str, str]:
+    """certbot's names for the gateway's certificate: the usual one, and the one used if another program has that."""
+    return domain, f"{domain}-nodegate"
+
+
 def keys_of(login: str) -> list[str]:
     """The user's authorised keys, without options and comments."""
     return [key for _, key, _ in key_lines(login)]

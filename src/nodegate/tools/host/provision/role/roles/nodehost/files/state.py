@@ -8,7 +8,7 @@ import sys
 import time
 from typing import Any
 
-from .consul import consul_refusals, pending
+from .consul import JOIN, consul_refusals, pending
 from .existing import inspect
 from .facts import (
     Item,
@@ -17,6 +17,7 @@ from .facts import (
     home_of,
     is_locked_down,
     keys_of,
+    lineages_of,
     loaded,
     needless,
     output,
@@ -150,9 +151,7 @@ def needs_certificate(certificate: Item) -> bool:
     """True if the gateway has no certificate, or certbot renews none for its domain."""
     if not certificate:
         return False
-    renewals = (
-        f"/etc/letsencrypt/renewal/{certificate['domain']}{suffix}.conf" for suffix in ("", "-nodegate")
-    )
+    renewals = (f"/etc/letsencrypt/renewal/{name}.conf" for name in lineages_of(certificate["domain"]))
     return not text_of(certificate["file"]) or not any(map(text_of, renewals))
 
 
@@ -184,8 +183,6 @@ def differences(wanted: Item) -> Item:
     packages = missing_packages(wanted["packages"])
     homes = waiting_homes(wanted)
     login = present_login()
-    guarded = ssh_files(wanted) + firewall_files(wanted, firewall)
-    trial = ssh_trial_files(wanted) + firewall_trial_files(wanted, firewall, login)
     after = settled(wanted, ours)
     if is_waiting:
         guarded = trial = ssh_waiting_files(wanted) + firewall_waiting_files(wanted, firewall, login)
@@ -193,12 +190,16 @@ def differences(wanted: Item) -> Item:
             keys=[], administrators=[], files=[path for path in gone["files"] if not path.startswith(SUDO)]
         )
         after["administrators"] = ours["administrators"]
+    else:
+        guarded = ssh_files(wanted) + firewall_files(wanted, firewall)
+        trial = ssh_trial_files(wanted) + firewall_trial_files(wanted, firewall, login)
     # Consul goes before the other services, because a gateway does not start without it.
     starts_consul, restarts_consul = units.pop(wanted["consul"].get("unit"), (False, False))
     existing = inspect(wanted, before, [*files, *wanted["uploads"]], firewall, guarded, gone["keys"])
     # Once they are recorded, the run after an interrupted one removes them too.
     ours["files"] += existing["drop_ins"]
     gone["files"] += existing["drop_ins"]
+    consul_changes = pending(wanted["consul"])
     found = {
         "packages": packages,
         "users": [item["name"] for item in wanted["users"] if user(item["name"]) is None],
@@ -221,7 +222,8 @@ def differences(wanted: Item) -> Item:
         "start": [name for name, (start, restart) in units.items() if start and not restart],
         "restart": [name for name, (_, restart) in units.items() if restart],
         "consul_action": "restart" if restarts_consul else "start" if starts_consul else "",
-        "consul": pending(wanted["consul"]),
+        "consul": consul_changes,
+        "join": JOIN in consul_changes,
         "certificate": needs_certificate(wanted["certificate"]),
         "record": json.dumps(ours) if after != before else "",
     }
