@@ -125,7 +125,7 @@ class EventStream:
                 with reply, suppress(ConnectionError):  # a client that leaves cancels this task
                     await self._copy_events(reply, reservation)
                 reservation.try_resize(REQUEST_BYTES)
-                attempts = _after(attempts, reply)
+                attempts = _attempts_after(attempts, reply)
             if clock() - started >= STABLE_SECONDS:
                 deadline = clock() + SEARCH_SECONDS
                 attempts = []
@@ -173,7 +173,7 @@ def _is_event_stream(reply: Reply) -> bool:
     )
 
 
-def _after(attempts: list[Attempt], reply: Reply) -> list[Attempt]:
+def _attempts_after(attempts: list[Attempt], reply: Reply) -> list[Attempt]:
     """The attempts including that of `reply`, or none if the lane has no further node, so that the search starts again.
     After a node's error, the lane chooses only trusted nodes."""
     number, server, _ = parse_responder(reply.headers.get(ANSWERED, ""))

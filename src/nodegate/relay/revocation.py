@@ -25,7 +25,7 @@ Close = Callable[[str], None]
 """Closes a connection, and takes the reason for the client."""
 
 
-class _Use(NamedTuple):
+class _KeyUse(NamedTuple):
     secret: str
     pool: str
     origin: str
@@ -39,7 +39,7 @@ class Revocations:
     def __init__(self, file: Path, guards: Pools) -> None:
         self._file = file
         self._guards = guards
-        self._open: dict[_Use, set[Close]] = {}
+        self._open: dict[_KeyUse, set[Close]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     @contextmanager
@@ -52,10 +52,10 @@ class Revocations:
             yield
             return
         pool = headers[ROUTE].partition("/")[0]
-        use = _Use(secret, pool, headers.get("origin", ""), self._guards.for_pool(pool))
+        use = _KeyUse(secret, pool, headers.get("origin", ""), self._guards.for_pool(pool))
         refresh_keys(self._file)
         use = use._replace(
-            excluded_third_parties=self._is_mixed(pool) and _is_trusted_only(use, use.opened_under)
+            excluded_third_parties=self._has_third_parties(pool) and _is_trusted_only(use, use.opened_under)
         )
         close = close or (lambda _: transport.abort())
         self._open.setdefault(use, set()).add(close)
@@ -67,7 +67,7 @@ class Revocations:
             if not self._open[use]:
                 del self._open[use]
 
-    def _is_mixed(self, pool: str) -> bool:
+    def _has_third_parties(self, pool: str) -> bool:
         return bool(self._guards.members.of(pool).trust.owners)
 
     def _schedule(self) -> None:
@@ -79,7 +79,7 @@ class Revocations:
         self._schedule()
         refresh_keys(self._file)
         guards = {pool: self._guards.for_pool(pool) for pool in {use.pool for use in self._open}}
-        mixed = set(filter(self._is_mixed, guards))
+        mixed = set(filter(self._has_third_parties, guards))
         for use, connections in self._open.items():
             if rule := _refusal(use, guards[use.pool]):
                 for close in connections:
@@ -93,13 +93,13 @@ class Revocations:
                     close("the API key is now limited to trusted nodes, connect again")
 
 
-def _is_trusted_only(use: _Use, guard: Guard | None) -> bool:
+def _is_trusted_only(use: _KeyUse, guard: Guard | None) -> bool:
     """Any decision on a request with the key says so, even a refusal."""
     headers = [("x-api-key", encode(use.secret)), ("origin", encode(use.origin))]
     return guard is not None and guard.validate("GET", b"/", headers, b"").call.trust is TrustNeed.ONLY
 
 
-def _refusal(use: _Use, guard: Guard | None) -> str:
+def _refusal(use: _KeyUse, guard: Guard | None) -> str:
     """A policy's key is checked only under a later policy: HAProxy may have admitted it before the relay knew of it."""
     has_new_policy = guard is not None and guard is not use.opened_under
     if has_new_policy or use.secret.startswith(KEY_PREFIX):

@@ -14,7 +14,7 @@ from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig, fill, fill_url
 from nodegate.nodes.kinds.audits import audits_of
 from nodegate.nodes.kinds.fields import parse_balance
-from nodegate.relay.audits.comparison import Stance, excerpt
+from nodegate.relay.audits.comparison import CheckStatus, excerpt
 from nodegate.relay.audits.examination import Examination, Party, Testimony, checks_of, examine
 from nodegate.relay.audits.items import query_of
 from nodegate.relay.audits.messages import AuditedPool, Coverage, Outcome
@@ -62,23 +62,23 @@ class Audit:
         return bool(checks_of(claim, self.pool, self.pool.coverage(self.node), witness))
 
     def witnesses(self) -> list[str]:
-        return self._trusted_witnesses() or self._other_owners()
+        return self._trusted_witnesses() or self._third_party_witnesses()
 
     async def run(self, claim: Claim, choice: float) -> Verdict:
         """One witness is enough to confirm a claim. Further ones are asked only if it does not. See `examine` for `choice`."""
         witnesses = self.witnesses()
-        first = await self._hear(witnesses[0], claim, choice) if witnesses else None
-        if first and first.needs and not self._has(first.needs, witnesses[0]):
-            witnesses = [each for each in witnesses if self._has(first.needs, each)]
-            first = await self._hear(witnesses[0], claim, choice) if witnesses else None
+        first = await self._consult(witnesses[0], claim, choice) if witnesses else None
+        if first and first.needs and not self._has_data(first.needs, witnesses[0]):
+            witnesses = [each for each in witnesses if self._has_data(first.needs, each)]
+            first = await self._consult(witnesses[0], claim, choice) if witnesses else None
         if first is None:
             return Verdict(Outcome.INCONCLUSIVE)
-        if first.stance < Stance.CANNOT_VERIFY:
+        if first.status < CheckStatus.UNVERIFIABLE:
             return Verdict(Outcome.CONFIRMED)
-        if first.stance is Stance.CANNOT_VERIFY:
+        if first.status is CheckStatus.UNVERIFIABLE:
             is_unverifiable = self.last_attempt and await self._is_unverifiable(witnesses, claim, choice)
             return Verdict(Outcome.UNVERIFIABLE if is_unverifiable else Outcome.INCONCLUSIVE, first)
-        heard = {witnesses[0]: first} | await self._hear_all(witnesses[1:], claim, choice)
+        heard = {witnesses[0]: first} | await self._consult_all(witnesses[1:], claim, choice)
         accusers, supporters = _sides(heard)
         if not self.members.trust.is_trusted(witnesses[0]):
             votes = {name: name in accusers for name in witnesses}
@@ -102,8 +102,8 @@ class Audit:
     async def _is_contested(self, trusted_accusers: int, claim: Claim, choice: float) -> bool:
         """Whether so many owners return the same as this node that the trusted nodes may be the faulty ones."""
         trust = self.members.trust
-        asked = self._other_owners()
-        accusers, supporters = _sides(await self._hear_all(asked, claim, choice))
+        asked = self._third_party_witnesses()
+        accusers, supporters = _sides(await self._consult_all(asked, claim, choice))
         if not supporters:
             return False
         if trusted_accusers == 1 and trust.confirms(supporters) and len(supporters) > len(accusers):
@@ -121,10 +121,10 @@ class Audit:
             return False
         if self.members.trust.is_trusted(witnesses[0]):
             return True
-        heard = await self._hear_all(witnesses[1:MIN_OWNERS], claim, choice)
-        return any(each.stance >= Stance.CANNOT_VERIFY for each in heard.values())
+        heard = await self._consult_all(witnesses[1:MIN_OWNERS], claim, choice)
+        return any(each.status >= CheckStatus.UNVERIFIABLE for each in heard.values())
 
-    def _has(self, need: Need, witness: str) -> bool:
+    def _has_data(self, need: Need, witness: str) -> bool:
         return availability(need, [self.members.servers[witness]], self.members.holdings) is Availability.HAS
 
     def _is_available(self, node: str) -> bool:
@@ -143,17 +143,17 @@ class Audit:
         groups.pop(trust.owners[self.node], None)
         return list(groups.values())
 
-    def _other_owners(self) -> list[str]:
+    def _third_party_witnesses(self) -> list[str]:
         """One node each of some other owners who have a vote."""
         groups = self._nodes_of_other_owners()
         chosen = self.random.sample(groups, min(len(groups), MAX_OWNER_WITNESSES))
         return [self.random.choice(nodes) for nodes in chosen]
 
-    async def _hear_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:
+    async def _consult_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:
         """In turn, so that only one further response is in memory."""
-        return {name: found for name in witnesses if (found := await self._hear(name, claim, choice))}
+        return {name: found for name in witnesses if (found := await self._consult(name, claim, choice))}
 
-    async def _hear(self, witness: str, claim: Claim, choice: float) -> Testimony | None:
+    async def _consult(self, witness: str, claim: Claim, choice: float) -> Testimony | None:
         coverages = map(self.pool.coverage, (self.node, witness))
         checks = await offload(self.size, checks_of, claim, self.pool, *coverages)
         examination = examine(claim, checks, choice)
@@ -165,7 +165,7 @@ class Audit:
         if step.needs_state and not await self._has_state(step.needs_state, witness, claim):
             return None
         if step.needs_same_chain and not await self._is_on_same_chain(witness):
-            return replace(step, stance=Stance.CANNOT_VERIFY)
+            return replace(step, status=CheckStatus.UNVERIFIABLE)
         return step
 
     async def _has_state(self, party: Party, witness: str, claim: Claim) -> bool:
@@ -205,8 +205,8 @@ class Audit:
 
 def _sides(heard: Mapping[str, Testimony]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The witnesses that contradict a claim, and those that confirm all of it."""
-    accusers = tuple(name for name, each in heard.items() if each.stance is Stance.CONTRADICTS)
-    supporters = tuple(name for name, each in heard.items() if each.stance is Stance.CONFIRMS)
+    accusers = tuple(name for name, each in heard.items() if each.status is CheckStatus.CONTRADICTED)
+    supporters = tuple(name for name, each in heard.items() if each.status is CheckStatus.CONFIRMED)
     return accusers, supporters
 
 

@@ -22,7 +22,7 @@ from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
 from nodegate.relay.audits import retries
 from nodegate.relay.audits.audit import Audit, Verdict
 from nodegate.relay.audits.backlog import Backlog
-from nodegate.relay.audits.comparison import Stance, excerpt
+from nodegate.relay.audits.comparison import CheckStatus, excerpt
 from nodegate.relay.audits.examination import Testimony
 from nodegate.relay.audits.items import items_of
 from nodegate.relay.audits.messages import STATE_PATH, AuditedPool, Findings, Outcome
@@ -75,7 +75,7 @@ class Auditor:
         self._updated_at = 0.0
         self._findings = Findings()
         self._credits: dict[str, float] = {}
-        self._excuses = retries.Excuses()
+        self._exemptions = retries.Exemptions()
         self._held_bytes: Counter[str] = Counter()
         self._backlog = Backlog(self._random)
         self._tasks = BackgroundTasks()
@@ -101,7 +101,7 @@ class Auditor:
         self._updated_at = time.monotonic()
         owners = {owner for pool in pools for owner in self._members_of(pool).trust.owners.values()}
         self._credits = {owner: credit for owner, credit in self._credits.items() if owner in owners}
-        self._excuses.retain(owners)
+        self._exemptions.retain(owners)
         # One per exchange, so that a node which has just returned gets no burst.
         if sample := self._backlog.take(self._has_trusted_witness):
             self._tasks.start(self.audit(sample))
@@ -124,13 +124,13 @@ class Auditor:
             return
         try:
             if not sample.response.startswith((b"{", b"[")):
-                with self._holding(owner, sample):
+                with self._reserve_memory(owner, sample):
                     sample = await offload(_MAX_COMPRESSION * len(sample.response), inflated, sample)
-            with self._holding(owner, sample) as size:
+            with self._reserve_memory(owner, sample) as size:
                 ask = partial(self._ask, sample, pool, owner)
                 audit = Audit(node=node, pool=pool, members=members, ask=ask, random=self._random, size=size)
                 await self._audit_calls(sample, owner, audit)
-        except (_NoRoom, RecursionError):
+        except (_OverMemoryLimit, RecursionError):
             self._count(sample.pool, Outcome.SKIPPED)
 
     async def _audit_calls(self, sample: Sample, owner: str, audit: Audit) -> None:
@@ -151,13 +151,13 @@ class Auditor:
                 self._record(sample.pool, owner, claim, verdict)
         if not postponed:
             return
-        later = await retries.later(audit, lambda: self._pools.get(sample.pool, audit.pool))
+        retry = await retries.wait_for_retry(audit, lambda: self._pools.get(sample.pool, audit.pool))
         for claim, choice, first in postponed:
             verdict = Verdict(Outcome.INCONCLUSIVE)
             if first or self._credits.get(owner, 0) > 0:
-                verdict = await later.run(claim, choice)
+                verdict = await retry.run(claim, choice)
             last = verdict.testimony if verdict.outcome is Outcome.UNVERIFIABLE else None
-            if last and self._excuses.covers(audit, first, last):
+            if last and self._exemptions.covers(audit, first, last):
                 verdict = Verdict(Outcome.INCONCLUSIVE)
             self._record(sample.pool, owner, claim, verdict)
 
@@ -170,8 +170,8 @@ class Auditor:
             choice = self._random.random()
             verdict = await self._first_verdict(sample, owner, audit, claims, claim, choice)
             if verdict.testimony and self._may_retry(owner, verdict):
-                later = await retries.later(audit, lambda: self._pools.get(sample.pool, audit.pool))
-                verdict = await later.run(claim, choice)
+                retry = await retries.wait_for_retry(audit, lambda: self._pools.get(sample.pool, audit.pool))
+                verdict = await retry.run(claim, choice)
             is_undecided |= verdict.outcome in _UNDECIDED and not verdict.contested
             self._record(sample.pool, owner, claim, verdict)
         if is_undecided:
@@ -186,11 +186,13 @@ class Auditor:
             return Verdict(Outcome.SKIPPED)
         if claim.result is not UNREADABLE:
             return await audit.run(claim, choice)
-        if sample.is_truncated and not await self._is_small(sample, owner, audit, claims):
+        if sample.is_truncated and not await self._should_be_small(sample, owner, audit, claims):
             return Verdict(Outcome.UNCHECKABLE)
-        return Verdict(Outcome.UNVERIFIABLE, Testimony(Stance.CANNOT_VERIFY, "the response cannot be read"))
+        return Verdict(
+            Outcome.UNVERIFIABLE, Testimony(CheckStatus.UNVERIFIABLE, "the response cannot be read")
+        )
 
-    async def _is_small(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> bool:
+    async def _should_be_small(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> bool:
         """Whether an honest response to this whole request is far below the size at which samples are truncated."""
         trusted = list(filter(audit.members.trust.is_trusted, audit.witnesses()))
         calls = len(json.loads(sample.request)) if sample.request.lstrip().startswith(b"[") else 1
@@ -213,20 +215,20 @@ class Auditor:
     def _may_retry(self, owner: str, verdict: Verdict) -> bool:
         """New samples take precedence, for both credit and memory. But a node must not escape by being costly to check."""
         has_credit = verdict.testimony is not None or self._credits.get(owner, 0) > 0
-        has_room = self._held_bytes[owner] < (MAX_HELD_BYTES // 2 - self._held_bytes.total()) // 2
-        return verdict.outcome is Outcome.INCONCLUSIVE and has_credit and has_room
+        has_memory = self._held_bytes[owner] < (MAX_HELD_BYTES // 2 - self._held_bytes.total()) // 2
+        return verdict.outcome is Outcome.INCONCLUSIVE and has_credit and has_memory
 
     def _add_credit(self, owner: str, calls: float) -> None:
         """An audit that has begun may run into debt."""
         self._credits[owner] = min(MAX_CREDIT, self._credits.get(owner, 0) + calls)
 
     @contextmanager
-    def _holding(self, owner: str, sample: Sample) -> Iterator[int]:
+    def _reserve_memory(self, owner: str, sample: Sample) -> Iterator[int]:
         """An owner may hold no more than is left for the others."""
         size = len(sample.request) + len(sample.response)
         held = max(size, MIN_HELD_BYTES)
         if self._held_bytes[owner] + held > MAX_HELD_BYTES - self._held_bytes.total():
-            raise _NoRoom
+            raise _OverMemoryLimit
         self._held_bytes[owner] += held
         try:
             yield size
@@ -282,7 +284,7 @@ class Auditor:
         counts[outcome] = counts.get(outcome, 0) + 1
 
 
-class _NoRoom(Exception):
+class _OverMemoryLimit(Exception):
     pass
 
 

@@ -21,23 +21,22 @@ MAX_EXCERPT_CHARS = 600
 MAX_VALUE_CHARS = 80
 
 
-class Stance(IntEnum):
+class CheckStatus(IntEnum):
     """What a witness says about a claim, from the best to the worst for the claim's node."""
 
-    CONFIRMS = 0
-    CONFIRMS_PART = 1  # it lacks some of the fields
-    CANNOT_VERIFY = (
-        2  # it should be able to confirm an honest node's claim, but proves nothing against this one
-    )
-    CONTRADICTS = 3
+    CONFIRMED = 0
+    PARTLY_CONFIRMED = 1  # it lacks some of the fields
+    UNVERIFIABLE = 2
+    """The witness should be able to confirm an honest node's claim, but neither confirms nor disproves this one."""
+    CONTRADICTED = 3
 
 
 class Finding(NamedTuple):
-    stance: Stance
+    status: CheckStatus
     text: str = ""
 
 
-_EQUAL = Finding(Stance.CONFIRMS)
+_EQUAL = Finding(CheckStatus.CONFIRMED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,18 +46,18 @@ class Comparison:
     differences: Differences
     fields: frozenset[str]
 
-    def known(self, value: Any, name: str = "") -> Any:
+    def comparable(self, value: Any, name: str = "") -> Any:
         """The part of the value that can be compared; None if there is none. `name` is that of its field."""
         if isinstance(value, dict):
             names = (each for each in value if each in self.fields)
             parts = (
-                (each, self.list_in(value, each) if value[each] == [] else self.known(value[each], each))
+                (each, self.list_in(value, each) if value[each] == [] else self.comparable(value[each], each))
                 for each in names
                 if not self.differences.proves_nothing(name, each)
             )
             return {each: part for each, part in parts if part is not None} or None
         if isinstance(value, list):
-            return [self.known(each, name) for each in value] or None
+            return [self.comparable(each, name) for each in value] or None
         placeholder = self.differences.placeholders.get(name)
         if isinstance(value, str) and placeholder is not None and re.fullmatch(placeholder, value):
             return None
@@ -73,11 +72,11 @@ class Comparison:
         return items if normal(record.get(self.differences.empty_if_zero.get(name))) == normal(0) else None
 
     def compare(self, claimed: Any, expected: Any, path: str = "result") -> Finding:
-        """The worst finding about the `known` parts of two values."""
+        """The worst finding about the comparable parts of two values."""
         if claimed is None or claimed == expected:
             return _EQUAL
         if expected is None:
-            return Finding(Stance.CONFIRMS_PART)
+            return Finding(CheckStatus.PARTLY_CONFIRMED)
         if isinstance(claimed, dict) and isinstance(expected, dict):
             return _worst(
                 self.compare(claimed[name], expected.get(name), f"{path}.{name}") for name in claimed
@@ -89,8 +88,8 @@ class Comparison:
         first, second = excerpts(claimed, expected, MAX_VALUE_CHARS)
         # Versions of a node may render one value in different shapes.
         has_other_shape = isinstance(claimed, dict | list) or isinstance(expected, dict | list)
-        stance = Stance.CANNOT_VERIFY if has_other_shape else Stance.CONTRADICTS
-        return Finding(stance, f"{path} is {first} instead of {second}")
+        status = CheckStatus.UNVERIFIABLE if has_other_shape else CheckStatus.CONTRADICTED
+        return Finding(status, f"{path} is {first} instead of {second}")
 
     def _compare_lists(self, claimed: list[Any], expected: list[Any], path: str) -> Iterator[Finding]:
         name = path.rpartition(".")[2]
@@ -98,7 +97,9 @@ class Comparison:
             by_key = {key_of(each, key): each for each in expected}
             counterparts = [by_key.get(key_of(each, key)) for each in claimed]
         elif len(claimed) != len(expected):
-            yield Finding(Stance.CONTRADICTS, f"{path} has {len(claimed)} items instead of {len(expected)}")
+            yield Finding(
+                CheckStatus.CONTRADICTED, f"{path} has {len(claimed)} items instead of {len(expected)}"
+            )
             return
         elif name in self.differences.unordered:
             counterparts = self._in_order_of(claimed, expected)
@@ -112,7 +113,7 @@ class Comparison:
         left = list(expected)
         ordered: list[Any] = []
         for item in claimed:
-            fitting = (each for each in left if self.compare(item, each).stance < Stance.CANNOT_VERIFY)
+            fitting = (each for each in left if self.compare(item, each).status < CheckStatus.UNVERIFIABLE)
             counterpart = item if item in left else next(fitting, None)
             if counterpart is None:
                 return [*ordered, next((each for each in left if each not in claimed), left[0])]
@@ -124,9 +125,9 @@ class Comparison:
 def _worst(findings: Iterable[Finding]) -> Finding:
     worst = _EQUAL
     for finding in findings:
-        if finding.stance is Stance.CONTRADICTS:
+        if finding.status is CheckStatus.CONTRADICTED:
             return finding
-        if finding.stance > worst.stance:
+        if finding.status > worst.status:
             worst = finding
     return worst
 

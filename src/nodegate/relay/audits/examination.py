@@ -16,7 +16,7 @@ from nodegate.common.model.holdings import Data, Need
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.audits import Source
 from nodegate.nodes.kinds.differences import normal
-from nodegate.relay.audits.comparison import Finding, Stance, excerpt, excerpts
+from nodegate.relay.audits.comparison import CheckStatus, Finding, excerpt, excerpts
 from nodegate.relay.audits.items import Items, items_of, query_of
 from nodegate.relay.audits.messages import AuditedPool, Coverage
 from nodegate.relay.audits.samples import UNREADABLE, Claim, compact
@@ -40,7 +40,7 @@ class Testimony:
     `height` is that of the claim's block, if it names one. `version` is that of the witness's item, if the claim is about
     another version of something that may change. A witness that lacks what the testimony `needs` proves nothing."""
 
-    stance: Stance
+    status: CheckStatus
     difference: str = ""
     responses: tuple[str, str] = ("", "")
     needs_same_chain: bool = False
@@ -53,7 +53,7 @@ class Testimony:
 Examination = Generator[Query, Any, Testimony | None]
 """It is sent the witness's result for each query, or None. It returns None if the witness cannot tell."""
 
-_MAY_BE_LISTED = Testimony(Stance.CONFIRMS_PART)
+_MAY_BE_LISTED = Testimony(CheckStatus.PARTLY_CONFIRMED)
 """The witness has the item's block, which lists it or has been pruned. That does not confirm the item's content."""
 
 
@@ -68,14 +68,14 @@ def examine(claim: Claim, checks: list[Check], choice: float) -> Examination:
         return None
     result = yield claim.query
     if result == claim.result:
-        return Testimony(Stance.CONFIRMS)
+        return Testimony(CheckStatus.CONFIRMED)
     testimonies = []
     for check in checks:
         if testimony := (yield from check.against(result, choice)):
             testimonies.append(testimony)
-            if testimony.stance is Stance.CONTRADICTS:
+            if testimony.status is CheckStatus.CONTRADICTED:
                 break
-    return max(testimonies, key=lambda each: each.stance, default=None)
+    return max(testimonies, key=lambda each: each.status, default=None)
 
 
 class Check:
@@ -111,22 +111,22 @@ class Check:
             return None
         if self._is_last_page(result):
             result = None
-        worst = Testimony(Stance.CONFIRMS)
-        open_pairs = []
+        worst = Testimony(CheckStatus.CONFIRMED)
+        undecided = []
         for item, other in self._items.pairs(self._claim.result, result):
             testimony = self._compare(item, other, is_same_subject=bool(self._rule.subject))
             if testimony is None:
-                open_pairs.append((item, other))
-            elif testimony.stance is Stance.CONTRADICTS:
+                undecided.append((item, other))
+            elif testimony.status is CheckStatus.CONTRADICTED:
                 return testimony
-            elif testimony.stance > worst.stance:
+            elif testimony.status > worst.status:
                 worst = testimony
-        if not open_pairs:
+        if not undecided:
             return worst
-        traced = yield from self._trace(*open_pairs[int(choice * len(open_pairs))])
-        if traced is None:
-            return worst if worst.stance is Stance.CANNOT_VERIFY else None
-        return max(traced, worst, key=lambda each: each.stance)
+        found = yield from self._search_sources(*undecided[int(choice * len(undecided))])
+        if found is None:
+            return worst if worst.status is CheckStatus.UNVERIFIABLE else None
+        return max(found, worst, key=lambda each: each.status)
 
     def _compare(self, item: Any, other: Any, *, is_same_subject: bool) -> Testimony | None:
         """None if the witness's item does not decide about this one."""
@@ -135,14 +135,14 @@ class Check:
         if theirs is None:
             return None
         finding = self._comparison.compare(mine, theirs)
-        if finding.stance is Stance.CONFIRMS:
-            return Testimony(Stance.CONFIRMS)
-        testimony = Testimony(finding.stance, finding.text, excerpts(mine, theirs))
+        if finding.status is CheckStatus.CONFIRMED:
+            return Testimony(CheckStatus.CONFIRMED)
+        testimony = Testimony(finding.status, finding.text, excerpts(mine, theirs))
         if self._rule.reads_state:
             testimony = self._about_state(testimony, mine, theirs)
-        return self._if_determined(testimony, item, other, is_same_subject=is_same_subject)
+        return self._if_comparable(testimony, item, other, is_same_subject=is_same_subject)
 
-    def _if_determined(
+    def _if_comparable(
         self, testimony: Testimony, item: Any, other: Any, *, is_same_subject: bool
     ) -> Testimony | None:
         """The testimony, if an honest node's item must be like the witness's `other`."""
@@ -160,15 +160,15 @@ class Check:
         return self._at_final_block(testimony, height)
 
     def _at_final_block(self, testimony: Testimony, height: int) -> Testimony:
-        if testimony.stance is not Stance.CONTRADICTS:
+        if testimony.status is not CheckStatus.CONTRADICTED:
             return testimony
         if self._suspect.has_final(height):
             return replace(testimony, needs_same_chain=True)
-        return replace(testimony, stance=Stance.CANNOT_VERIFY, height=height)
+        return replace(testimony, status=CheckStatus.UNVERIFIABLE, height=height)
 
     # Items that the witness has not returned
 
-    def _trace(self, item: Any, other: Any) -> Examination:
+    def _search_sources(self, item: Any, other: Any) -> Examination:
         sources = self._rule.sources
         usable = [each for each in sources if not self._differences.proves_nothing("", each.field)]
         for source in usable:
@@ -176,18 +176,18 @@ class Check:
                 return None if testimony is _MAY_BE_LISTED else testimony
         if len(usable) < len(sources) or self._may_be_unknown(item, other):
             return None
-        finding = Finding(Stance.CANNOT_VERIFY, "the witness does not know it")
+        finding = Finding(CheckStatus.UNVERIFIABLE, "the witness does not know it")
         if (theirs := self._items.content(other)) is not None:
             finding = self._comparison.compare(self._items.content(item), theirs)
-        if finding.stance < Stance.CANNOT_VERIFY:
+        if finding.status < CheckStatus.UNVERIFIABLE:
             return None
         if self._rule.height or self._items.anchor(item) is None:
             height = self._items.height_of(item)
             # A pruned node may return an old transaction without its height.
             may_be_old = self._rule.height and height is None and not self._claim.is_submission
             needs = Need((Data.BLOCKS,)) if may_be_old and theirs is None else None
-            return Testimony(Stance.CANNOT_VERIFY, finding.text, height=height, needs=needs)
-        return Testimony(Stance.CANNOT_VERIFY, finding.text, version=compact(self._items.anchor(other)))
+            return Testimony(CheckStatus.UNVERIFIABLE, finding.text, height=height, needs=needs)
+        return Testimony(CheckStatus.UNVERIFIABLE, finding.text, version=compact(self._items.anchor(other)))
 
     def _may_be_unknown(self, item: Any, other: Any) -> bool:
         """Whether a client can ask an honest node for such an item, which an up-to-date witness cannot find."""
@@ -234,18 +234,18 @@ class Check:
 
     def _find_item(self, item: Any, record: Any, listed: list[Any], difference: str) -> Testimony | None:
         mine = self._items.content(item)
-        listed = [self._comparison.known(each) for each in listed]
+        listed = [self._comparison.comparable(each) for each in listed]
         best = min(
-            (self._comparison.compare(mine, each).stance for each in listed), default=Stance.CONTRADICTS
+            (self._comparison.compare(mine, each).status for each in listed), default=CheckStatus.CONTRADICTED
         )
-        if best < Stance.CANNOT_VERIFY:
+        if best < CheckStatus.UNVERIFIABLE:
             return Testimony(best)
-        testimony = replace(self._unlisted(item, listed, difference), stance=best)
-        return self._if_determined(testimony, item, record, is_same_subject=True)
+        testimony = replace(self._unlisted(item, listed, difference), status=best)
+        return self._if_comparable(testimony, item, record, is_same_subject=True)
 
     def _unlisted(self, item: Any, listed: list[Any], difference: str) -> Testimony:
         responses = (excerpt(compact(self._items.content(item))), excerpt(compact(listed)))
-        return Testimony(Stance.CONTRADICTS, difference, responses)
+        return Testimony(CheckStatus.CONTRADICTED, difference, responses)
 
     # What pruned nodes return
 
@@ -270,7 +270,7 @@ class Check:
         """A node's claim to have old state does not show that it has."""
         # It is not probed yet, or gets this call although it is pruned. A liar could arrange either.
         if not self._suspect.honours_block or self._has_pruned_state(self._suspect):
-            testimony = replace(testimony, stance=Stance.CANNOT_VERIFY)
+            testimony = replace(testimony, status=CheckStatus.UNVERIFIABLE)
         if (self._items.height or 0) > max(
             0, (self._witness.height or self._witness.last_final) - UNPRUNED_BLOCKS
         ):

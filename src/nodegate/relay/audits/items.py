@@ -54,7 +54,7 @@ class Items:
         """What can be compared; None if the node lacks the item. Then it may still repeat the item's subject."""
         if any(dig(item, path) in values for path, values in self.rule.absent.items()):
             return None
-        known = self.comparison.known(item, self.rule.items or "")
+        known = self.comparison.comparable(item, self.rule.items or "")
         if isinstance(known, dict) and known.keys() == {self.rule.subject}:
             return None
         return known

@@ -22,7 +22,7 @@ MAX_FORK_DEPTH = 3
 """Blocks. The health checks eject a node on a deeper fork."""
 
 
-async def later(audit: Audit, current: Callable[[], AuditedPool]) -> Audit:
+async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Audit:
     """Waits until the witnesses have what the node had, by the pool's `current` state. Only then is it the last attempt,
     at which a claim can count as unverifiable."""
     witnesses = audit.witnesses()
@@ -45,7 +45,7 @@ async def later(audit: Audit, current: Callable[[], AuditedPool]) -> Audit:
     return replace(audit, pool=pool, last_attempt=has_caught_up)
 
 
-class Excuses:
+class Exemptions:
     """Data that keeps changing cannot be compared. And an honest node may be on an orphaned block for a moment, which
     counts once, however often clients ask for that block."""
 

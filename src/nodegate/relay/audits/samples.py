@@ -111,7 +111,7 @@ def decode(body: bytes, kind: str) -> Any:
     """`UNREADABLE` unless it is JSON. As lenient as clients are, or a stray byte would hide a lie."""
     fold = str if audits_of(kind).is_case_sensitive else str.casefold
     decoder = json.JSONDecoder(
-        strict=False, object_pairs_hook=partial(_as_clients_read, _spellings(kind, fold), fold)
+        strict=False, object_pairs_hook=partial(_normalise_names, _spellings(kind, fold), fold)
     )
     try:
         return decoder.raw_decode(body.decode(json.detect_encoding(body), "replace").lstrip())[0]
@@ -124,7 +124,7 @@ def _spellings(kind: str, fold: Callable[[str], str]) -> dict[str, str]:
     return {fold(name): name for name in (*names_of(kind), "id", "result")}
 
 
-def _as_clients_read(
+def _normalise_names(
     spellings: Mapping[str, str], fold: Callable[[str], str], pairs: list[tuple[str, Any]]
 ) -> dict[str, Any]:
     """Parsers differ in which of two equal names they take."""

@@ -69,7 +69,7 @@ MAX_REPORTED_CHARS = 65_536
 _BY_TRANSACTION = ("Transaction", "TransactionByHash", "_transaction", "_get")
 """The endings of methods whose hash names a transaction and whose result lacks its block."""
 
-_RUN = attrgetter("query.method", "query.path", "span")
+_GROUPING_KEY = attrgetter("query.method", "query.path", "span")
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -121,7 +121,7 @@ class Admission:
         if not cache.state.is_redundant:
             return False
         methods = set()
-        async for node, values in cache.from_one_node([unconfirmed.KEY_PREFIX + key for key in keys]):
+        async for node, values in cache.read_unconfirmed([unconfirmed.KEY_PREFIX + key for key in keys]):
             candidates = [each for value in values if (each := unconfirmed.unpack(value)) is not None]
             methods |= {each.query.method for each in candidates}
             self._start(cache, node, candidates, is_stored=True)
@@ -176,7 +176,7 @@ class Admission:
         now = time.monotonic()
         sampled: list[Candidate] = []
         deferred = []
-        for (method, _, span), run in groupby(candidates, _RUN):
+        for (method, _, span), run in groupby(candidates, _GROUPING_KEY):
             witnesses = _witnesses_of(cache, node, method, span)
             if not witnesses or not cache.state.is_redundant:
                 sampled += run
@@ -197,7 +197,7 @@ class Admission:
     ) -> None:
         """Have `node`'s results confirmed and stored, in as few requests as possible."""
         groups: dict[tuple[str, str, tuple[str, ...]], tuple[_Group, asyncio.Task[None]]] = {}
-        for (method, path, span), run in groupby(candidates, _RUN):
+        for (method, path, span), run in groupby(candidates, _GROUPING_KEY):
             if (witnesses := _witnesses_of(cache, node, method, span)) is None:
                 continue
             key = method, path, witnesses
@@ -244,9 +244,11 @@ class Admission:
             if not undecided:
                 return
         alone = [each for each in undecided if _needs_no_witness(cache, each)]
-        await self._store(cache, [group.node], [each for each in alone if await self._fits(group, each)])
+        await self._store(
+            cache, [group.node], [each for each in alone if await self._passes_hash_checks(group, each)]
+        )
 
-    async def _fits(self, group: _Group, candidate: Candidate) -> bool:
+    async def _passes_hash_checks(self, group: _Group, candidate: Candidate) -> bool:
         """Whether a result passes the checks against its block's hashes that work on this chain."""
         if group.method not in roots.METHODS or _claims_empty_block(candidate):
             return True
@@ -320,7 +322,7 @@ class Admission:
         else:
             query = Query(method="eth_getBlockByHash", params=[call.block, False])
         if cache.state.sources[node].is_provider:
-            node = next(iter(_others(cache, node)), node)
+            node = next(iter(_other_own_nodes(cache, node)), node)
         result = await _cached(cache, call.block, query)
         result = result or await self._nodes.fetch(cache.name, cache.state, node, query)
         if result is None:
@@ -341,7 +343,7 @@ def is_likely_stored(cache: PoolCache, method: str) -> bool:
     return cache.settings.trust_single_node or cache.state.is_redundant or method in evidence.BLOCK_METHODS
 
 
-def _others(cache: PoolCache, node: str) -> list[str]:
+def _other_own_nodes(cache: PoolCache, node: str) -> list[str]:
     """The other sources that can be asked free of charge."""
     return [name for name, source in cache.state.sources.items() if name != node and not source.is_provider]
 
@@ -351,7 +353,7 @@ def _witnesses_of(cache: PoolCache, node: str, method: str, span: Span) -> tuple
     sources = cache.coverage.sources(method, span)
     if node not in sources:
         return None
-    return tuple(other for other in _others(cache, node) if other in sources)
+    return tuple(other for other in _other_own_nodes(cache, node) if other in sources)
 
 
 def _is_complete(group: _Group) -> bool:
@@ -362,7 +364,9 @@ def _is_complete(group: _Group) -> bool:
 
 def _can_store(cache: PoolCache, node: str) -> bool:
     """Whether any result of `node` other than a block can be stored."""
-    return node in cache.state.sources and (cache.settings.trust_single_node or bool(_others(cache, node)))
+    return node in cache.state.sources and (
+        cache.settings.trust_single_node or bool(_other_own_nodes(cache, node))
+    )
 
 
 def _trusted_spans(cache: PoolCache, nodes: Sequence[str], method: str, spans: set[Span]) -> set[Span]:

@@ -21,7 +21,7 @@ from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.state import PoolState
 from nodegate.relay.tasks import cancel_all
 
-MAX_KNOWN = 10_000
+MAX_KNOWN_HASHES = 10_000
 """Heights whose hash is remembered."""
 
 MAX_LOOKUPS = 16
@@ -99,7 +99,7 @@ class Anchors:
     def _remember(self, key: _Height, block_hash: str) -> None:
         self._hashes[key] = block_hash.lower()
         self._hashes.move_to_end(key)
-        if len(self._hashes) > MAX_KNOWN:
+        if len(self._hashes) > MAX_KNOWN_HASHES:
             self._hashes.popitem(last=False)
 
 

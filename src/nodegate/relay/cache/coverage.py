@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.state import PoolState
 
-MAX_KNOWN = 1000
+MAX_MEMOISED_RESULTS = 1000
 """Results that are remembered."""
 
 
@@ -32,7 +32,7 @@ class Coverage:
         end = bisect_left(self._ends, span.last + state.depth_of(method))
         key = method, start, end, span.last == 0
         if key not in self._known:
-            if len(self._known) >= MAX_KNOWN:
+            if len(self._known) >= MAX_MEMOISED_RESULTS:
                 self._known.clear()
             self._known[key] = frozenset(node for node in state.sources if state.has_data(node, method, span))
         return self._known[key]

@@ -123,7 +123,7 @@ class ChainChecks:
         responses: list[bytes | None] = []
 
         async def fetch_if_useful(query: Query) -> bytes | None:
-            if fetch is None or not self._may_fit(body):
+            if fetch is None or not self._may_apply(body):
                 return None
             responses.append(await fetch(query))
             return responses[-1]
@@ -133,12 +133,12 @@ class ChainChecks:
             matches[body] = False
         elif responses and body not in matches:
             self._failures[body] += 1
-        return self._judge(height, matches)
+        return self._record_and_decide(height, matches)
 
-    def _may_fit(self, part: Part) -> bool:
+    def _may_apply(self, part: Part) -> bool:
         return part in self._passed or self._failures[part] < MAX_FAILURES
 
-    def _judge(self, height: int, matches: Matches) -> bool:
+    def _record_and_decide(self, height: int, matches: Matches) -> bool:
         has_header = matches.pop(Part.HEADER, None)
         failed = [part for part, is_match in matches.items() if not is_match]
         self._passed.update(matches.keys() - failed)
@@ -146,7 +146,7 @@ class ChainChecks:
         low, high = self._header_heights or (height, height)
         if has_header:
             self._header_heights = min(low, height), max(high, height)
-            return not any(map(self._may_fit, failed))
+            return not any(map(self._may_apply, failed))
         # A fork can change the header's format, so that a failure counts only between blocks that have passed.
         if has_header is False and low < height < high:
             return False

@@ -282,7 +282,7 @@ class SqliteBackend:
             yield self._connections[thread][0]
         except _ERRORS as error:
             # Deleting rows needs space, too, and the gateway needs it more.
-            is_full = code_of(error) == sqlite3.SQLITE_FULL and not self._has_room()
+            is_full = code_of(error) == sqlite3.SQLITE_FULL and not self._has_journal_space()
             if (is_full or _is_damage(error)) and self._is_current(thread):
                 self._discard()
             self._disconnect(thread)
@@ -317,7 +317,7 @@ class SqliteBackend:
         if thread in self._connections:
             self._connections.pop(thread)[0].close()
 
-    def _has_room(self) -> bool:
+    def _has_journal_space(self) -> bool:
         with suppress(OSError):
             return shutil.disk_usage(self._path).free > JOURNAL_BYTES
         return False

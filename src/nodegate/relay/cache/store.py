@@ -111,7 +111,7 @@ class PoolCache:
     settings: CacheState
     finalized: int
     _prefix: str
-    _sources: dict[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)
+    _servable: dict[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)
     """The labels of the nodes, by the `node` and `anchor` of entries that are known to be servable in this state."""
 
     async def get_one(self, key: str) -> Compressed | None:
@@ -123,9 +123,9 @@ class PoolCache:
         if row is None or row.value is None:
             return None
         origin = row.node, row.anchor
-        if origin not in self._sources:
-            await self._check([origin])
-        nodes = self._sources.get(origin)
+        if origin not in self._servable:
+            await self._check_origins([origin])
+        nodes = self._servable.get(origin)
         if nodes is None:
             return None
         self._writer.mark_used([key])
@@ -140,18 +140,18 @@ class PoolCache:
         origins = {(row.node, row.anchor) for row in rows if row}
         if not origins:
             return {}
-        if not origins <= self._sources.keys():
-            await self._check(origins)
+        if not origins <= self._servable.keys():
+            await self._check_origins(origins)
         found: dict[str, Compressed | None] = {}
         used = []
         for key, full_key, row in zip(keys, full, rows, strict=True):
-            if row is not None and (nodes := self._sources.get((row.node, row.anchor))) is not None:
+            if row is not None and (nodes := self._servable.get((row.node, row.anchor))) is not None:
                 found[key] = None if row.value is None else Compressed(full_key, row.value, nodes)
                 used.append(full_key)
         self._writer.mark_used(used)
         return found
 
-    async def from_one_node(self, keys: Sequence[str]) -> AsyncIterator[tuple[str, list[Buffer]]]:
+    async def read_unconfirmed(self, keys: Sequence[str]) -> AsyncIterator[tuple[str, list[Buffer]]]:
         """The values of those entries that one of the sources has returned, with its id, as many at a time as one read
         loads. They must not be served."""
         remaining = [self._prefix + key for key in keys]
@@ -241,16 +241,16 @@ class PoolCache:
         source = self.state.sources.get(node_id_of(label))
         return source is not None and source.label == label and label not in self.settings.purging
 
-    async def _check(self, origins: Collection[tuple[str, str]]) -> None:
-        """Add to `_sources` those pairs of nodes and anchor that are trusted, and on the pool's chain."""
+    async def _check_origins(self, origins: Collection[tuple[str, str]]) -> None:
+        """Add to `_servable` those pairs of nodes and anchor that are trusted, and on the pool's chain."""
         trusted = [(nodes, anchor) for nodes, anchor in origins if self._is_trusted(set(nodes.split()))]
         anchors = {anchor for _, anchor in trusted}
         on_chain = await self._store._anchors.on_chain(self.name, self.state, anchors)
-        if len(self._sources) > MAX_KNOWN_SOURCES:
-            self._sources.clear()
+        if len(self._servable) > MAX_KNOWN_SOURCES:
+            self._servable.clear()
         for nodes, anchor in trusted:
             if anchor in on_chain:
-                self._sources[nodes, anchor] = tuple(nodes.split())
+                self._servable[nodes, anchor] = tuple(nodes.split())
 
     def _is_trusted(self, labels: Set[str]) -> bool:
         """The nodes of other gateways are not known here. Those gateways delete their entries."""

@@ -28,7 +28,7 @@ REQUESTS_PER_NODE = 8
 MAX_WITNESSES = 2
 """Nodes that are asked for one result, if the first returns an error. Logs get only one call."""
 
-FAILURE_MEMORY = 60.0
+FAILURE_COOLDOWN = 60.0
 """Seconds for which a node that has returned an error is asked last for that method, and for which one that has failed a
 batch gets single calls."""
 
@@ -66,7 +66,7 @@ class Witnesses:
         """Those of the `nodes` to ask, in order."""
         ordered = list(nodes)
         random.shuffle(ordered)
-        forgotten = time.monotonic() - FAILURE_MEMORY
+        forgotten = time.monotonic() - FAILURE_COOLDOWN
         ordered.sort(key=lambda node: max(forgotten, self._failed_at.get((node, method), forgotten)))
         count = 1 if method == logs.METHOD else MAX_WITNESSES
         return ordered[:count]
@@ -78,20 +78,20 @@ class Witnesses:
     async def ask(self, cache: PoolCache, node: str, candidates: Sequence[Candidate]) -> list[Testimony]:
         """What `node` says about each candidate. Several candidates go in one batch."""
         started = time.monotonic()
-        takes_batches = self._batch_failed_at.get(node, -math.inf) < started - FAILURE_MEMORY
-        agreements = None
+        takes_batches = self._batch_failed_at.get(node, -math.inf) < started - FAILURE_COOLDOWN
+        testimonies = None
         if len(candidates) > 1 and takes_batches:
-            agreements = await self._ask_in_batch(cache, node, candidates)
+            testimonies = await self._ask_in_batch(cache, node, candidates)
         if len(candidates) == 1:
-            agreements = [await self._ask_alone(cache, node, candidates[0])]
-        if agreements is None:
-            agreements = await asyncio.gather(*(self._ask_alone(cache, node, each) for each in candidates))
+            testimonies = [await self._ask_alone(cache, node, candidates[0])]
+        if testimonies is None:
+            testimonies = await asyncio.gather(*(self._ask_alone(cache, node, each) for each in candidates))
         method = candidates[0].query.method
-        if Testimony.NO_RESULT in agreements:
+        if Testimony.NO_RESULT in testimonies:
             self._failed_at[node, method] = time.monotonic()
         else:
             self._seconds[method] = time.monotonic() - started
-        return agreements
+        return testimonies
 
     async def fetch(self, cache: PoolCache, node: str, query: Query) -> bytes | None:
         """`Nodes.fetch`, within the node's limit."""
@@ -116,11 +116,11 @@ class Witnesses:
         if responses is None:
             self._batch_failed_at[node] = time.monotonic()
             return None
-        agreements = []
+        testimonies = []
         for candidate, response in zip(candidates, responses, strict=True):
             other = None if response.result is None else bytes(response.result)
-            agreements.append(await self._compare(cache, candidate, other))
-        return agreements
+            testimonies.append(await self._compare(cache, candidate, other))
+        return testimonies
 
     async def _ask_alone(self, cache: PoolCache, node: str, candidate: Candidate) -> Testimony:
         query = candidate.query
