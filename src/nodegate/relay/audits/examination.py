@@ -1,12 +1,19 @@
 """Checks one claim against one witness. Pure: it yields its queries.
 
-Only the request and the witness decide what is compared. Whatever the suspect omits, or says about itself, can turn a
-proven lie into a claim that cannot be verified. It cannot turn the check off.
+The request and the witness decide what is compared. By omitting fields or misreporting its height, the suspect (the
+audited node) can make a lie unverifiable, but cannot turn the check off. There are exceptions, in which an honest node
+would fail too. `Check.is_possible` skips the check for:
+
+- a read of state, if the probes have found that the suspect ignores the block parameter;
+- a result that looks like pruned state, unless the suspect is known to have that block's state;
+- the last page of a list of blocks, if the suspect may have pruned one of them;
+- a result with nothing to compare, such as `null`.
+
+An item that the witness cannot find also stays undecided if it may be pending, orphaned or pruned.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Generator
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -16,17 +23,12 @@ from nodegate.common.model.holdings import Data, Need
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.audits import Source
 from nodegate.nodes.kinds.differences import normal
+from nodegate.relay.audits import pruning
 from nodegate.relay.audits.comparison import CheckStatus, Finding, excerpt, excerpts
 from nodegate.relay.audits.items import Items, items_of, query_of
 from nodegate.relay.audits.messages import AuditedPool, Coverage
 from nodegate.relay.audits.samples import UNREADABLE, Claim, compact
 from nodegate.relay.cache.evidence import Query
-
-PRUNING_MARGIN = 32
-"""Blocks that a node may have pruned since it was probed."""
-
-UNPRUNED_BLOCKS = 100
-"""The newest blocks, whose state a node keeps unless it is known to have pruned it."""
 
 
 class Party(Enum):
@@ -86,7 +88,6 @@ class Check:
         self._items = items
         self._rule = items.rule
         self._comparison = items.comparison
-        self._differences = items.comparison.differences
         self._suspect = suspect
         self._witness = witness
 
@@ -98,18 +99,20 @@ class Check:
             return False
         if height is not None and not self._rule.anchor and not self._witness.has_final(height):
             return False
-        if self._has_pruned_state(self._witness):
+        if pruning.has_pruned_state(self._items, self._witness):
             return False
         if result is UNREADABLE:
             return True
-        if self._may_be_shifted() or self._may_be_pruned(result, self._suspect):
+        if pruning.may_be_shifted(self._items, result, self._suspect):
+            return False
+        if pruning.may_be_pruned(self._items, result, self._suspect):
             return False
         return any(self._items.content(each) is not None for each in self._items.of(result))
 
     def against(self, result: Any, choice: float) -> Examination:
-        if self._may_be_pruned(result, self._witness):
+        if pruning.may_be_pruned(self._items, result, self._witness):
             return None
-        if self._is_last_page(result):
+        if pruning.is_last_page(self._items, result):
             result = None
         worst = Testimony(CheckStatus.CONFIRMED)
         undecided = []
@@ -139,8 +142,24 @@ class Check:
             return Testimony(CheckStatus.CONFIRMED)
         testimony = Testimony(finding.status, finding.text, excerpts(mine, theirs))
         if self._rule.reads_state:
-            testimony = self._about_state(testimony, mine, theirs)
+            testimony = self._allow_for_pruning(testimony, mine, theirs)
         return self._if_comparable(testimony, item, other, is_same_subject=is_same_subject)
+
+    def _allow_for_pruning(self, testimony: Testimony, mine: Any, theirs: Any) -> Testimony:
+        """Weaken a testimony about a read of state if either node's pruning may explain the difference.
+
+        A node may lack old state that it claims to have, so a result that looks pruned calls for a further proof."""
+        # The suspect is not probed yet, or got this call although it has pruned the state. A liar could arrange either,
+        # so the claim still counts as unverifiable.
+        if not self._suspect.honours_block or pruning.has_pruned_state(self._items, self._suspect):
+            testimony = replace(testimony, status=CheckStatus.UNVERIFIABLE)
+        if pruning.is_recent(self._items, self._witness):
+            return testimony
+        if pruning.looks_pruned(self._items, mine):
+            return replace(testimony, needs_state=Party.SUSPECT)
+        if pruning.looks_pruned(self._items, theirs):
+            return replace(testimony, needs_state=Party.WITNESS)
+        return testimony
 
     def _if_comparable(
         self, testimony: Testimony, item: Any, other: Any, *, is_same_subject: bool
@@ -170,7 +189,7 @@ class Check:
 
     def _search_sources(self, item: Any, other: Any) -> Examination:
         sources = self._rule.sources
-        usable = [each for each in sources if not self._differences.proves_nothing("", each.field)]
+        usable = [each for each in sources if not self._comparison.differences.proves_nothing("", each.field)]
         for source in usable:
             if testimony := (yield from self._look_up(item, source)):
                 return None if testimony is _MAY_BE_LISTED else testimony
@@ -246,52 +265,3 @@ class Check:
     def _unlisted(self, item: Any, listed: list[Any], difference: str) -> Testimony:
         responses = (excerpt(compact(self._items.content(item))), excerpt(compact(listed)))
         return Testimony(CheckStatus.CONTRADICTED, difference, responses)
-
-    # What pruned nodes return
-
-    def _has_pruned_state(self, node: Coverage) -> bool:
-        """Then even a value that looks real proves nothing."""
-        height = self._items.height
-        return self._rule.reads_state and height is not None and height <= (node.pruned or 0)
-
-    def _looks_pruned(self, result: Any) -> bool:
-        pattern = self._differences.pruned_state
-        if not self._rule.reads_state or pattern is None or not isinstance(result, str):
-            return False
-        return re.fullmatch(pattern, result) is not None
-
-    def _may_be_pruned(self, result: Any, node: Coverage) -> bool:
-        """Whether the result may stand for state that the node does not claim to have."""
-        if not self._looks_pruned(result) or node.pruned == 0:
-            return False
-        return node.pruned is None or (self._items.height or 0) <= node.pruned + PRUNING_MARGIN
-
-    def _about_state(self, testimony: Testimony, mine: Any, theirs: Any) -> Testimony:
-        """A node's claim to have old state does not show that it has."""
-        # It is not probed yet, or gets this call although it is pruned. A liar could arrange either.
-        if not self._suspect.honours_block or self._has_pruned_state(self._suspect):
-            testimony = replace(testimony, status=CheckStatus.UNVERIFIABLE)
-        if (self._items.height or 0) > max(
-            0, (self._witness.height or self._witness.last_final) - UNPRUNED_BLOCKS
-        ):
-            return testimony
-        if self._looks_pruned(mine):
-            return replace(testimony, needs_state=Party.SUSPECT)
-        if self._looks_pruned(theirs):
-            return replace(testimony, needs_state=Party.WITNESS)
-        return testimony
-
-    def _is_last_page(self, result: Any) -> bool:
-        """Of a call for which a pruned node may fill that page with other blocks' contents."""
-        field = self._differences.more_pages
-        return field is not None and self._rule.may_be_shifted and dig(result, field) is not True
-
-    def _may_be_shifted(self) -> bool:
-        """The suspect may have pruned much since it was probed, but not its newest blocks."""
-        if not self._is_last_page(self._claim.result):
-            return False
-        lowest = min(
-            (self._items.height_of(each) or 0 for each in self._items.of(self._claim.result)), default=0
-        )
-        head = self._suspect.height or self._suspect.last_final
-        return lowest <= max(head - PRUNING_MARGIN, (self._suspect.pruned or 0) + PRUNING_MARGIN)

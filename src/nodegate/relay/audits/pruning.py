@@ -1,0 +1,58 @@
+"""Recognises results that a node's pruning may explain, so that an audit does not mistake them for lies. Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from nodegate.common.placeholders import dig
+from nodegate.relay.audits.items import Items
+from nodegate.relay.audits.messages import Coverage
+
+PRUNING_MARGIN = 32
+"""The number of further blocks that a node may have pruned since it was probed."""
+
+UNPRUNED_BLOCKS = 100
+"""The number of newest blocks whose state a node is assumed to keep, unless the probes show otherwise."""
+
+
+def has_pruned_state(items: Items, node: Coverage) -> bool:
+    """Whether the call reads state that the node is known to have pruned. Even a plausible value may be wrong there."""
+    return items.rule.reads_state and items.height is not None and items.height <= (node.pruned or 0)
+
+
+def is_recent(items: Items, node: Coverage) -> bool:
+    """Whether the call names a block so close to the node's head that its state is assumed to be unpruned."""
+    return (items.height or 0) > max(0, (node.height or node.last_final) - UNPRUNED_BLOCKS)
+
+
+def looks_pruned(items: Items, result: Any) -> bool:
+    """Whether the result is a value that some nodes return instead of an error when they have pruned the state."""
+    pattern = items.comparison.differences.pruned_state
+    if not items.rule.reads_state or pattern is None or not isinstance(result, str):
+        return False
+    return re.fullmatch(pattern, result) is not None
+
+
+def may_be_pruned(items: Items, result: Any, node: Coverage) -> bool:
+    """Whether the result looks like pruned state, and the node is not known to have the requested block's state."""
+    if not looks_pruned(items, result) or node.pruned == 0:
+        return False
+    return node.pruned is None or (items.height or 0) <= node.pruned + PRUNING_MARGIN
+
+
+def is_last_page(items: Items, result: Any) -> bool:
+    """Whether the result is the last page of a block list, which a pruned node may fill with other blocks' contents."""
+    field = items.comparison.differences.more_pages
+    return field is not None and items.rule.may_be_shifted and dig(result, field) is not True
+
+
+def may_be_shifted(items: Items, result: Any, node: Coverage) -> bool:
+    """Whether the node's pruning may have paired the blocks in this result with other blocks' contents.
+
+    The node may have pruned much since it was probed, so only a page of its newest blocks is safe."""
+    if not is_last_page(items, result):
+        return False
+    lowest = min((items.height_of(each) or 0 for each in items.of(result)), default=0)
+    head = node.height or node.last_final
+    return lowest <= max(head - PRUNING_MARGIN, (node.pruned or 0) + PRUNING_MARGIN)
