@@ -12,7 +12,7 @@ import aiohttp
 from nodegate.common.model.clients import is_key_client, without_address
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import ANNOUNCED, CLIENT, CLIENT_NETWORK, POOL, REORG, SHOWN_TO
-from nodegate.relay.reads import URL
+from nodegate.relay.reads import OWN_CLIENT, URL
 
 MAX_HASH_DIGITS = 9_600
 """The digits of 800 hashes, which fit into a request head."""
@@ -49,7 +49,7 @@ async def announce_block(
     `hashes` are as in `Block.hashes`, and begin with the block's own. `server` is the id and name of one that has it.
     `is_reorg`: the block replaces others that were announced."""
     block = f"{height} {hashes[:MAX_HASH_DIGITS]} {server}"
-    headers = {CLIENT: "127.0.0.1", POOL: pool}
+    headers = {CLIENT: OWN_CLIENT, POOL: pool}
     if len(clients) <= MAX_CLIENTS and len(sessions := " ".join(clients)) <= MAX_CLIENTS_BYTES:
         headers[SHOWN_TO] = sessions or "-"
     if is_reorg:
@@ -57,9 +57,8 @@ async def announce_block(
     with suppress(aiohttp.ClientError, OSError, TimeoutError):
         # A new connection: after a reload, a kept-alive one would reach the old worker.
         async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session:
-            for name in reversed(
-                compat.names_of(ANNOUNCED)
-            ):  # both at once would not fit into a request head
+            # The header's current and former names are tried in turn, because a request head cannot hold both values.
+            for name in reversed(compat.names_of(ANNOUNCED)):
                 async with session.get(URL, headers={**headers, name: block}, timeout=TIMEOUT) as response:
                     if response.status == HTTPStatus.NO_CONTENT:
                         return

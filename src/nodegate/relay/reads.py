@@ -120,17 +120,17 @@ class NodeClient:
         members = self.members()
         return bool(members.distant) and members.is_distant(self.server_at(node))
 
-    def _headers(self, server: str, client: str = OWN_CLIENT) -> dict[str, str]:
+    def _headers(self, server: str, client: str = OWN_CLIENT, *, once: bool = False) -> dict[str, str]:
         headers = {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
         if server:
             headers[SERVER] = server
+        if once:
+            headers[ONCE] = "1"
         return headers
 
     async def connect(self, node: int | str, max_bytes: int) -> aiohttp.ClientWebSocketResponse:
         """Open a WebSocket to a node, as in `send`. Raises aiohttp.ClientError, OSError or TimeoutError."""
-        headers = self._headers(self.server_at(node))
-        if isinstance(node, str):
-            headers[ONCE] = "1"
+        headers = self._headers(self.server_at(node), once=isinstance(node, str))
         return await self._connect(headers, max_bytes)
 
     async def connect_as(self, client: str, max_bytes: int) -> aiohttp.ClientWebSocketResponse:
@@ -194,9 +194,7 @@ class NodeClient:
     async def _post(
         self, body: bytes, node: int | str, *, once: bool = False, extra: Mapping[str, str] | None = None
     ) -> Response:
-        headers = self._headers(self.server_at(node))
-        if once:
-            headers[ONCE] = "1"
+        headers = self._headers(self.server_at(node), once=once)
         if extra:
             headers.update(extra)
         with suppress(aiohttp.ClientError, OSError, TimeoutError):

@@ -149,6 +149,9 @@ class Server:
             max_field_size=MAX_HEAD_BYTES,
         )
 
+    async def listen(self, listener: socket.socket) -> asyncio.Server:
+        return await asyncio.get_running_loop().create_unix_server(self.http, sock=listener, backlog=BACKLOG)
+
     async def _handle(self, request: Request) -> None:
         if _is_for_dispatcher(request):
             await self._dispatcher.handle(request)
@@ -417,15 +420,11 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
         shared.close()
         return
     server = Server(paths)
-    sharing = await asyncio.get_running_loop().create_unix_server(
-        server.http, sock=shared.dup(), backlog=BACKLOG
-    )
+    sharing = await server.listen(shared.dup())
     paths.new_requests_socket.replace(paths.requests_socket)
     with suppress(FileExistsError):
         paths.ready_socket.symlink_to(paths.requests_socket.name)
-    listening = await asyncio.get_running_loop().create_unix_server(
-        server.http, sock=listener, backlog=BACKLOG
-    )
+    listening = await server.listen(listener)
     with suppress(FileNotFoundError):  # the daemon has already moved it, if no other relay was running
         paths.new_subscriptions_socket.replace(paths.subscriptions_socket)
     jobs = [asyncio.create_task(run) for run in (server.maintain(), _until_replaced(paths, stop))]
@@ -442,9 +441,7 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
 async def serve_as_worker(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:
     """Serve requests from the shared `listener` until `stop` is set, or the main process is gone."""
     server = Server(Paths(directory=directory))
-    listening = await asyncio.get_running_loop().create_unix_server(
-        server.http, sock=listener, backlog=BACKLOG
-    )
+    listening = await server.listen(listener)
     reporting = asyncio.create_task(report_load())
     reporting.add_done_callback(lambda _: stop.set())
     await stop.wait()

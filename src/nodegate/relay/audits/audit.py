@@ -108,12 +108,10 @@ class Audit:
             return False
         if trusted_accusers == 1 and trust.confirms(supporters) and len(supporters) > len(accusers):
             return True
-        agreeing = len(supporters) / len(asked) * len(self._nodes_of_other_owners()) + trust.has_vote(
-            self.node
-        )
-        return agreeing >= MIN_OWNERS and 2 * agreeing > max(
-            self.pool.established, len(trust.by_owner(trust.voters))
-        )
+        share = len(supporters) / len(asked)
+        agreeing = share * len(self._nodes_of_other_owners()) + trust.has_vote(self.node)
+        all_owners = max(self.pool.established, len(trust.by_owner(trust.voters)))
+        return agreeing >= MIN_OWNERS and 2 * agreeing > all_owners
 
     async def _is_unverifiable(self, witnesses: list[str], claim: Claim, choice: float) -> bool:
         """A witness that fails all calls finds nothing either, and one volunteer must not discredit another."""

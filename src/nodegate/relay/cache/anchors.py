@@ -39,9 +39,8 @@ class Anchors:
         self._nodes = nodes
         self._hashes: OrderedDict[_Height, str] = OrderedDict()
         self._lookups: dict[_Height, asyncio.Task[None]] = {}
-        self._current: dict[
-            str, tuple[str, BlockRef]
-        ] = {}  # by pool: the identity, and the anchor of new entries
+        self._current: dict[str, tuple[str, BlockRef]] = {}
+        """Each pool's chain identity, and the block to which its new entries are anchored."""
         self._turn = 0
 
     async def close(self) -> None:

@@ -235,9 +235,8 @@ class ValkeyBackend:
         try:
             return int(self._client.info("memory").get("maxmemory", 0))
         except redis.ResponseError as error:  # INFO is in the ACL category @dangerous, and can be renamed
-            self._is_info_denied = isinstance(
-                error, NoPermissionError
-            )  # each attempt enters the server's ACL log
+            # A denied INFO is not tried again, because each attempt enters the server's ACL log.
+            self._is_info_denied = isinstance(error, NoPermissionError)
             return 0
 
     def _limit(self) -> int:
