@@ -3,32 +3,55 @@
 HAProxy passes such requests to it on a UNIX socket. The relay reaches nodes only through HAProxy, so limits, routing
 and the access log still apply. Like HAProxy, it outlives the daemon.
 
-- `server`: the HTTP server, which routes each request to one of the next five. Start reading here.
-- `requests`: large bodies, split batches and block ranges, broadcasts. Start at `dispatch`. `executor` repeats failed calls.
-- `routing`: what happens to a request whose lane cannot choose a node, or doubts a response.
-- `subscriptions`: WebSockets, subscriptions and filters. Slow consumers and backpressure are in `channel`.
-- `event_streams`: beacon event streams.
-- `grpc`: gRPC-Web and gRPC streams.
-- `http`: the HTTP server and client on the sockets to HAProxy.
-- `memory`: the budget that everything held for a client counts against.
-- `reads`: the relay's own calls to nodes. `announcements`: the blocks that it shows to clients.
-- `jsonrpc`: messages and WebSocket frames.
+Start reading at `server`, which passes each request to one of these:
 
-The daemon supervises it with `nodegate.gateway.relay`. What it shares with HAProxy is in `nodegate.haproxy.contract`.
+- `requests`: clients' HTTP requests. Its `dispatch` picks a handler from `batches`, `caching`, `calls`, `fan_out` or
+  `validators`. The handlers share `sending` (attempts and retries), `messages` (bodies) and `results` (missing data).
+- `routing`: failover decisions, when HAProxy cannot choose a node or doubts a response.
+- `subscriptions`: WebSockets, subscriptions and filters.
+- `event_streams`: server-sent events, such as a beacon node's.
+- `grpc`: gRPC-Web and gRPC streams.
+- `audits`: spot checks of third parties' responses.
+
+Stored and shared state:
+
+- `cache`: the persistent cache.
+- `validators`: the store of validator registrations.
+- `guards`: the active policies, each loaded into the guard.
+- `members`: each pool's nodes, as the daemon publishes them.
+- `memory`: the budget that everything held for a client counts against.
+- `billing`: bills API keys for the calls that were served.
+- `revocation`: closes connections whose API key is no longer valid.
+
+Communication:
+
+- `http`: the HTTP server and client on the sockets to HAProxy. `compat` adapts the client to old HAProxy workers.
+- `reads`: the relay's own calls to nodes.
+- `fan_out`: runs one request on several nodes, in parallel or hedged.
+- `announcements`: reports to HAProxy which blocks clients are about to see.
+- `jsonrpc`: parses and builds messages. `block_ids` parses their block arguments.
+
+Processes:
+
+- `__main__` and `worker`: the entry points of the main process and of a worker process.
+- `workers`: starts and stops worker processes with the load.
+- `tasks`: keeps and cancels background tasks.
+
+The daemon supervises the relay with `nodegate.gateway.relay`. `nodegate.haproxy.contract` defines what the relay shares
+with HAProxy.
 
 Every handler keeps these invariants:
 
-- The guard has validated a request before a node or the cache sees it. The relay runs the same guard as HAProxy for
-  the bodies that HAProxy cannot hold.
+- The guard has validated a request before a node or the cache sees it. The relay runs the same guard as HAProxy for the
+  bodies that HAProxy cannot hold.
 - What the relay sends on a client's behalf carries that client's identity, so HAProxy limits and logs it as the
   client's own. The cost of a request is charged once, however many parts or retries it has.
-- Large buffers are reserved in the memory budget. A full budget streams or refuses; it does not grow.
-- A cache is only an optimisation: after any failure in it, the request goes to a node.
-"""
+- Large buffers are reserved in the memory budget. When the budget is full, the relay streams or refuses.
+- A cache is only an optimisation: after any failure in it, the request goes to a node."""
 
 BACKLOG = 4096
 """The listen backlog for connections from HAProxy."""
 
 REVISION = 15
-"""Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay
-of another revision is replaced, even if it has the same version."""
+"""The revision of the relay's interface: its sockets and headers. Raise it when HAProxy or the daemon needs something
+new from the relay. The daemon replaces a running relay of another revision, even if it has the same version."""

@@ -27,16 +27,18 @@ M_MMAP_THRESHOLD = -3
 """Parameters of glibc's `mallopt`."""
 
 MMAP_THRESHOLD_BYTES = 262_144
-"""The size from which a buffer gets a mapping of its own."""
+"""The size from which glibc allocates a buffer with `mmap`, so that freeing it returns the memory at once."""
 
 TRIM_THRESHOLD_BYTES = 8 * 2**20
-"""Free memory that the heap may keep until the next trim. By default, each large response would fault its pages in again."""
+"""The free memory that glibc's heap may keep until the next periodic trim. With glibc's default, each large response
+would fault its pages in again."""
 
 TRIM_INTERVAL = 0.5
-"""Seconds."""
+"""Seconds between calls of `malloc_trim`, which returns free heap memory to the operating system."""
 
 Service = Callable[[Path, socket.socket, asyncio.Event], Awaitable[None]]
-"""Serves the HAProxy in a directory on a listening socket, until the event is set."""
+"""The main coroutine of a relay process. It takes HAProxy's directory, a listening socket, and the event that stops
+it."""
 
 
 class RepeatFilter(logging.Filter):
@@ -56,8 +58,8 @@ class RepeatFilter(logging.Filter):
 
 
 async def _return_freed_memory() -> None:
-    """Keep the process within its memory budget. Left alone, glibc grows large buffers inside the heap and keeps the holes,
-    which doubles the size."""
+    """Make glibc return freed memory to the operating system, until cancelled. Left alone, glibc grows large buffers
+    inside the heap and keeps the holes, which doubles the process's size."""
     if IS_GLIBC:
         LIBC.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
         LIBC.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
@@ -67,8 +69,10 @@ async def _return_freed_memory() -> None:
 
 
 def _take_listener() -> socket.socket:
-    """The socket on standard input. A second descriptor would keep it listening after it is closed, and connections
-    would wait there until the process ends."""
+    """Return the listening socket that was passed as standard input, and point standard input at /dev/null.
+
+    A second descriptor would keep the socket listening after it is closed, and connections would wait there until the
+    process ends."""
     listener = socket.socket(fileno=os.dup(0))
     with Path(os.devnull).open("rb") as empty:
         os.dup2(empty.fileno(), 0)

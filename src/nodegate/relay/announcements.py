@@ -15,19 +15,22 @@ from nodegate.haproxy.contract.headers import ANNOUNCED, CLIENT, CLIENT_NETWORK,
 from nodegate.relay.reads import OWN_CLIENT, URL
 
 MAX_HASH_DIGITS = 9_600
-"""The digits of 800 hashes, which fit into a request head."""
+"""The most hex digits of hash prefixes that are announced to HAProxy with a block: 800 prefixes, which fit into a
+header."""
 
 MAX_CLIENTS = 100
 MAX_CLIENTS_BYTES = 4000
-"""In one announcement. With more, the block counts as seen by all clients."""
+"""The size limit for the list of clients that is announced to HAProxy with a block. If the list is longer, or exceeds
+`MAX_CLIENTS`, the block counts as seen by all clients."""
 
 TIMEOUT = aiohttp.ClientTimeout(total=5)
-"""Clients wait meanwhile. An HAProxy that is only overloaded must get the block before they do."""
+"""The timeout for announcing a block to HAProxy. It is long although subscribers wait meanwhile, because even an
+overloaded HAProxy must learn of the block before they do."""
 
 
 def sessions_of(headers: Mapping[str, str]) -> str:
-    """The client of a request, for an announcement: its address, followed by its key if it has one. Only the guard knows
-    which of them is the session of its next request."""
+    """Return the names under which HAProxy may track the blocks that a client has seen: its address, followed by its
+    API key if it has one. Only the guard knows which of the two applies to the client's next request."""
     client_id = headers[CLIENT_NETWORK]
     if is_key_client(client_id):
         return f"{headers[CLIENT]} {without_address(client_id)}"
@@ -44,10 +47,13 @@ async def announce_block(
     server: str = "",
     is_reorg: bool = False,
 ) -> None:
-    """Announce block `height` on HAProxy's socket at `path`, as seen by the `clients` (see `sessions_of`).
+    """Report to HAProxy that clients are about to see a block. Failures are ignored.
 
-    `hashes` are as in `Block.hashes`, and begin with the block's own. `server` is the id and name of one that has it.
-    `is_reorg`: the block replaces others that were announced."""
+    - `path`: HAProxy's socket.
+    - `hashes`: the concatenated prefixes of the block's hash and of its transactions' hashes.
+    - `clients`: the clients that will see the block, each as `sessions_of` returns it.
+    - `server`: HAProxy's id and name of a server that has the block.
+    - `is_reorg`: whether the block replaces others that were announced."""
     block = f"{height} {hashes[:MAX_HASH_DIGITS]} {server}"
     headers = {CLIENT: OWN_CLIENT, POOL: pool}
     if len(clients) <= MAX_CLIENTS and len(sessions := " ".join(clients)) <= MAX_CLIENTS_BYTES:
@@ -55,7 +61,7 @@ async def announce_block(
     if is_reorg:
         headers[REORG] = "1"
     with suppress(aiohttp.ClientError, OSError, TimeoutError):
-        # A new connection: after a reload, a kept-alive one would reach the old worker.
+        # Each announcement opens a new connection, because after a reload a kept-alive one would reach the old worker.
         async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session:
             # The header's current and former names are tried in turn, because a request head cannot hold both values.
             for name in reversed(compat.names_of(ANNOUNCED)):

@@ -1,8 +1,11 @@
 """Bills API keys for the calls that the relay passes on to clients. `haproxy/guard/keys/usage.zig` has the rule.
 
-HAProxy settles the receipt of a request that it has admitted before handing it over; the relay can only void that. For
-the requests that the relay sends back, it gets the receipts, and settles them when it writes to the client. So a call
-is not billed if its response is lost in between."""
+Admitting a request reserves its calls against the key's quota, and yields a *receipt*. Settling the receipt bills the
+calls if they were served, and releases them otherwise.
+
+If HAProxy has admitted a request before passing it to the relay, HAProxy settles the receipt, and the relay can only
+void it. For the requests that the relay sends back, the relay gets the receipts, and settles them when it writes to the
+client. So a call is not billed if its response is lost in between."""
 
 from __future__ import annotations
 
@@ -21,14 +24,15 @@ NO_KEY = "-"
 
 
 def tally_of(decision: Decision) -> str:
-    """`METHOD CALLS UNITS …` for the calls of an allowed request."""
+    """Return an allowed request's usage for billing: `METHOD CALLS UNITS`, repeated for each method."""
     assert decision.allowed is not None
     call = decision.call
     return call.calls or f"{call.method} {decision.allowed.batch_size} {call.cost}"
 
 
 def billed_only(decision: Decision) -> Decision:
-    """For a repeat of calls that have counted against rate limits, but are on no bill."""
+    """Return a copy of the decision whose calls are billed to the API key, but cost nothing against rate limits. Use it
+    to resend calls that have already counted against the limits, but have not been billed."""
     free = decision.without_cost()
     if decision.key == NO_KEY or decision.allowed is None:
         return free
@@ -36,8 +40,8 @@ def billed_only(decision: Decision) -> Decision:
 
 
 class Bill:
-    """The receipts for one response in `pool`. As a context manager, it cancels those that were not committed. `outer`
-    is the header `CHARGED` of the client's request. `key` and `method` are known from the first receipt on."""
+    """The pending charges (receipts) to an API key for one response. As a context manager, it cancels on exit any that
+    were not committed."""
 
     __slots__ = (
         "_is_closed",
@@ -54,17 +58,21 @@ class Bill:
     def __init__(self, pool: str, outer: str = "") -> None:
         self.pool = pool
         self.key = outer.partition("|")[2]
+        """The API key that is billed; empty until a receipt has named it."""
         self.method = ""
+        """The first method in the most recently added billing receipt; empty until one is added."""
         self._outer = outer
+        """The header `CHARGED` of the client's request: the billing receipt that HAProxy settles itself, if any."""
         self._receipts: list[str] = []
-        self._replaced: list[str] = []  # their holds last until the commit
+        self._replaced: list[str] = []
+        """Superseded receipts. They are never billed, but keep their quota reserved until the bill is settled."""
         self._is_committed = False
         self._is_postponed = False
         self._is_closed = False
 
     @classmethod
     def of(cls, headers: Mapping[str, str]) -> Self:
-        """For the client's request with these headers."""
+        """Create the bill for a client's request, from the headers that HAProxy has added."""
         return cls(headers.get(ROUTE, "").partition("/")[0], headers.get(CHARGED, ""))
 
     def __enter__(self) -> Self:
@@ -75,24 +83,27 @@ class Bill:
         self._settle(is_served=False)
 
     def add(self, receipt: str) -> None:
-        """Add the header `CHARGED` of a response, which may be empty, or forged by a node."""
+        """Add the billing receipt from a response's header `CHARGED`. An empty one, or one that a node forged, is
+        ignored."""
         if not receipt or not receipts.adopt(receipt):
             return
         _, self.key, tally = receipt.split("|", 2)
         self.method = tally.partition(" ")[0]
         self._receipts.append(receipt)
-        if self._is_closed:  # another copy of a broadcast was faster
+        # A receipt can arrive after the response has ended, if another node of a broadcast was faster.
+        if self._is_closed:
             self._settle(is_served=self._is_committed)
 
     def merge(self, part: Bill) -> None:
-        """Take over the receipts of a part of the response."""
+        """Move the pending charges of another bill, which covers a part of the same response, into this one."""
         self._receipts += part._receipts
         self._replaced += part._replaced
         part._receipts.clear()
         part._replaced.clear()
 
     def replace(self, served: Decision) -> None:
-        """Bill the calls of this decision instead, unless the request belongs to one that is billed elsewhere."""
+        """Replace the pending charges with the calls of the given decision. Do nothing if the request is part of
+        another request that is billed separately."""
         key = self.key or served.key
         if key == NO_KEY or served.allowed is None or self._outer == receipts.CHARGED:
             return
@@ -101,18 +112,19 @@ class Bill:
         self._receipts = [receipts.without_hold(key, tally_of(served))]
 
     def cancel(self) -> None:
-        """The calls so far are not served."""
+        """Drop the pending charges, because their calls were not served."""
         self._void_outer()
         self._settle(is_served=False)
 
     def check(self, status: int, headers: Mapping[str, str]) -> None:
-        """Cancel, unless a response with this status and headers serves its calls."""
+        """Drop the pending charges if the response's status and headers show that its calls were not served."""
         if self.key and not is_served(status, headers):
             self.cancel()
 
     @contextmanager
     def postponed(self, rest: Content | None) -> Iterator[None]:
-        """While the `rest` of a response is passed on. Its calls are billed afterwards, unless its node has broken it off."""
+        """Defer billing while the rest of a response's body is streamed to the client. If the node cuts the body off,
+        the calls are not billed."""
         self._is_postponed = rest is not None
         try:
             yield

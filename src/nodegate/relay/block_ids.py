@@ -17,17 +17,19 @@ FINALITY_TAGS = ("safe", "finalized")
 TAGS = frozenset({EARLIEST, LATEST, PENDING, *FINALITY_TAGS})
 
 _MAX_NUMBER_CHARS = 18
-"""64 bits in hexadecimal. An address with leading zeros is not a number."""
+"""The maximum length of a block number: `0x` and 16 digits. It keeps an address with leading zeros from passing as
+one."""
 
 _HASH = re.compile(r"0[xX][0-9a-fA-F]{64}|[1-9A-HJ-NP-Za-km-z]{32,44}")
-"""Of a block or transaction: hexadecimal, or base58 on IOTA."""
+"""Matches the hash of a block or transaction: hexadecimal, or base58 on IOTA."""
 
 _ANY_HASH = re.compile(r"[0-9A-Za-z+/]{32,128}={0,2}")
-"""Hexadecimal, base58 or base64."""
+"""Matches a hash of any chain, in hexadecimal, base58 or base64."""
 
 
 def parse_decimal_block(argument: object) -> int | str | None:
-    """The number or hash in an argument of a chain with decimal heights. None for 0, which may mean the latest block."""
+    """Parse a block number or hash on a chain with decimal heights. Return None for anything else, and for 0, which may
+    mean the latest block."""
     if isinstance(argument, str):
         if _ANY_HASH.fullmatch(argument):
             return argument
@@ -57,7 +59,8 @@ def parse_block(argument: object) -> int | str | None:
     return optional_quantity(argument)
 
 
-@lru_cache(maxsize=256)  # the calls of a backfill name few blocks
+# A small cache is enough, because a client that scans history sends many calls for the same few blocks.
+@lru_cache(maxsize=256)
 def _tag_or_number(text: str) -> int | str | None:
     if text in TAGS:
         return text

@@ -1,4 +1,6 @@
-"""Serves HAProxy workers of release 0.4.0 and earlier, which outlive an upgrade. See `nodegate.haproxy.contract.compat`."""
+"""Serves HAProxy workers of release 0.4.0 and earlier, which outlive an upgrade.
+
+See `nodegate.haproxy.contract.compat`."""
 
 from __future__ import annotations
 
@@ -19,15 +21,18 @@ OLD_WORKER_LIFETIME = 600.0
 
 
 class CompatibleClient(Client):
-    """Uses the former header names while old workers may be running. Any connection may lead to one, whichever worker
-    the client's request came from, and all workers accept those names."""
+    """An HTTP client that sends the header names of release 0.4.0 while HAProxy workers of that release may be running.
+
+    Any connection may lead to an old worker, whichever worker the client's request came from, and all workers accept
+    the old names."""
 
     def __init__(self, socket: Path) -> None:
         super().__init__(socket)
         self._old_workers_until = 0.0
 
     def accept(self, headers: CIMultiDict[str]) -> None:
-        """If a request with these `headers` is from an old worker, add the current names, and expect that worker."""
+        """If an incoming request is from an old HAProxy worker, add the current header names to it, and send the old
+        names for as long as that worker may live."""
         if CLIENT_NETWORK in headers or FORMER_NAMES[CLIENT_NETWORK] not in headers:
             return
         self._old_workers_until = time.monotonic() + OLD_WORKER_LIFETIME

@@ -1,8 +1,8 @@
 """Server-sent events that outlive their node: when a node's stream ends, the client's continues with another node's.
 
-Each client has a stream of its own, and its lane chooses the node as for any of its requests. So a third party's events reach
-only that node's clients. The daemon ends the stream of a node that leaves service (`nodegate.haproxy.runtime.release`).
-"""
+Each client has a stream of its own, and its lane chooses the node as for any of its requests. So a third party's events
+reach only that node's clients. The daemon ends the stream of a node that leaves service
+(`nodegate.haproxy.runtime.release`)."""
 
 from __future__ import annotations
 
@@ -37,33 +37,38 @@ from nodegate.relay.requests.sending.validation import attached_decision
 from nodegate.relay.subscriptions.admission import is_same_kind
 
 MAX_EVENT_BYTES = 4 * 2**20
-"""A node that sends more without ending an event is left."""
+"""The size limit for one server-sent event. If a node exceeds it, the relay drops that node's stream and opens
+another."""
 
 ATTEMPT_INTERVAL, ROUND_INTERVAL = 0.25, 2.0
-"""Seconds between the starts of two requests to nodes, at least: normally, and after all nodes have failed."""
+"""Minimum seconds between two attempts to open a node's event stream: normally, and after all nodes have failed."""
 
 STABLE_SECONDS = 5.0
-"""A node whose stream ends sooner is avoided by the next attempt."""
+"""Seconds that a node's event stream must last to count as stable. If it ends sooner, the next attempt avoids the
+node."""
 
 SEARCH_SECONDS = 30.0
-"""Without a stable stream for this long, the client's ends, so that it can turn to its own fallback."""
+"""Seconds without a stable event stream from any node, after which the relay disconnects the client, so that the client
+can turn to its own fallback."""
 
 _FRAMING_HEADERS = ("connection", "content-length", "keep-alive", "transfer-encoding")
 
 
 def complete_length(text: bytes | bytearray, start: int = 0) -> int:
-    """The length of the whole events in `text`; 0 if none ends after `start`. An empty line ends an event, and a line ends
-    with CR, LF or both."""
+    """Return the length of the complete server-sent events at the beginning of `text`; 0 if none ends after the offset
+    `start`. An empty line ends an event, and a line ends with CR, LF or both."""
     found = max(text.rfind(pair, max(0, start - 1)) for pair in (b"\n\n", b"\r\r", b"\n\r"))
     if found < 0:
-        # The rest of a CRLF, or a comment between events, which nodes send to keep the connection alive.
+        # Two things may pass without a complete event: the LF of a split CRLF, and a node's keep-alive comment.
         return text.find(b"\n") + 1 if text.startswith((b"\n", b":")) else 0
     return found + (3 if text.startswith(b"\r\n", found + 1) else 2)
 
 
 class EventStream:
-    """Serves one client's `request`, in the task that creates it. `current_policy` names a pool's policy. The attributes
-    are those of `admission.Admitted`."""
+    """One client's stream of server-sent events, which continues on another node when its node's stream ends.
+
+    Create it in the task that serves it, because `drop` cancels that task. `current_policy` returns the name of a
+    pool's policy. The public attributes implement `admission.Admitted`."""
 
     def __init__(
         self, request: Request, name: str, gateway: Client, current_policy: Callable[[str], str]
@@ -85,13 +90,15 @@ class EventStream:
         self._task = asyncio.current_task()
 
     def drop(self, reason: str, code: int = 0) -> None:
-        """Cut the connection. The protocol cannot carry a reason."""
+        """Disconnect the client. The reason and code are ignored, because server-sent events cannot carry them."""
         self.dropped = True
         if self._task is not None:
             self._task.cancel()
 
     async def serve(self, budget: MemoryBudget) -> None:
-        """Without a response from here, HAProxy sends the request to a node itself. Raises OSError."""
+        """Open a node's event stream, and forward it to the client. Raises OSError.
+
+        If this returns without responding, as when memory is short, HAProxy sends the request to a node itself."""
         decision = attached_decision(self._request)
         with budget.reserve(self.client_id) as reservation:
             if decision is None or not reservation.try_spare(REQUEST_BYTES):
@@ -122,7 +129,8 @@ class EventStream:
         while True:
             started = clock()
             if reply is not None:
-                with reply, suppress(ConnectionError):  # a client that leaves cancels this task
+                # A lost connection leads to the next node. If the client leaves, this task is cancelled instead.
+                with reply, suppress(ConnectionError):
                     await self._copy_events(reply, reservation)
                 reservation.try_resize(REQUEST_BYTES)
                 attempts = _attempts_after(attempts, reply)
@@ -136,21 +144,23 @@ class EventStream:
             reply = await self._reopen(decision, attempts)
 
     async def _reopen(self, decision: Decision, attempts: list[Attempt]) -> Reply | None:
-        # If the pool is gone, an HAProxy with a single pool would send the request to that one.
+        # The pool must still exist with the same kind, or HAProxy might send the request to its only remaining pool.
         if is_same_kind(self._current_policy(self.pool), self.policy):
             with suppress(OSError):
                 return await self._open(decision, attempts)
         return None
 
     async def _open(self, decision: Decision, attempts: list[Attempt]) -> Reply:
-        """There is no timeout, because a node may send its headers only with the first event."""
+        """Request an event stream through HAProxy, avoiding the nodes of earlier attempts. There is no timeout, because
+        a node may send its headers only with the first event."""
         headers = {**self.headers, CONNECTION: "", **decision_header(decision)}
         if attempts:
             headers[TRIED] = format_attempts(attempts)
         return await self._gateway.request("GET", self.target, headers.items(), b"", reuse=False)
 
     async def _copy_events(self, reply: Reply, reservation: Reservation) -> None:
-        """Only whole events are passed on: half of one would corrupt the next node's first."""
+        """Forward a node's events to the client until the node's stream ends. Only complete events are sent, because a
+        partial one would corrupt the first event from the next node."""
         if not _is_event_stream(reply):
             return
         unsent = bytearray()
@@ -174,8 +184,8 @@ def _is_event_stream(reply: Reply) -> bool:
 
 
 def _attempts_after(attempts: list[Attempt], reply: Reply) -> list[Attempt]:
-    """The attempts including that of `reply`, or none if the lane has no further node, so that the search starts again.
-    After a node's error, the lane chooses only trusted nodes."""
+    """Return the failed attempts with this reply's node added. Return an empty list if the lane had no further node, so
+    that the search starts again. After a node's error, the lane chooses only trusted nodes."""
     number, server, _ = parse_responder(reply.headers.get(ANSWERED, ""))
     if not number or not server:
         return []

@@ -24,11 +24,16 @@ def fan_out(
     hedge_delay: float | None = None,
     is_lost: Callable[[Result], bool] = lambda _: False,
 ) -> aclosing[AsyncGenerator[tuple[Node, Result], None]]:
-    """A context with each node and the result of its `attempt`, as they arrive. Leaving it cancels the remaining attempts.
+    """Run an attempt on several nodes concurrently, and yield each node with its result as it arrives.
 
-    The `nodes` are taken in order, to keep as many attempts running as results are still `needed`. Each `hedge_delay`
-    without a result adds one, up to the number that is `allowed`. A node whose result `is_lost` is tried once more, after
-    the others. It ends when nothing is needed, or no node is left."""
+    Use it with `async with`: leaving the context cancels the remaining attempts. The iteration ends when no result is
+    needed, or no node is left.
+
+    - `nodes`: the nodes, in the order in which to try them.
+    - `needed`: returns how many more results are needed. That many attempts are kept running.
+    - `allowed`: returns the most attempts that may run at once.
+    - `hedge_delay`: seconds without a result after which one more attempt starts.
+    - `is_lost`: whether a result is a failure for which its node is tried once more, after the others."""
 
     async def results() -> AsyncGenerator[tuple[Node, Result], None]:
         waiting = deque(nodes)

@@ -1,4 +1,4 @@
-"""The guards of the policies that HAProxy has."""
+"""Loads HAProxy's active policies into the guard library, so that the relay validates requests as HAProxy does."""
 
 from __future__ import annotations
 
@@ -16,10 +16,12 @@ from nodegate.haproxy.guard.library import Guard
 
 
 class Declaration(NamedTuple):
-    """The keys of a method with `subscription = true`."""
+    """The policy's settings for a method with `subscription = true`."""
 
     unsubscribe: str | None
+    """The method that ends the subscription, if any."""
     once: bool
+    """Whether the node ends the subscription itself after one notification."""
 
 
 class Guards:
@@ -30,9 +32,12 @@ class Guards:
         self._read_at = 0
         self._entries: dict[str, str] = {}
         self._guards: dict[str, tuple[str, Guard]] = {}
-        self._url_arguments: dict[str, dict[str, Mapping[str, str]]] = {}  # by policy and method
-        self._subscriptions: dict[str, dict[str, Declaration]] = {}  # likewise
-        self._result_rules: dict[str, dict[str, ResultRules]] = {}  # likewise
+        self._url_arguments: dict[str, dict[str, Mapping[str, str]]] = {}
+        """The encodings of arguments that are passed in a URL, by policy and method."""
+        self._subscriptions: dict[str, dict[str, Declaration]] = {}
+        """The settings of subscription methods, by policy and method."""
+        self._result_rules: dict[str, dict[str, ResultRules]] = {}
+        """The rules for checking nodes' results, by policy and method."""
 
     def for_policy(self, policy: str) -> Guard:
         """The guard for the named policy. Raises OSError, InvalidPolicy, and KeyError if there is no such policy."""
@@ -55,24 +60,25 @@ class Guards:
         return guard
 
     def url_arguments(self, policy: str, method: str) -> Mapping[str, str]:
-        """The encodings of a method's arguments. Raises as `for_policy`."""
+        """Return how each argument of a method is encoded in a URL. Raises OSError, InvalidPolicy or KeyError."""
         self.for_policy(policy)
         return self._url_arguments[policy].get(method, {})
 
     def subscriptions(self, pool: str) -> Mapping[str, Declaration]:
-        """The methods that start or end a subscription in a pool; none where `for_pool` has no guard."""
+        """Return the methods that start or end a subscription in a pool; empty if the pool's policy is unknown."""
         if self.for_pool(pool) is None:
             return {}
         return self._subscriptions[self._entries[POOL_KEY + pool]]
 
     def result_rules(self, pool: str) -> Mapping[str, ResultRules]:
-        """By method; none where `for_pool` has no guard."""
+        """Return the rules for checking a pool's results, by method; empty if the pool's policy is unknown."""
         if self.for_pool(pool) is None:
             return {}
         return self._result_rules[self._entries[POOL_KEY + pool]]
 
     def for_pool(self, pool: str) -> Guard | None:
-        """The guard for a pool's policy; None if it has none, or the map is missing or of an earlier release."""
+        """Return the guard for a pool's policy. Return None if the pool has no policy, or if HAProxy's map of policies
+        is missing or comes from an earlier release."""
         try:
             self._refresh()
             return self.for_policy(self._entries[POOL_KEY + pool])
@@ -93,6 +99,6 @@ class Guards:
 
 
 def _method_values(parts: Iterable[str], key: str) -> dict[str, Any]:
-    """The value of `key` by method, of those that have it."""
+    """Collect one setting from the JSON parts of a compiled policy, by method. Methods without it are left out."""
     methods = (json.loads(part) for part in parts if f'"{key}":' in part)
     return {each["name"]: each[key] for each in methods if key in each}

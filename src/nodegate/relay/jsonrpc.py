@@ -1,7 +1,7 @@
-"""The relay's JSON-RPC parser; its responses, errors and notifications; and the WebSocket frames that carry them. Pure.
+"""Parses and builds JSON-RPC messages, and the WebSocket frames that carry them. Pure.
 
 Ids and results are not decoded, and fractions keep their spelling. The guard has refused the requests that parsers read
-differently: those with duplicate fields, with JSON-RPC's members in another case, or with very large integers."""
+differently: those with duplicate fields, with JSON-RPC's field names in another case, or with very large integers."""
 
 from __future__ import annotations
 
@@ -23,24 +23,27 @@ NULL = Raw(b"null")
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A JSON-RPC call. `text` and `id` are JSON, as the client wrote them; a notification's id is `null`."""
+    """A parsed JSON-RPC call."""
 
     text: bytes
+    """The whole call's JSON, as the client wrote it."""
     id: str
+    """The id's JSON, as the client wrote it; `null` for a notification."""
     method: str
     params: Any
 
     def with_params(self, params: Any) -> Call:
-        """The same call with other arguments."""
+        """Return a copy of this call with other arguments."""
         message = {"jsonrpc": "2.0", "id": Raw(self.id), "method": self.method, "params": params}
         return Call(msgspec.json.encode(message), self.id, self.method, params)
 
 
 class Response(msgspec.Struct, frozen=True):
-    """A node's response to one call. `result` is None after an error, and for `null`. Both refer to the parsed body."""
+    """A node's response to one call. Its fields are views into the HTTP body, not copies."""
 
     text: Buffer
     result: Raw | None
+    """The result's raw JSON; None if the response is an error, or its result is `null`."""
 
 
 class _CallMembers(msgspec.Struct):
@@ -73,7 +76,7 @@ _ITEMS = msgspec.json.Decoder(list[Raw])
 
 
 def parse_call(text: bytes) -> Call:
-    """Raises Malformed."""
+    """Parse a single JSON-RPC call. Raises Malformed."""
     try:
         members = _CALL.decode(text)
         return Call(text, str(members.id, "utf-8"), members.method, members.params)
@@ -82,7 +85,7 @@ def parse_call(text: bytes) -> Call:
 
 
 def parse_batch(body: bytes) -> list[Call]:
-    """Raises Malformed."""
+    """Parse a JSON-RPC batch into its calls. Raises Malformed."""
     try:
         pairs = zip(_ITEMS.decode(body), _CALLS.decode(body), strict=True)
         return [Call(bytes(text), str(each.id, "utf-8"), each.method, each.params) for text, each in pairs]
@@ -91,7 +94,7 @@ def parse_batch(body: bytes) -> list[Call]:
 
 
 def call_texts(batch: bytes) -> list[Raw]:
-    """The items of a batch that is valid JSON, as views into it."""
+    """Split a batch into the raw JSON of its items, without copying them. The batch must be valid JSON."""
     return _ITEMS.decode(batch)
 
 
@@ -116,8 +119,10 @@ def result_of(response: Buffer, call_id: str) -> Raw | None:
 
 
 def unparsed_result(response: bytes | bytearray, call_id: str) -> Raw | None:
-    """What stands in the place of the result, if the envelope is spelled as in `result_response`, which most nodes do.
-    It is the result only if it is one JSON value. A caller that parses or compares it anyway need not parse it twice."""
+    """Slice the result out of a response without parsing it. Return None unless the envelope has the usual spelling,
+    that of `result_response`.
+
+    The slice may include further fields, so the caller must still parse it, or compare it with a known result."""
     start = result_start(call_id)
     if not response.startswith(start) or not response.endswith((b"}", b"}\n")):
         return None
@@ -133,7 +138,7 @@ def is_error(response: Buffer) -> bool:
 
 
 def items_of(response: Buffer, call_id: str) -> memoryview | None:
-    """The comma-separated items of the `result_of` a response; None unless that is an array."""
+    """Return a response's array result without its brackets, or None if the response has no array as its result."""
     result = result_of(response, call_id)
     if result is None or (array := memoryview(result))[0] != ord("["):
         return None
@@ -144,8 +149,8 @@ def items_of(response: Buffer, call_id: str) -> memoryview | None:
 
 
 def parse_responses(body: Buffer, ids: Sequence[str]) -> list[Response] | None:
-    """The responses in a body, in the order of the calls with these `ids`. None unless the ids are distinct, and the body
-    has exactly one well-formed response for each, with the same spelling."""
+    """Parse the responses in a body, and order them like the calls' ids. Return None unless the ids are distinct, and
+    each has exactly one well-formed response that spells it identically."""
     by_id = {}
     try:
         if bytes(body[:1]) == b"[":
@@ -163,7 +168,7 @@ def parse_responses(body: Buffer, ids: Sequence[str]) -> list[Response] | None:
 
 
 def id_key(call_id: str) -> object:
-    """Equal for all spellings of an id: nodes decode ids and encode them again."""
+    """Return a value that is equal for all JSON spellings of an id, because nodes decode ids and encode them again."""
     try:
         return json.loads(call_id)
     except (ValueError, RecursionError):
@@ -171,12 +176,12 @@ def id_key(call_id: str) -> object:
 
 
 def encode_call(method: str, params: Any) -> bytes:
-    """A call of the relay's own, with the id 1."""
+    """Encode a JSON-RPC call that the relay makes itself. Its id is 1."""
     return msgspec.json.encode({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
 
 
 def encode_batch(calls: Iterable[tuple[str, Any]]) -> bytes:
-    """A batch of methods with their arguments. The ids count from 0."""
+    """Encode pairs of method and arguments as a JSON-RPC batch. The ids count from 0."""
     return msgspec.json.encode(
         [
             {"jsonrpc": "2.0", "id": index, "method": method, "params": params}
@@ -190,7 +195,7 @@ def join_batch(texts: Iterable[Buffer]) -> bytes:
 
 
 def result_start(call_id: str) -> bytes:
-    """A response up to its result, after which a closing brace follows."""
+    """Return the bytes that precede the result in a response. The caller appends the result and a closing brace."""
     return b'{"jsonrpc":"2.0","id":%b,"result":' % call_id.encode()
 
 
@@ -200,7 +205,8 @@ def result_response(call_id: str, *result_parts: Buffer) -> bytes:
 
 
 class CallFailed(Exception):
-    """A call fails with this JSON-RPC error object (code, message, any other fields from a node) and HTTP status."""
+    """Raised to fail a call with a JSON-RPC error object (code, message, any other fields from a node) and HTTP
+    status."""
 
     def __init__(self, details: object, status: int = HTTPStatus.OK, retry_after: str = "") -> None:
         super().__init__(details)
@@ -233,13 +239,13 @@ def to_bytes(document: object) -> bytes:
 
 
 def result(call: Call, value: object) -> Sequence[Buffer]:
-    """A response in chunks. `value` may be `RawJson`."""
+    """Build the successful response to a call, as chunks to write. A `RawJson` value is not encoded again."""
     chunks = value.chunks if isinstance(value, RawJson) else [to_bytes(value)]
     return [result_start(call.id), *chunks, b"}"]
 
 
 def error(call: Call, details: object) -> Sequence[Buffer]:
-    """An error response, in the form of `result`."""
+    """Build the error response to a call, as a list with one chunk to write."""
     return [error_responses([call.id], details)]
 
 
@@ -271,7 +277,8 @@ def hash_prefix(block_or_transaction: str) -> str:
 
 
 def parsed_size(body: bytes | bytearray) -> int:
-    """An estimate of the bytes that a request takes once it is parsed, split and encoded again. The guard limits its values."""
+    """Estimate the bytes that a request takes once it is parsed, split and encoded again. The count of JSON values is
+    capped, because the guard limits it."""
     return 3 * len(body) + 100 * min(body.count(b","), 100_000)
 
 

@@ -1,4 +1,4 @@
-"""What the daemon publishes for the relay about a pool's nodes: which serve, whom to trust, and which have more than others."""
+"""The daemon's list of each pool's nodes, for the relay: which serve, which are trusted, and what history each has."""
 
 from __future__ import annotations
 
@@ -11,32 +11,39 @@ from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.trust import Trust
 
 MIN_INDEXING_BLOCKS = 16
-"""Also while the block time is unknown, as on a chain that has made no block yet."""
+"""The minimum number of newest blocks whose logs a node may not have indexed yet. It is also the default while the
+block time is unknown, as on a chain that has made no block yet."""
 
 DISTANT_ROUND_TRIP = 0.06
-"""Seconds from which on a node is distant. For a nearer one, the relay's timeouts cover a new connection."""
+"""The round-trip time in seconds from which a node counts as distant, and gets longer timeouts. For a nearer node, the
+relay's normal timeouts cover a new connection."""
 
 DISTANCE_ALLOWANCE = 1.5
-"""Seconds that a call to a distant node may take longer: handshakes, the call and a lost packet, at 300 ms."""
+"""Seconds added to the timeout of a call to a distant node. They cover the handshakes, the call and one lost packet at
+a round-trip time of 300 ms."""
 
 
 class Members(msgspec.Struct, frozen=True, kw_only=True):
-    """One pool. `servers` has HAProxy's name for each node in service, by id, and `backups` are those of them on standby.
-    The default has no third parties. `spares_calls`: only providers serve it, so each call has a price.
-    `holdings` are by HAProxy's name, and empty while all nodes have the same. `indexing_blocks` are the newest blocks
-    whose logs a node may not have indexed yet, even if they are final."""
+    """One pool's nodes, as the daemon publishes them. The default value has no nodes, and so no third parties."""
 
     trust: Trust = msgspec.field(default_factory=Trust)
     servers: dict[str, str] = {}
+    """HAProxy's server name for each node in service, by node id."""
     backups: frozenset[str] = frozenset()
+    """The ids of the nodes in service that are on standby in a backup tier."""
     spares_calls: bool = False
+    """Whether the relay should avoid optional calls, because only providers serve the pool and each call has a
+    price."""
     holdings: dict[str, Holdings] = {}
+    """The history that each node has, by HAProxy's server name; empty while all nodes have the same."""
     indexing_blocks: int = MIN_INDEXING_BLOCKS
+    """The number of newest blocks whose logs a node may not have indexed yet, even if the blocks are finalized."""
     distant: frozenset[str] = frozenset()
-    """HAProxy's names of the distant nodes."""
+    """HAProxy's server names of the nodes with a long round-trip time, whose calls get longer timeouts."""
 
     def is_distant(self, server: str) -> bool:
-        """Whether this server may be far away. "" stands for the one that HAProxy will choose."""
+        """Whether a server has a long round-trip time. For an empty name, which lets HAProxy choose, whether any
+        has."""
         return server in self.distant if server else bool(self.distant)
 
     def allowance(self, *servers: str) -> float:
@@ -57,7 +64,8 @@ _UNKNOWN = Members()
 
 
 class MembersFile:
-    """Reads `Paths.members` whenever it has changed. It does not expire: HAProxy keeps its nodes without the daemon."""
+    """Reads the file in which the daemon publishes the pools' nodes, whenever it has changed. The content never
+    expires, because HAProxy also keeps its nodes while the daemon is down."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -65,7 +73,7 @@ class MembersFile:
         self._version = (0, 0)
 
     def of(self, pool: str) -> Members:
-        """The last readable state stays in use."""
+        """Return a pool's current nodes. If the file cannot be read, its last readable content stays in use."""
         try:
             status = self._path.stat()
             if (version := (status.st_ino, status.st_mtime_ns)) != self._version:

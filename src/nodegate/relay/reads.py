@@ -1,7 +1,8 @@
 """The relay's own calls to nodes, through HAProxy.
 
-A call goes to exactly the server with a name, or it has a *turn*: a number that counts through the servers in service, as the daemon
-publishes them. HAProxy may fail over from a turn's server, so an outdated list loses no call."""
+A caller selects a node by its server name or by a *turn*: a round-robin index into the servers in service, as the
+daemon publishes them. A name means exactly that server. From a turn's server HAProxy may fail over, so an outdated list
+loses no call."""
 
 from __future__ import annotations
 
@@ -35,13 +36,14 @@ MAX_ATTEMPTS = 5
 """Nodes to try for one call, if the pool has that many."""
 
 OWN_CLIENT = "127.0.0.1"
-"""The client address of these calls."""
+"""The client address that the relay reports to HAProxy for its own calls."""
 
 MAX_SOURCES = 64
-"""Blocks whose server is remembered."""
+"""The number of recent blocks for which the relay remembers which server returned them."""
 
 MAX_RESPONSE_BYTES = 32 * 2**20
-"""Limit for a block or its logs. A larger response counts as none."""
+"""The size limit for the response to one of the relay's own calls, such as a block's logs. A larger one is a
+failure."""
 
 MAX_MESSAGE_BYTES = 4 * 2**20
 """The default limit for a message on a node's WebSocket."""
@@ -53,8 +55,9 @@ HEARTBEAT_INTERVAL = 10.0
 async def first_result(
     attempt: Callable[[int], Coroutine[Any, Any, T | None]], number: int, hedge_delay: float
 ) -> tuple[int, T | None]:
-    """(number, result) of the first `attempt` whose result is not None, trying the turns from `number` on. The next
-    one starts when an attempt fails, or after `hedge_delay` seconds."""
+    """Try nodes by round-robin index, starting at `number`, and return the index and result of the first success.
+
+    The next attempt starts when one returns None, or after `hedge_delay` seconds. If all fail, the result is None."""
     numbers = range(number, number + MAX_ATTEMPTS)
     with suppress(TimeoutError):
         async with (
@@ -64,21 +67,25 @@ async def first_result(
             async for responder, result in results:
                 if result is not None:
                     return responder, result
-                if responder == numbers[-1]:  # any others hang
+                # The last attempt has failed, so any earlier ones that are still running are assumed to hang.
+                if responder == numbers[-1]:
                     break
     return number, None
 
 
 class Response(NamedTuple):
-    """`node` is the node's id, and `server` the id and name of its server in HAProxy. All are empty on failure."""
+    """A node's response to one of the relay's own calls. All fields are empty if the call has failed."""
 
     node: str = ""
+    """The id of the node that responded."""
     server: str = ""
+    """HAProxy's id and name of the server that responded."""
     body: bytes = b""
 
 
 async def _require_server(response: aiohttp.ClientResponse) -> None:
-    """Raises ClientError if HAProxy has failed over from the server that a request with `ONCE` names."""
+    """Raise ClientError if a request was pinned to one server (headers `SERVER` and `ONCE`), but HAProxy used
+    another."""
     headers = response.request_info.headers
     server = headers.get(SERVER) if ONCE in headers else None
     if server is not None and parse_responder(response.headers.get(ANSWERED, "")).server != server:
@@ -87,36 +94,44 @@ async def _require_server(response: aiohttp.ClientResponse) -> None:
 
 
 class NodeClient:
-    """Calls the nodes of `pool` through HAProxy's UNIX socket at `path`. For `is_urgent`, see `URGENT`."""
+    """Sends the relay's own calls to one pool's nodes.
+
+    - `path`: HAProxy's UNIX socket.
+    - `is_urgent`: whether the calls go to the front of HAProxy's queues."""
 
     def __init__(self, pool: str, path: Path, *, is_urgent: bool = False) -> None:
         self.pool = pool
-        self.node = ""  # id of the node that responded last
+        self.node = ""
+        """The id of the node that last responded to `call`."""
         self.members = partial(MembersFile(Paths(directory=path.parent).members).of, pool)
-        self.best = 0  # turn of the node that reported the newest block
-        self._sources: dict[str, str] = {}  # servers by block hash, oldest first
+        self.best = 0
+        """The round-robin index of the node that reported the newest block."""
+        self._sources: dict[str, str] = {}
+        """The server that last returned each recent block, by block hash, oldest first."""
         self.session = aiohttp.ClientSession(
             connector=aiohttp.UnixConnector(str(path)),
             headers={URGENT: "1"} if is_urgent else None,
             timeout=aiohttp.ClientTimeout(total=5),
-            cookie_jar=aiohttp.DummyCookieJar(),  # a cookie could pin all calls to one node
+            # Cookies are ignored, because one could pin all calls to one node.
+            cookie_jar=aiohttp.DummyCookieJar(),
             raise_for_status=_require_server,
         )
 
     def rotation(self) -> list[str]:
-        """The ids of the nodes that turns count through."""
+        """Return the ids of the nodes in service, in round-robin order. Backups count only if there are no others."""
         members = self.members()
         return members.first_tier(members.servers)
 
     def server_at(self, node: int | str) -> str:
-        """The server with this turn or name. Empty if none is known: HAProxy then chooses."""
+        """Resolve a round-robin index to a server's name; a name is returned unchanged. The result is empty if no
+        server is known, which lets HAProxy choose."""
         if isinstance(node, str):
             return node
         nodes = self.rotation()
         return self.members().servers.get(nodes[node % len(nodes)], "") if nodes else ""
 
     def is_distant(self, node: int | str) -> bool:
-        """Whether the server with this turn or name may be far away."""
+        """Whether the server with this round-robin index or name may have a long round-trip time."""
         members = self.members()
         return bool(members.distant) and members.is_distant(self.server_at(node))
 
@@ -129,12 +144,13 @@ class NodeClient:
         return headers
 
     async def connect(self, node: int | str, max_bytes: int) -> aiohttp.ClientWebSocketResponse:
-        """Open a WebSocket to a node, as in `send`. Raises aiohttp.ClientError, OSError or TimeoutError."""
+        """Open a WebSocket to the node with this round-robin index, or to exactly the server with this name. Raises
+        aiohttp.ClientError, OSError or TimeoutError."""
         headers = self._headers(self.server_at(node), once=isinstance(node, str))
         return await self._connect(headers, max_bytes)
 
     async def connect_as(self, client: str, max_bytes: int) -> aiohttp.ClientWebSocketResponse:
-        """Like `connect`, to the node that the client with this address gets."""
+        """Open a WebSocket to the node that HAProxy chooses for the client with this address."""
         return await self._connect(self._headers("", client), max_bytes)
 
     async def _connect(self, headers: Mapping[str, str], max_bytes: int) -> aiohttp.ClientWebSocketResponse:
@@ -144,7 +160,8 @@ class NodeClient:
         )
 
     async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:
-        """(number, result) of the first node with a result, starting at `number`. Raises Unavailable."""
+        """Make a hedged call, starting at the node with the round-robin index `number`. Return the index and result of
+        the first node that has a result. Raises Unavailable."""
         body = encode_call(method, params)
         responder, result = await first_result(partial(self._result, body), number, HEDGE_DELAY)
         if result is None:
@@ -152,7 +169,7 @@ class NodeClient:
         return responder, result
 
     async def request(self, method: str, params: list[Any], node: int | str) -> bytes:
-        """The response of one node, as in `send`."""
+        """Call a method on the node with this round-robin index or server name. Return the body; empty on failure."""
         body = encode_call(method, params)
         _, response = await self.send(body, node)
         return response
@@ -160,8 +177,11 @@ class NodeClient:
     async def survey(
         self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
     ) -> list[Any]:
-        """The results of one call at up to this many different `nodes`, `without` the one with that turn. Near nodes
-        come first, and distant ones get longer than `timeout`."""
+        """Send one call to several nodes at once, and return the results that arrive in time.
+
+        - `nodes`: the most nodes to ask. Near ones are preferred.
+        - `timeout`: seconds to wait. It is extended if a distant node is asked.
+        - `without`: the round-robin index of a node to leave out."""
         body = encode_call(method, params)
         size = max(1, len(self.rotation()))
         turns = range(self.best, self.best + size) if without is None else range(without + 1, without + size)
@@ -179,15 +199,18 @@ class NodeClient:
         return [json_field(response, "result") for node, response in responses.items() if node]
 
     def source_of(self, block_hash: str) -> str:
-        """The id and name of the server that last returned this block to `call`; empty if none has. A turn does not
-        identify it, because HAProxy may have failed over."""
+        """Return HAProxy's id and name of the server that last returned this block to `call`; empty if none has. The
+        call's round-robin index does not identify the server, because HAProxy may have failed over."""
         return self._sources.get(optional_hash(block_hash) or "", "")
 
     async def send(
         self, body: bytes, node: int | str, *, once: bool = False, extra: Mapping[str, str] | None = None
     ) -> tuple[str, bytes]:
-        """Send a call to the node with this turn, or to exactly the server with this name. Returns its id and
-        response, both empty on failure. With `once`, HAProxy does not retry it. `extra` are further headers."""
+        """Send an encoded call, and return the responding node's id and the response's body, both empty on failure.
+
+        - `node`: a round-robin index, or the name of the only server whose response is accepted.
+        - `once`: forbids HAProxy to retry the call.
+        - `extra`: further request headers."""
         response = await self._post(body, node, once=once, extra=extra)
         return response.node, response.body
 

@@ -1,5 +1,6 @@
-"""Ends long-lived connections whose API key is no longer valid or now excludes third parties, whether it is stored or a
-policy declares it."""
+"""Ends long-lived connections whose API key is no longer valid, or is now limited to trusted nodes.
+
+This covers both stored keys and keys that a policy declares."""
 
 from __future__ import annotations
 
@@ -19,22 +20,30 @@ from nodegate.relay.http.messages import encode
 from nodegate.relay.requests.results.pools import Pools
 
 CHECK_INTERVAL = 0.2
-"""Seconds. A check takes about 5 µs for each key in use."""
+"""Seconds between checks of the open connections' API keys. A check takes about 5 µs for each key in use."""
 
 Close = Callable[[str], None]
-"""Closes a connection, and takes the reason for the client."""
+"""A callback that closes a connection. Its argument is the reason to give to the client."""
 
 
 class _KeyUse(NamedTuple):
+    """An API key with the context in which it was presented. Connections with equal values share one check."""
+
     secret: str
     pool: str
     origin: str
     opened_under: Guard | None
+    """The guard of the policy that was active when the connection opened."""
     excluded_third_parties: bool = False
+    """Whether the pool had third parties when the connection opened, and the key was already limited to trusted
+    nodes."""
 
 
 class Revocations:
-    """`file` has the stored keys, and `guards` those of policies. They are polled only while a connection uses a key."""
+    """Closes connections whose API key has been revoked or restricted. It polls only while a connection uses a key.
+
+    - `file`: the stored API keys.
+    - `guards`: the pools' policies, which may declare further keys."""
 
     def __init__(self, file: Path, guards: Pools) -> None:
         self._file = file
@@ -44,7 +53,8 @@ class Revocations:
 
     @contextmanager
     def watching(self, request: web.BaseRequest, close: Close | None = None) -> Iterator[None]:
-        """Call `close`, or else cut the connection, if the request's key becomes invalid during the block."""
+        """Watch the request's API key while the context is open. If the key becomes invalid, call `close`, which by
+        default aborts the connection."""
         headers = request.headers
         transport = request.transport
         secret = headers.get("x-api-key", "")
@@ -94,13 +104,17 @@ class Revocations:
 
 
 def _is_trusted_only(use: _KeyUse, guard: Guard | None) -> bool:
-    """Any decision on a request with the key says so, even a refusal."""
+    """Whether an API key is limited to trusted nodes. A dummy request is enough to find out, because the guard reports
+    the limit even in a refusal."""
     headers = [("x-api-key", encode(use.secret)), ("origin", encode(use.origin))]
     return guard is not None and guard.validate("GET", b"/", headers, b"").call.trust is TrustNeed.ONLY
 
 
 def _refusal(use: _KeyUse, guard: Guard | None) -> str:
-    """A policy's key is checked only under a later policy: HAProxy may have admitted it before the relay knew of it."""
+    """Return the rule that now refuses a connection's API key, or an empty string if the key is valid.
+
+    A key that a policy declares is checked only after the policy has changed, because HAProxy may have admitted the key
+    before the relay knew of it."""
     has_new_policy = guard is not None and guard is not use.opened_under
     if has_new_policy or use.secret.startswith(KEY_PREFIX):
         return key_refusal(use.secret, use.pool, use.origin, guard)

@@ -85,10 +85,10 @@ from nodegate.relay.subscriptions.follower import Follower, keep_running
 from nodegate.relay.workers import WORKER_DRAIN_TIMEOUT, Workers, max_workers, report_load
 
 MAX_PARSED_BYTES = 2**20
-"""Limit for a response that the relay has to parse for a call of its own."""
+"""The size limit for a node's response that the relay parses to serve a subscription or filter call."""
 
 PING_INTERVAL = 30.0
-"""Seconds. A client that misses a pong is disconnected."""
+"""Seconds between pings on a client's idle WebSocket. A client that misses a pong is disconnected."""
 
 DRAIN_TIMEOUT = 3.0
 """Seconds that in-flight requests get to finish when the relay is stopped or replaced."""
@@ -97,10 +97,11 @@ TAKEOVER_CHECK_INTERVAL = 0.2
 """Seconds between checks whether another relay has taken over the socket, while one is starting."""
 
 SUCCESSOR_CHECK_INTERVAL = 0.5
-"""Seconds between checks whether another relay is starting. Its socket exists during its imports, which take longer."""
+"""Seconds between checks whether a new relay is starting. The check cannot miss one: the new relay's socket exists
+throughout its imports, which take longer than this."""
 
 RECHECK_TIMEOUT = 5.0
-"""Seconds for HAProxy's response when an open connection is rechecked."""
+"""Seconds to wait for HAProxy's response when the relay asks whether an open connection would still be allowed."""
 
 RESTART_SPREAD_SECONDS, RESTART_STEPS = 2.0, 40
 """At shutdown, clients are disconnected over this many seconds and in this many groups, to avoid a thundering herd."""
@@ -110,14 +111,14 @@ _JSON = {"content-type": "application/json"}
 _UPGRADE = {
     "connection": "upgrade",
     "upgrade": "websocket",
-    "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA==",  # HAProxy rejects an upgrade without one
+    # HAProxy rejects a WebSocket upgrade that has no key.
+    "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA==",
     "sec-websocket-version": "13",
 }
 
 
 class Server:
-    """Routes requests: to the dispatcher, referrals, gRPC, WebSockets, subscription and filter calls (POST), audits (PUT), or state (GET).
-    `http` is the protocol factory for its sockets."""
+    """Owns the relay's components, and routes each request from HAProxy or the daemon to one of them."""
 
     def __init__(self, paths: Paths) -> None:
         receipts.count_in(paths.directory)
@@ -139,12 +140,15 @@ class Server:
         self._admission = Admission(paths, self._admitted, self._recheck, self._dispatcher.guards.policy_of)
         self._auditor = Auditor(Nodes(paths.evidence_socket), self._dispatcher.guards.members.of)
         self.http = HttpServer(self._handle, self._take_over)
+        """The protocol factory for the relay's listening sockets."""
         self._streams = web.Server(
             self._handle_stream,
             access_log=None,
-            handler_cancellation=True,  # a client that has left needs no response
+            # A handler is cancelled when its client leaves, because nobody needs the response.
+            handler_cancellation=True,
             auto_decompress=False,
-            read_bufsize=16_384,  # what is buffered of an upload is outside the memory budget
+            # The read buffer is small, because it is outside the memory budget.
+            read_bufsize=16_384,
             max_line_size=MAX_HEAD_BYTES,
             max_field_size=MAX_HEAD_BYTES,
         )
@@ -165,22 +169,26 @@ class Server:
             await self._log_index(request)
         elif request.method == "POST":
             await self._call(request)
-        elif CLIENT_NETWORK in request.headers:  # a client's request that HAProxy allowed
+        elif CLIENT_NETWORK in request.headers:
+            # The request is from a client, which must not reach the internal endpoints below.
             await request.respond(HTTPStatus.UPGRADE_REQUIRED, {})
         elif request.method == "PUT":
             await self._auditor.handle(request)
-        elif self._is_closing and request.path == "/alive":  # HAProxy then waits for the next relay
+        elif self._is_closing and request.path == "/alive":
+            # Failing the liveness check makes HAProxy wait for the next relay.
             await request.respond(HTTPStatus.SERVICE_UNAVAILABLE, {})
         else:
             await request.respond(HTTPStatus.OK, _JSON, to_bytes(self._document(request.path)))
 
     def _document(self, path: str) -> object:
-        if path == "/alive":  # it precedes each WebSocket, so it must not count the open ones
+        # HAProxy requests this path before each new WebSocket, so the response must be cheap and counts nothing.
+        if path == "/alive":
             return {}
         return self.clients() if path == "/clients" else self.state()
 
     def _take_over(self, request: Request) -> asyncio.Protocol | None:
-        """aiohttp serves WebSockets and gRPC, for which HAProxy uses connections of their own."""
+        """Return aiohttp's protocol for a WebSocket or gRPC request, and None for any other. aiohttp can keep the
+        connection, because HAProxy does not share it with other requests."""
         headers = request.headers
         self._gateway.accept(headers)
         if _is_for_dispatcher(request) or EVENT_STREAM in headers or _is_recheck(request):
@@ -196,7 +204,8 @@ class Server:
             return await self._grpc.handle(request)
 
     def state(self) -> dict[str, Any]:
-        """The relay's identity, and the open counts and head of each pool."""
+        """Return the relay's version and pid, and each pool's head and numbers of connections, subscriptions and
+        filters."""
         counts = count_open(self._open(), self._calls.filters.installed, "pool")
         heads = {
             pool: {"head": follower.chain.head and follower.chain.head.number, "node": follower.reads.node}
@@ -210,8 +219,8 @@ class Server:
         return [{"pool": pool, "client": client, **numbers} for (pool, client), numbers in counts.items()]
 
     async def maintain(self) -> None:
-        """Restore and expire filters, close connections that HAProxy would now refuse, and have cache entries confirmed.
-        Runs until cancelled."""
+        """Run the background jobs until cancelled: restore and expire filters, close connections that HAProxy would now
+        refuse, and have cache entries confirmed."""
         jobs = (self._calls.filters.maintain, self._admission.run, self._dispatcher.confirm_backlog)
         await asyncio.gather(*map(keep_running, jobs))
 
@@ -237,7 +246,8 @@ class Server:
         self._is_closing = True
         self._calls.filters.hand_over()
         await self.disconnect()
-        self._streams.pre_shutdown()  # closes idle connections
+        # This makes aiohttp close its idle connections.
+        self._streams.pre_shutdown()
         await asyncio.gather(self.http.shutdown(within), self._streams.shutdown(max(within, 0.01)))
         for follower in self._followers.values():
             await follower.close()
@@ -249,7 +259,7 @@ class Server:
         self._gateway.close()
 
     def _open(self) -> list[Connection]:
-        """The connections, except dropped ones whose clients may still be reading the reason."""
+        """The clients' WebSockets, except those that the relay has dropped and that are still closing."""
         return [each for each in self._connections.values() if not each.dropped]
 
     def _admitted(self) -> list[Admitted]:
@@ -263,7 +273,8 @@ class Server:
         return self._followers[pool]
 
     async def _log_index(self, request: Request) -> None:
-        """A line `STATE HEIGHT HASH SERVER` for each server that a referral asks about."""
+        """Respond with whether each requested server has indexed a block's logs, as lines `STATE HEIGHT HASH
+        SERVER`."""
         block, *servers = request.headers[LOG_INDEX].split(" ")
         states = await self._follower(request.headers[POOL]).log_index.states(block, servers)
         lines = (f"{index.state} {index.height} {index.hash} {server}\n" for server, index in states.items())
@@ -297,7 +308,8 @@ class Server:
             del self._connections[name]
             self._calls.forget(connection)
             if connection.transport.is_closing():
-                await socket.close()  # or its ping timer keeps an unfinished message in memory
+                # Closing stops aiohttp's ping timer, which would keep an unfinished message in memory.
+                await socket.close()
         return socket
 
     async def _event_stream(self, request: Request) -> None:
@@ -310,7 +322,8 @@ class Server:
             self._event_streams.remove(stream)
 
     async def _recheck(self, connection: Admitted) -> int:
-        """Repeat the connection's first request, and return HAProxy's status. If allowed, it arrives at `_handle`."""
+        """Ask HAProxy whether it would still allow an open connection, by repeating the connection's first request.
+        Return the HTTP status. An allowed request comes back to the relay, which responds with 204."""
         headers = dict(connection.headers)
         if isinstance(connection, Connection):
             headers |= _UPGRADE
@@ -321,6 +334,7 @@ class Server:
                 return reply.status
 
     async def _call(self, request: Request) -> None:
+        """Serve a subscription or filter call, or a batch of them."""
         with self._budget.reserve(request.headers[CLIENT_NETWORK]) as reservation:
             try:
                 await reservation.grow(REQUEST_BYTES)
@@ -350,7 +364,8 @@ class Server:
             await writer.end()
 
     def _bill_only(self, request: Request, served: list[Call]) -> None:
-        """The other calls of the request have got errors, which are all the gateway's own."""
+        """Bill only the calls that were served. The request's other calls are free, as they got the gateway's own
+        errors."""
         with Bill.of(request.headers) as bill:
             if bill.key and served:
                 guard = self._dispatcher.guards.for_policy(policy_of(request))
@@ -361,7 +376,7 @@ class Server:
             bill.cancel()
 
     async def _respond(self, request: Request, call: Call, writer: BodyWriter) -> bool:
-        """Write the response to a call, and return whether it is a result."""
+        """Write the response to a subscription or filter call. Return True for a result, and False for an error."""
         headers = request.headers
         with self._budget.reserve(headers[CLIENT_NETWORK]) as reservation:
             caller = Caller(
@@ -379,7 +394,8 @@ class Server:
             size = sum(map(len, chunks))
             try:
                 if size > SMALL_RESPONSE_BYTES:
-                    # `_call_as_client` has already reserved its result.
+                    # Only the difference is reserved, because a result fetched from a node is already in the
+                    # reservation.
                     await reservation.grow(max(0, size - reservation.size))
             except OverBudget:
                 chunks = error(call, OVER_BUDGET)
@@ -390,7 +406,8 @@ class Server:
     async def _call_as_client(
         self, request: Request, reservation: Reservation, method: str, params: list[Any]
     ) -> Any:
-        """Make a call on the client's behalf and within its limits. Logs come as `RawJson`. Raises CallFailed."""
+        """Make a call on the client's behalf and within its limits, and return the result. The result of `eth_getLogs`
+        stays unparsed, as `RawJson`. Raises CallFailed."""
         body = encode_call(method, params)
         is_logs = method == "eth_getLogs"
         try:
@@ -416,7 +433,8 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     paths.new_requests_socket.unlink(missing_ok=True)
     try:
         shared.bind(str(paths.new_requests_socket))
-    except FileNotFoundError:  # the gateway was removed while the relay started
+    except FileNotFoundError:
+        # The gateway's directory was removed while the relay was starting.
         shared.close()
         return
     server = Server(paths)
@@ -425,7 +443,8 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     with suppress(FileExistsError):
         paths.ready_socket.symlink_to(paths.requests_socket.name)
     listening = await server.listen(listener)
-    with suppress(FileNotFoundError):  # the daemon has already moved it, if no other relay was running
+    # If no other relay was running, the daemon has already moved the socket into place.
+    with suppress(FileNotFoundError):
         paths.new_subscriptions_socket.replace(paths.subscriptions_socket)
     jobs = [asyncio.create_task(run) for run in (server.maintain(), _until_replaced(paths, stop))]
     jobs.append(asyncio.create_task(Workers(directory, shared, max_workers(own_resources())).run()))
@@ -447,7 +466,8 @@ async def serve_as_worker(directory: Path, listener: socket.socket, stop: asynci
     await stop.wait()
     listening.close()
     reporting.cancel()
-    await asyncio.sleep(TAKEOVER_CHECK_INTERVAL)  # for the requests of connections that it has just accepted
+    # The pause lets requests arrive on connections that this worker has only just accepted.
+    await asyncio.sleep(TAKEOVER_CHECK_INTERVAL)
     await server.close(WORKER_DRAIN_TIMEOUT)
 
 
@@ -456,13 +476,14 @@ def _is_for_dispatcher(request: Request) -> bool:
 
 
 def _is_recheck(request: Request) -> bool:
-    """Whether this is the request of `Server._recheck`."""
+    """Whether the relay itself has sent this request, to test whether HAProxy would still allow an open connection."""
     is_long_lived = "upgrade" in request.headers or EVENT_STREAM in request.headers
     return is_long_lived and bool(request.headers.get(CONNECTION))
 
 
 async def _until_replaced(paths: Paths, stop: asyncio.Event) -> None:
-    with suppress(OSError):  # HAProxy's directory is gone, perhaps even before the first check
+    # The relay also stops if HAProxy's directory disappears, even before the first check.
+    with suppress(OSError):
         inode = paths.subscriptions_socket.stat().st_ino
         while paths.subscriptions_socket.stat().st_ino == inode:
             is_expected = paths.new_subscriptions_socket.exists()

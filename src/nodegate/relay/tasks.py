@@ -1,4 +1,4 @@
-"""Tasks that must not outlive their owner."""
+"""Helpers that keep asyncio tasks alive, and cancel them when their owner closes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ async def cancel_all(tasks: Iterable[asyncio.Future[Any]]) -> None:
 
 
 class BackgroundTasks:
-    """Tasks that nobody awaits. The event loop holds only weak references to them."""
+    """Holds tasks that nobody awaits, and cancels them on close. The event loop itself keeps only weak references."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()

@@ -1,7 +1,8 @@
 """Worker processes, with which the relay uses more than one core.
 
-Large bodies, batches and block ranges need no state, so any process can serve them: all accept from one socket. The main
-process also holds the WebSockets. It starts a worker while all processes are busy and a core is free, and stops one when the load has passed.
+Large bodies, batches and block ranges need no state, so any process can serve them: all accept from one socket.
+The main process also holds the WebSockets. It starts a worker while all processes are busy and a core is free, and
+stops one when the load has passed.
 """
 
 from __future__ import annotations
@@ -26,24 +27,29 @@ MODULE = "nodegate.relay.worker"
 MAX_WORKERS = 7
 
 MEMORY_PER_PROCESS = 2**30
-"""Each process has a memory budget of its own, so there is at most one for this many bytes of the machine or container."""
+"""The bytes of the machine's or container's memory that each relay process requires. This limits the number of workers,
+because each has a memory budget of its own."""
 
 CHECK_INTERVAL = 1.0
 """Seconds between load measurements."""
 
 BUSY_SHARE = 0.7
+"""The mean load of the relay's processes, as a fraction of a core, above which they count as overloaded."""
+
 BUSY_CHECKS = 3
-"""A worker is added after this many checks in a row above this mean load of the processes. Its start takes about a second."""
+"""The number of consecutive checks with overload after which a worker is added. Starting one takes about a second."""
 
 MIN_IDLE_CORES = 0.7
-"""A worker also needs this much CPU that nothing else uses. Otherwise it would only take that from HAProxy and the relay."""
+"""The idle CPU, in cores, that a new worker requires. With less, it would only take CPU from HAProxy and the relay."""
 
 IDLE_SHARE = 0.4
+"""The mean load, as a fraction of a core, that the remaining processes must stay below for a worker to be unneeded."""
+
 IDLE_CHECKS = 60
-"""A worker is stopped after this many checks in a row at which the others could have done its work at this load."""
+"""The number of consecutive checks at which a worker must be unneeded before it is stopped."""
 
 HANG_TIMEOUT = 20.0
-"""Seconds without a report after which a worker is killed."""
+"""Seconds without a load report from a worker, after which the main process kills it."""
 
 WORKER_DRAIN_TIMEOUT = 120.0
 """Seconds for a stopped worker to finish its requests."""
@@ -55,7 +61,7 @@ def max_workers(resources: Resources) -> int:
 
 
 def is_overloaded(loads: Sequence[float]) -> bool:
-    """`loads` are the shares of a core that the main process and each worker use."""
+    """Whether the relay's processes are busy enough for another worker, given the fraction of a core that each uses."""
     return sum(loads) > BUSY_SHARE * len(loads)
 
 
@@ -82,7 +88,7 @@ async def measure_idle_cores() -> float:
 
 
 def _idle_seconds() -> float:
-    """Of all cores together, since the boot."""
+    """Return the seconds that the machine's cores have been idle since boot, summed over all cores."""
     _, idle = Path("/proc/uptime").read_text(encoding="ascii").split()
     return float(idle)
 
@@ -95,7 +101,11 @@ async def report_load() -> None:
 
 
 class Workers:
-    """The workers of the relay for `directory`, which accept from `listener`; at most `limit` of them."""
+    """Starts and stops the relay's worker processes as the load changes.
+
+    - `directory`: HAProxy's directory.
+    - `listener`: the shared socket from which all processes accept connections.
+    - `limit`: the most workers to run."""
 
     def __init__(self, directory: Path, listener: socket.socket, limit: int) -> None:
         self._command = (sys.executable, "-m", MODULE, str(directory))
@@ -104,7 +114,7 @@ class Workers:
         self._loads: dict[asyncio.Task[None], float] = {}
 
     async def run(self) -> None:
-        """Follow the load until cancelled, which stops all workers."""
+        """Adjust the number of workers to the load until cancelled, which stops all workers."""
         idle_checks = 0
         busy_checks = 0
         async with asyncio.TaskGroup() as tasks:
@@ -136,7 +146,7 @@ class Workers:
         assert process.stdout is not None
         stop = process.terminate
         try:
-            # The first report includes the start, which would call for the next worker.
+            # The first load report is discarded: it includes the worker's startup, and would trigger another worker.
             await asyncio.wait_for(process.stdout.readline(), HANG_TIMEOUT)
             while line := await asyncio.wait_for(process.stdout.readline(), HANG_TIMEOUT):
                 if task in self._loads:

@@ -1,8 +1,14 @@
-"""Audits: repeats a sample of third parties' real responses on other nodes. See docs/concepts/trust.md.
+"""Audits: repeats a sample of the calls that third parties have served on other nodes. See docs/concepts/trust.md.
 
-- `auditor` takes the `samples`, and keeps audits within their limits. `retries` decides about a second attempt.
-- `submissions` turns an execution into a lookup, and the `backlog` keeps it until a trusted node can judge it.
-- `audit` asks the witnesses about one claim, and reaches a verdict.
-- `examination` checks a claim against one witness. It reads results with `items`, and compares them with `comparison`.
-- `messages` are exchanged with the daemon.
-"""
+The audited node is the *suspect*, its result for one call is a *claim*, and a node that repeats the call is a
+*witness*.
+
+- `auditor`: receives samples from HAProxy, and keeps audits within their limits. Start reading here.
+- `samples`: parses a sample into claims.
+- `audit`: asks the witnesses about one claim, and reaches a verdict.
+- `examination`: checks a claim against one witness, using `items` to read results and `comparison` to compare them.
+- `pruning`: recognises differences that a node's pruning may explain.
+- `retries`: the second attempt at an inconclusive audit.
+- `submissions`: turns a call that executes a transaction into a lookup, which is safe to repeat.
+- `backlog`: keeps undecided submissions until a trusted node is available.
+- `messages`: the data that the relay and the daemon exchange."""

@@ -1,4 +1,4 @@
-"""One audit: chooses the witnesses for a claim, asks them, and reaches a verdict."""
+"""One audit: repeats a third party's call on other nodes (witnesses), and reaches a verdict on its result."""
 
 from __future__ import annotations
 
@@ -25,47 +25,58 @@ from nodegate.relay.members import Members
 MAX_TRUSTED_WITNESSES = 3
 
 MAX_OWNER_WITNESSES = 15
-"""Enough that a few colluding owners are never most of them by chance."""
+"""The most third parties that one audit asks. With this many, a few colluding owners cannot be the majority by
+chance."""
 
 Ask = Callable[[str, Query], Awaitable[Any]]
-"""Returns a node's result; None after any error."""
+"""Sends a query to the node with the given id. Returns the node's result, or None after any error."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The `lie` that is proven, or the `testimony` of the first witness. `contested` are the trusted witnesses that most
-    established owners contradict."""
+    """The outcome of one audit, with its evidence."""
 
     outcome: Outcome
     testimony: Testimony | None = None
+    """The finding of the first node that repeated the call, if the result could not be verified or is contested."""
     lie: Lie | None = None
+    """The proof against the audited node, if the outcome is `LIE`."""
     contested: tuple[str, ...] = ()
+    """The trusted nodes that contradict the audited node, although most established owners agree with its result."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Audit:
-    """Audits claims of `node`, from a response of `size` bytes. `pool` is the state from before that response, unless
-    this is the `last_attempt`."""
+    """Audits the results in one sampled response, by repeating their calls on other nodes (witnesses)."""
 
     node: str
+    """The id of the audited node."""
     pool: AuditedPool
+    """The pool's state from before the sampled response; for a retry, its current state."""
     members: Members
     ask: Ask
     random: Random
     size: int = 0
+    """The sample's size in bytes, which decides whether comparisons run outside the event loop."""
     last_attempt: bool = False
+    """Whether this is a retry after the other nodes have caught up, so that a result may count as unverifiable."""
 
     def can_check(self, claim: Claim) -> bool:
-        """Whether the best conceivable witness could."""
+        """Whether the claim could be checked at all, given an ideal witness that has all of the pool's finalized
+        blocks."""
         last_final = max((each.last_final for each in self.pool.nodes.values()), default=-1)
         witness = Coverage(last_final=last_final, honours_block=True)
         return bool(checks_of(claim, self.pool, self.pool.coverage(self.node), witness))
 
     def witnesses(self) -> list[str]:
+        """Choose the nodes that repeat the call: trusted ones or, if none is available, those of other owners."""
         return self._trusted_witnesses() or self._third_party_witnesses()
 
     async def run(self, claim: Claim, choice: float) -> Verdict:
-        """One witness is enough to confirm a claim. Further ones are asked only if it does not. See `examine` for `choice`."""
+        """Check a claim against the witnesses, and return the verdict.
+
+        One witness is enough to confirm the claim; further ones are asked only if the first does not. `choice` is a
+        random number from 0 to 1, which selects the item to look up if a witness lacks several."""
         witnesses = self.witnesses()
         first = await self._consult(witnesses[0], claim, choice) if witnesses else None
         if first and first.needs and not self._has_data(first.needs, witnesses[0]):
@@ -100,7 +111,7 @@ class Audit:
         return Verdict(Outcome.LIE, lie=lie)
 
     async def _is_contested(self, trusted_accusers: int, claim: Claim, choice: float) -> bool:
-        """Whether so many owners return the same as this node that the trusted nodes may be the faulty ones."""
+        """Whether so many owners agree with the audited node that the trusted nodes may be the faulty ones."""
         trust = self.members.trust
         asked = self._third_party_witnesses()
         accusers, supporters = _sides(await self._consult_all(asked, claim, choice))
@@ -114,7 +125,10 @@ class Audit:
         return agreeing >= MIN_OWNERS and 2 * agreeing > all_owners
 
     async def _is_unverifiable(self, witnesses: list[str], claim: Claim, choice: float) -> bool:
-        """A witness that fails all calls finds nothing either, and one volunteer must not discredit another."""
+        """Whether a claim that the first witness could not verify should count against the audited node.
+
+        The witness must be responding, because one that fails all calls finds nothing either. If the witness is a third
+        party, another one must also fail to confirm the claim, so that no volunteer can discredit another alone."""
         if not await self._responds(witnesses[0]):
             return False
         if self.members.trust.is_trusted(witnesses[0]):
@@ -129,7 +143,7 @@ class Audit:
         return node in self.members.servers and node in self.pool.nodes
 
     def _trusted_witnesses(self) -> list[str]:
-        """Providers come last, because they may bill the call."""
+        """Choose a few available trusted nodes at random. Providers come last, because they may bill the call."""
         nodes = sorted(filter(self._is_available, self.members.trust.trusted))
         self.random.shuffle(nodes)
         nodes.sort(key=lambda node: self.pool.coverage(node).is_provider)
@@ -142,16 +156,18 @@ class Audit:
         return list(groups.values())
 
     def _third_party_witnesses(self) -> list[str]:
-        """One node each of some other owners who have a vote."""
+        """Choose random owners who have a vote, other than the audited node's, and return one node of each."""
         groups = self._nodes_of_other_owners()
         chosen = self.random.sample(groups, min(len(groups), MAX_OWNER_WITNESSES))
         return [self.random.choice(nodes) for nodes in chosen]
 
     async def _consult_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:
-        """In turn, so that only one further response is in memory."""
+        """Check a claim against each witness, and return the testimonies by node. The witnesses are asked one at a
+        time, so that only one further response is in memory."""
         return {name: found for name in witnesses if (found := await self._consult(name, claim, choice))}
 
     async def _consult(self, witness: str, claim: Claim, choice: float) -> Testimony | None:
+        """Check a claim against one witness. Return None if the witness cannot decide."""
         coverages = map(self.pool.coverage, (self.node, witness))
         checks = await offload(self.size, checks_of, claim, self.pool, *coverages)
         examination = examine(claim, checks, choice)
@@ -167,7 +183,9 @@ class Audit:
         return step
 
     async def _has_state(self, party: Party, witness: str, claim: Claim) -> bool:
-        """Whether that node returns funds at the claim's block, for an account that the witness names."""
+        """Whether the given party (the audited node or the witness) really has the state of the claim's block.
+
+        As proof, the party must return a non-zero balance at that block, for an account that the witness names."""
         proof = audits_of(self.pool.kind).state
         if proof is None:
             return False
@@ -181,13 +199,16 @@ class Audit:
         return False
 
     async def _is_on_same_chain(self, witness: str) -> bool:
-        """A node that has forked or changed networks is no liar. The health checks eject it."""
+        """Whether the audited node and the witness have the same hash at their highest common finalized height.
+
+        A node that has forked or changed networks is no liar, and is left to the health checks."""
         height = min(self.pool.coverage(node).last_final for node in (self.node, witness))
         own = await self._block_hash(self.node, height)
         return own is not None and bool(own == await self._block_hash(witness, height))
 
     async def _responds(self, witness: str) -> bool:
-        if audits_of(self.pool.kind).block is None:  # then the witness has returned a counterpart
+        # Kinds without a block lookup only get here after the witness has returned an item, so it does respond.
+        if audits_of(self.pool.kind).block is None:
             return True
         return await self._block_hash(witness, max(0, self.pool.coverage(witness).last_final)) is not None
 
@@ -209,6 +230,7 @@ def _sides(heard: Mapping[str, Testimony]) -> tuple[tuple[str, ...], tuple[str, 
 
 
 def _advance(examination: Examination, result: Any) -> Query | Testimony | None:
+    """Resume the examination with the witness's result. Return its next query or, at its end, its testimony."""
     try:
         return examination.send(result)
     except StopIteration as end:

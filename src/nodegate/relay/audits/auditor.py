@@ -1,4 +1,4 @@
-"""Takes HAProxy's samples, and audits them in the background within limits on memory and on the witnesses' load."""
+"""Audits the responses that HAProxy has sampled, in the background and within limits on memory and on extra calls."""
 
 from __future__ import annotations
 
@@ -44,18 +44,21 @@ from nodegate.relay.members import Members
 from nodegate.relay.tasks import BackgroundTasks
 
 CREDIT_PER_CALL = 1.25
-"""The calls to witnesses that each sampled call allows. With `CALLS_PER_SAMPLE`, they are 4.5% of a node's calls."""
+"""The number of audit calls to other nodes that each sampled call allows. At HAProxy's sampling rate
+(`CALLS_PER_SAMPLE`), audits thus add 4.5% to a third party's calls."""
 
 MAX_CREDIT = 50.0
+"""The most unused audit calls that can be saved up for one owner's nodes."""
 
 MAX_TEXT_CHARS = 200
 
 MAX_HELD_BYTES = 2 * MAX_SAMPLE_BYTES
 MIN_HELD_BYTES = 2**17
-"""Counted for any sample, which bounds the number of concurrent audits."""
+"""The minimum that a sample counts against the audits' memory limit. This bounds the number of concurrent audits."""
 
 MAX_STATE_AGE = 30.0
-"""Seconds. Without the daemon, nobody knows what is final, and nobody would suspend a liar."""
+"""Seconds without an update from the daemon after which audits stop. Only the daemon knows which blocks are finalized,
+and can suspend a liar."""
 
 _MAX_COMPRESSION = 1000
 
@@ -63,7 +66,9 @@ _UNDECIDED = frozenset({Outcome.INCONCLUSIVE, Outcome.DISPUTED})
 
 
 class Auditor:
-    """All limits apply per owner, so that one owner's responses cannot displace the audits of the others."""
+    """Runs the audits of sampled responses, and collects their findings for the daemon.
+
+    All limits apply per owner, so that one owner's responses cannot displace the audits of the others."""
 
     def __init__(
         self, nodes: Nodes, members_of: Callable[[str], Members], random: Random | None = None
@@ -75,6 +80,7 @@ class Auditor:
         self._updated_at = 0.0
         self._findings = Findings()
         self._credits: dict[str, float] = {}
+        """The number of audit calls to other nodes that may still be made, by owner of the audited nodes."""
         self._exemptions = retries.Exemptions()
         self._held_bytes: Counter[str] = Counter()
         self._backlog = Backlog(self._random)
@@ -85,7 +91,8 @@ class Auditor:
         await self._nodes.close()
 
     async def handle(self, request: Request) -> None:
-        """Handle a sample from HAProxy, which limits their size and number, or the daemon's state."""
+        """Handle a request that carries a sampled response from HAProxy, or the pools' state from the daemon. HAProxy
+        limits the size and number of samples."""
         body = bytearray()
         while chunk := await request.content.read(MAX_SAMPLE_BYTES):
             body += chunk
@@ -97,12 +104,13 @@ class Auditor:
             await request.respond(HTTPStatus.NO_CONTENT, {})
 
     def exchange(self, pools: dict[str, AuditedPool]) -> Findings:
+        """Store the pools' state from the daemon, and return the findings since the previous exchange."""
         self._pools = pools
         self._updated_at = time.monotonic()
         owners = {owner for pool in pools for owner in self._members_of(pool).trust.owners.values()}
         self._credits = {owner: credit for owner, credit in self._credits.items() if owner in owners}
         self._exemptions.retain(owners)
-        # One per exchange, so that a node which has just returned gets no burst.
+        # Each update from the daemon resumes only one deferred audit, to spare a recovered trusted node a burst.
         if sample := self._backlog.take(self._has_trusted_witness):
             self._tasks.start(self.audit(sample))
         findings = self._findings
@@ -162,8 +170,11 @@ class Auditor:
             self._record(sample.pool, owner, claim, verdict)
 
     async def _audit_submissions(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> None:
-        """Audit each execution, and keep the sample for a trusted node unless the witnesses decide. They take no credit, so
-        that neither they nor the owner's other audits can displace each other."""
+        """Audit the calls that have executed a transaction. If one stays undecided, defer the sample until a trusted
+        node is available.
+
+        These audits do not count against the owner's limit on audit calls, so they neither displace other audits nor
+        are displaced by them."""
         audit = replace(audit, ask=partial(self._ask, sample, audit.pool, None))
         is_undecided = False
         for claim in claims:
@@ -193,7 +204,8 @@ class Auditor:
         )
 
     async def _should_be_small(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> bool:
-        """Whether an honest response to this whole request is far below the size at which samples are truncated."""
+        """Whether a trusted node's responses to the sampled request are far below the size at which samples are
+        truncated."""
         trusted = list(filter(audit.members.trust.is_trusted, audit.witnesses()))
         calls = len(json.loads(sample.request)) if sample.request.lstrip().startswith(b"[") else 1
         if not trusted or len(claims) != calls or not all(map(audit.can_check, claims)):
@@ -204,7 +216,7 @@ class Auditor:
             size += len(body or b"")
             if body is None or size > SPARE_BYTES:
                 return False
-            # A witness that lacks a list or a block does not show how large that is.
+            # An empty result may mean that the trusted node lacks the list or block, whose real size is then unknown.
             is_one_item = all(
                 each.rule.subject and each.rule.items is None for each in items_of(claim, audit.pool)
             )
@@ -213,18 +225,24 @@ class Auditor:
         return True
 
     def _may_retry(self, owner: str, verdict: Verdict) -> bool:
-        """New samples take precedence, for both credit and memory. But a node must not escape by being costly to check."""
+        """Whether an audit is inconclusive, and the owner's limits on audit calls and memory allow a second attempt.
+
+        New samples take precedence over retries. But a result that a witness has failed to verify is exempt from the
+        limit on calls, so that a node cannot escape by being costly to check."""
         has_credit = verdict.testimony is not None or self._credits.get(owner, 0) > 0
         has_memory = self._held_bytes[owner] < (MAX_HELD_BYTES // 2 - self._held_bytes.total()) // 2
         return verdict.outcome is Outcome.INCONCLUSIVE and has_credit and has_memory
 
     def _add_credit(self, owner: str, calls: float) -> None:
-        """An audit that has begun may run into debt."""
+        """Adjust the number of audit calls left for an owner. It may go negative, so that a running audit can
+        finish."""
         self._credits[owner] = min(MAX_CREDIT, self._credits.get(owner, 0) + calls)
 
     @contextmanager
     def _reserve_memory(self, owner: str, sample: Sample) -> Iterator[int]:
-        """An owner may hold no more than is left for the others."""
+        """Count a sample against the audits' memory limit while the context is open, and yield its size.
+
+        Raises `_OverMemoryLimit` if the owner's samples would take more memory than is free now."""
         size = len(sample.request) + len(sample.response)
         held = max(size, MIN_HELD_BYTES)
         if self._held_bytes[owner] + held > MAX_HELD_BYTES - self._held_bytes.total():
@@ -244,7 +262,8 @@ class Auditor:
     async def _fetch(
         self, sample: Sample, pool: AuditedPool, owner: str | None, node: str, query: Query
     ) -> bytes | None:
-        """The call counts against the credit of the `owner`, if there is one."""
+        """Send a query to one node, and return the response's body, or None on failure. If an owner is given, the call
+        counts against that owner's limit on audit calls."""
         server = self._members_of(sample.pool).servers.get(node)
         if server is None:
             return None

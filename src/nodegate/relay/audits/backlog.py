@@ -1,4 +1,6 @@
-"""Keeps the executions that no witness could judge. Third parties get them while the trusted nodes are down."""
+"""Keeps the samples of executed transactions whose audit was undecided, until a trusted node is available.
+
+Third parties execute transactions while the trusted nodes are down, which is also when audits lack a trusted node."""
 
 from __future__ import annotations
 
@@ -11,15 +13,18 @@ from nodegate.relay.audits.samples import Sample
 MAX_BYTES = 2**24
 
 MIN_SAMPLE_BYTES = 2**13
-"""Counted for any sample, which bounds their number."""
+"""The minimum that a sample counts against the backlog's size limit. This bounds the number of samples."""
 
 MAX_DEFERRALS = 3
-"""Of one sample. A trusted node may count as available for a moment after its death."""
+"""How often one sample's audit may be deferred. Once is not enough, because a trusted node may still count as available
+for a moment after it has died."""
 
 
 class Backlog:
-    """When it is full, the owner with the most bytes loses a random sample. So none can displace the others' samples, or
-    know which of its own are left."""
+    """A bounded store of sampled responses that wait to be audited.
+
+    When the store is full, the owner with the most bytes loses a random sample. So no owner can displace the others'
+    samples, or know which of its own are left."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -36,7 +41,7 @@ class Backlog:
             self._pop(largest, self._random.randrange(len(self._by_owner[largest])))
 
     def take(self, is_due: Callable[[Sample], bool]) -> Sample | None:
-        """Remove and return a sample that `is_due`, if one turns up among a random one of each owner."""
+        """Remove and return a sample that passes the predicate, or None. Only one random sample per owner is tried."""
         for owner in self._random.sample(list(self._by_owner), len(self._by_owner)):
             index = self._random.randrange(len(self._by_owner[owner]))
             if is_due(self._by_owner[owner][index]):

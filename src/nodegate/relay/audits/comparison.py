@@ -1,8 +1,7 @@
-"""Compares a node's result with a witness's. Pure.
+"""Compares an audited node's result with that of another node, the witness. Pure.
 
 The cache's `is_same` asks whether one result can replace the other, and in doubt says no. Here doubt must favour the
-node, so only values that both results have can contradict each other.
-"""
+audited node, so only values that both results have can contradict each other."""
 
 from __future__ import annotations
 
@@ -22,16 +21,19 @@ MAX_VALUE_CHARS = 80
 
 
 class CheckStatus(IntEnum):
-    """What a witness says about a claim, from the best to the worst for the claim's node."""
+    """How far another node's result supports the audited node's, ordered from the best case to the worst."""
 
     CONFIRMED = 0
-    PARTLY_CONFIRMED = 1  # it lacks some of the fields
+    PARTLY_CONFIRMED = 1
+    """The results agree, but the other node's lacks some of the audited fields."""
     UNVERIFIABLE = 2
-    """The witness should be able to confirm an honest node's claim, but neither confirms nor disproves this one."""
+    """The other node neither confirms nor disproves the result, although it should be able to confirm an honest one."""
     CONTRADICTED = 3
 
 
 class Finding(NamedTuple):
+    """The status of one comparison, with a description of the difference, if any."""
+
     status: CheckStatus
     text: str = ""
 
@@ -41,13 +43,14 @@ _EQUAL = Finding(CheckStatus.CONFIRMED)
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """Compares only `fields`, and allows for the `differences` of correct nodes."""
+    """Compares selected fields of two nodes' results, and tolerates the known differences between correct nodes."""
 
     differences: Differences
     fields: frozenset[str]
 
     def comparable(self, value: Any, name: str = "") -> Any:
-        """The part of the value that can be compared; None if there is none. `name` is that of its field."""
+        """Reduce a JSON value to the parts that can be compared; None if it has none. `name` is the field that holds
+        it."""
         if isinstance(value, dict):
             names = (each for each in value if each in self.fields)
             parts = (
@@ -64,7 +67,7 @@ class Comparison:
         return value
 
     def list_in(self, record: Any, name: str) -> list[Any] | None:
-        """A record's list, unless it may have been pruned."""
+        """Return the list in a record's field. Return None if it is missing, or is empty and may have been pruned."""
         if not isinstance(record, dict) or not isinstance(items := record.get(name), list):
             return None
         if items or name in self.differences.never_pruned:
@@ -72,7 +75,7 @@ class Comparison:
         return items if normal(record.get(self.differences.empty_if_zero.get(name))) == normal(0) else None
 
     def compare(self, claimed: Any, expected: Any, path: str = "result") -> Finding:
-        """The worst finding about the comparable parts of two values."""
+        """Compare two values recursively, and return the worst finding. Both must have been reduced by `comparable`."""
         if claimed is None or claimed == expected:
             return _EQUAL
         if expected is None:
@@ -86,7 +89,7 @@ class Comparison:
         if normal(claimed) == normal(expected):
             return _EQUAL
         first, second = excerpts(claimed, expected, MAX_VALUE_CHARS)
-        # Versions of a node may render one value in different shapes.
+        # A different JSON type proves no lie, because versions of node software may represent one value differently.
         has_other_shape = isinstance(claimed, dict | list) or isinstance(expected, dict | list)
         status = CheckStatus.UNVERIFIABLE if has_other_shape else CheckStatus.CONTRADICTED
         return Finding(status, f"{path} is {first} instead of {second}")
@@ -109,7 +112,8 @@ class Comparison:
             yield self.compare(mine, theirs, f"{path}.{index}")
 
     def _in_order_of(self, claimed: list[Any], expected: list[Any]) -> list[Any]:
-        """The best counterpart of each claimed item, up to the first that has none."""
+        """Reorder the expected items so that each lines up with the claimed item that it matches. The list ends at the
+        first claimed item without a match, which is paired with a leftover item."""
         left = list(expected)
         ordered: list[Any] = []
         for item in claimed:
@@ -137,7 +141,7 @@ def key_of(item: Any, path: str) -> str:
 
 
 def excerpts(first: Any, second: Any, limit: int = MAX_EXCERPT_CHARS) -> tuple[str, str]:
-    """Both values as JSON, around their first difference."""
+    """Return an excerpt of each value's JSON text, taken around the first difference."""
     texts = [compact(first), compact(second)]
     start = 0
     if max(map(len, texts)) > limit:

@@ -1,4 +1,4 @@
-"""Checks one claim against one witness. Pure: it yields its queries.
+"""Checks an audited result against one other node, the witness. Pure: it yields its queries instead of sending them.
 
 The request and the witness decide what is compared. By omitting fields or misreporting its height, the suspect (the
 audited node) can make a lie unverifiable, but cannot turn the check off. There are exceptions, in which an honest node
@@ -32,40 +32,52 @@ from nodegate.relay.cache.evidence import Query
 
 
 class Party(Enum):
+    """A node's role in an audit: the suspect is audited, and the witness repeats its call."""
+
     SUSPECT = auto()
     WITNESS = auto()
 
 
 @dataclass(frozen=True, slots=True)
 class Testimony:
-    """With `needs_same_chain`, a fork would explain the `difference`. With `needs_state`, that party's pruning would.
-    `height` is that of the claim's block, if it names one. `version` is that of the witness's item, if the claim is about
-    another version of something that may change. A witness that lacks what the testimony `needs` proves nothing."""
+    """The result of checking an audited node's response against one other node, the witness."""
 
     status: CheckStatus
     difference: str = ""
     responses: tuple[str, str] = ("", "")
+    """Excerpts of the two differing results: first the audited node's, then the other node's."""
     needs_same_chain: bool = False
+    """Whether a fork would explain the difference, so that both nodes must first be shown to be on the same chain."""
     needs_state: Party | None = None
+    """The node whose pruning would explain the difference, and which must first be shown to have the block's state."""
     height: int | None = None
+    """The height of the block that an unverifiable result refers to, if known."""
     version: str = ""
+    """The version of a mutable item that the other node has returned, if the audited node has returned a different
+    one."""
     needs: Need | None = None
+    """The history that the node which repeats the call must hold, for its failure to find the item to mean anything."""
 
 
 Examination = Generator[Query, Any, Testimony | None]
-"""It is sent the witness's result for each query, or None. It returns None if the witness cannot tell."""
+"""A generator that checks an audited result against one other node, the witness. It yields queries, and is sent the
+witness's result for each (None on failure). It returns the testimony, or None if the witness cannot decide."""
 
 _MAY_BE_LISTED = Testimony(CheckStatus.PARTLY_CONFIRMED)
-"""The witness has the item's block, which lists it or has been pruned. That does not confirm the item's content."""
+"""A sentinel for a lookup that has found an item's block, whose list either includes the item or has been pruned.
+Neither case confirms the item's content."""
 
 
 def checks_of(claim: Claim, pool: AuditedPool, suspect: Coverage, witness: Coverage) -> list[Check]:
+    """Return the checks that are possible for a claim, given the data that the audited node and the witness have."""
     checks = (Check(claim, items, suspect, witness) for items in items_of(claim, pool))
     return [check for check in checks if check.is_possible]
 
 
 def examine(claim: Claim, checks: list[Check], choice: float) -> Examination:
-    """`choice`, between 0 and 1, selects the item that is looked up if the witness lacks several."""
+    """Repeat the claim's call on the witness, run the checks on its result, and return the worst testimony.
+
+    `choice`, between 0 and 1, selects the item that is looked up if the witness lacks several."""
     if not checks:
         return None
     result = yield claim.query
@@ -81,7 +93,7 @@ def examine(claim: Claim, checks: list[Check], choice: float) -> Examination:
 
 
 class Check:
-    """One rule for one claim."""
+    """Checks an audited node's result against another node's, by one rule of `audits.toml`."""
 
     def __init__(self, claim: Claim, items: Items, suspect: Coverage, witness: Coverage) -> None:
         self._claim = claim
@@ -93,6 +105,8 @@ class Check:
 
     @property
     def is_possible(self) -> bool:
+        """Whether the audited result has something to compare, and both nodes should have the data that the call
+        reads."""
         result = self._claim.result
         height = self._items.height
         if self._rule.reads_state and (self._suspect.ignores_block or not self._witness.honours_block):
@@ -110,6 +124,7 @@ class Check:
         return any(self._items.content(each) is not None for each in self._items.of(result))
 
     def against(self, result: Any, choice: float) -> Examination:
+        """Compare each claimed item with the witness's result, and look up one of the items that remain undecided."""
         if pruning.may_be_pruned(self._items, result, self._witness):
             return None
         if pruning.is_last_page(self._items, result):
@@ -132,7 +147,8 @@ class Check:
         return max(found, worst, key=lambda each: each.status)
 
     def _compare(self, item: Any, other: Any, *, is_same_subject: bool) -> Testimony | None:
-        """None if the witness's item does not decide about this one."""
+        """Compare a claimed item with the witness's counterpart. Return None if that neither confirms nor refutes
+        it."""
         mine = self._items.content(item)
         theirs = self._items.content(other)
         if theirs is None:
@@ -164,13 +180,14 @@ class Check:
     def _if_comparable(
         self, testimony: Testimony, item: Any, other: Any, *, is_same_subject: bool
     ) -> Testimony | None:
-        """The testimony, if an honest node's item must be like the witness's `other`."""
+        """Return the testimony if honest nodes must agree on these two items, for example because both name the same
+        block hash or the block is finalized. Otherwise return None."""
         items = self._items
         height = items.height
         is_fixed = items.has_same_anchor(item, other) if self._rule.anchor else height is None
         if is_fixed or items.has_other_subject(item, other):
             return testimony
-        # Some chains have one transaction in two blocks.
+        # Some chains include one transaction in two blocks, so a different height alone proves nothing.
         is_elsewhere = items.anchor(item) and items.height_of(item) not in {None, items.height_of(other)}
         if height is None and is_same_subject and not is_elsewhere:
             height = items.height_of(other)
@@ -179,15 +196,17 @@ class Check:
         return self._at_final_block(testimony, height)
 
     def _at_final_block(self, testimony: Testimony, height: int) -> Testimony:
+        """Qualify a contradiction about a finalized block: it counts only if the audited node has that block too, and
+        both nodes are on the same chain."""
         if testimony.status is not CheckStatus.CONTRADICTED:
             return testimony
         if self._suspect.has_final(height):
             return replace(testimony, needs_same_chain=True)
         return replace(testimony, status=CheckStatus.UNVERIFIABLE, height=height)
 
-    # Items that the witness has not returned
-
     def _search_sources(self, item: Any, other: Any) -> Examination:
+        """Search the witness for a claimed item that the direct comparison left undecided, using the rule's other
+        lookups."""
         sources = self._rule.sources
         usable = [each for each in sources if not self._comparison.differences.proves_nothing("", each.field)]
         for source in usable:
@@ -209,7 +228,8 @@ class Check:
         return Testimony(CheckStatus.UNVERIFIABLE, finding.text, version=compact(self._items.anchor(other)))
 
     def _may_be_unknown(self, item: Any, other: Any) -> bool:
-        """Whether a client can ask an honest node for such an item, which an up-to-date witness cannot find."""
+        """Whether an honest node may return this item although an up-to-date witness cannot find it, for example
+        because the item is pending, orphaned or pruned."""
         rule = self._rule
         has_anchor = self._items.anchor(item) is not None
         if not rule.sources:
@@ -218,7 +238,8 @@ class Check:
         if rule.may_be_unknown or (rule.may_be_pending and not has_anchor and height is None):
             return True
         can_be_looked_up = all(self._query(item, source) for source in rule.sources)
-        return can_be_looked_up and height is not None and height <= self._witness.last_final  # pruned
+        # If the item's block is finalized and the lookups have found nothing, the witness may have pruned the block.
+        return can_be_looked_up and height is not None and height <= self._witness.last_final
 
     def _query(self, item: Any, source: Source) -> Query | None:
         if not isinstance(item, dict) or (source.member and not isinstance(dig(item, source.member), str)):

@@ -1,4 +1,6 @@
-"""Reads the items of a call's results by one rule of `nodes/kinds/data/audits.toml`. Pure."""
+"""Extracts the items that an audit compares, such as logs, from a call's results. Pure.
+
+The rules are in `nodes/kinds/data/audits.toml`."""
 
 from __future__ import annotations
 
@@ -24,12 +26,14 @@ _ZERO_HASH = "0x" + "0" * 64
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Items:
-    """A `rule` for one call, which may name the items' block by its number (`height`) or its hash (`named_anchor`)."""
+    """Extracts the items to compare, such as logs or receipts, from the results of one call under one audit rule."""
 
     rule: Rule
     comparison: Comparison
     height: int | None
+    """The block number in the call's arguments, if any."""
     named_anchor: str | None
+    """The block hash in the call's arguments, if any. It overrides the hash that a node reports in the items."""
 
     def of(self, result: Any) -> list[Any]:
         items = [result] if self.rule.items is None else dig(result, self.rule.items)
@@ -40,7 +44,8 @@ class Items:
         return [each | {self.rule.anchor[0]: self.named_anchor} for each in items if isinstance(each, dict)]
 
     def pairs(self, claimed: Any, witnessed: Any) -> Iterator[tuple[Any, Any]]:
-        """Each item that claims something, with the witness's counterpart or None."""
+        """Pair each comparable item of the audited result with its counterpart in the other node's result, or with
+        None."""
         items = self.of(claimed)
         others = self.of(witnessed)
         if self.rule.is_set:
@@ -51,7 +56,8 @@ class Items:
         return (pair for pair in zip(items, others, strict=True) if self.content(pair[0]) is not None)
 
     def content(self, item: Any) -> Any:
-        """What can be compared; None if the node lacks the item. Then it may still repeat the item's subject."""
+        """Return the comparable part of an item, or None if the node lacks the item. An item that only echoes the
+        requested id counts as lacking."""
         if any(dig(item, path) in values for path, values in self.rule.absent.items()):
             return None
         known = self.comparison.comparable(item, self.rule.items or "")
@@ -60,7 +66,8 @@ class Items:
         return known
 
     def anchor(self, item: Any) -> list[Any] | None:
-        """None if the item lacks a part of it. A pending item has no block hash, or one of zeros."""
+        """Return the values that determine an item's content, such as its block's hash, or None if one is missing. A
+        pending item has no block hash, or one of zeros."""
         values = [dig(item, path) for path in self.rule.anchor]
         if any(value in (None, "", [], _ZERO_HASH) for value in values):
             return None
@@ -85,7 +92,7 @@ class Items:
 
 
 def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
-    """The rules that apply to the claim's call."""
+    """Return an item reader for each audit rule that applies to the claim's call."""
     call = claim.call
     audits = audits_of(pool.kind)
     found: dict[str, Items] = {}
@@ -93,7 +100,7 @@ def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
         if rule.fields not in found and (match := rule.match(call)):
             fields = audits.fields.get(rule.fields, frozenset())
             found[rule.fields] = Items(
-                # A bare id is then no "not found", but says that this transaction was executed.
+                # For a submitted transaction, a result with only an id means "executed" rather than "not found".
                 rule=replace(rule, subject="") if claim.is_submission else rule,
                 comparison=Comparison(differences_of(pool.kind, pool.chain), fields),
                 height=optional_quantity(match.groupdict().get("height")),
@@ -103,8 +110,10 @@ def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
 
 
 def query_of(lookup: Lookup, values: Mapping[str, Any], *further: Any) -> Query | None:
-    """The lookup with these `values` in its placeholders, and `further` arguments. None unless each is a flag, a number or an identifier: a
-    third party must not dictate what witnesses are asked."""
+    """Build a query by filling the lookup's placeholders from `values`, and appending any further arguments.
+
+    Return None unless each value is a boolean, a number or an identifier: the values may come from a third party, which
+    must not dictate what other nodes are asked."""
     params = [_argument(each, values) if isinstance(each, str) else each for each in lookup.params]
     return None if None in params else Query(method=lookup.method, params=[*params, *further])
 
@@ -112,7 +121,8 @@ def query_of(lookup: Lookup, values: Mapping[str, Any], *further: Any) -> Query 
 def _argument(template: str, values: Mapping[str, Any]) -> Any:
     path, _, notation = template.strip("{}").partition(":")
     value = dig(values, path)
-    if value == _ZERO_HASH:  # some nodes take it for a block's number
+    # Some nodes read a hash of zeros as a block number.
+    if value == _ZERO_HASH:
         return None
     if notation == "number":
         return optional_quantity(value)

@@ -1,4 +1,4 @@
-"""What the daemon and the relay exchange about audits: the daemon puts the pools' state, and gets the `Findings`."""
+"""The messages about audits: the daemon sends the pools' state to the relay, which responds with its `Findings`."""
 
 from __future__ import annotations
 
@@ -14,49 +14,64 @@ STATE_PATH = "/audits-1"
 class Outcome(StrEnum):
     CONFIRMED = "confirmed"
     LIE = "lie"
-    DISPUTED = "disputed"  # a witness contradicts the node, but other nodes prevent a verdict
-    UNVERIFIABLE = "unverifiable"  # the response cannot be read or compared, although an honest one could be
+    DISPUTED = "disputed"
+    """A node contradicts the audited one, but the other nodes' results prevent a verdict."""
+    UNVERIFIABLE = "unverifiable"
+    """The audited response cannot be read or compared, although an honest one could be."""
     INCONCLUSIVE = "inconclusive"
+    """No other node could confirm or refute the result, and the audited node is not to blame."""
     UNCHECKABLE = "uncheckable"
-    SKIPPED = "skipped"  # because of a limit
+    """No audit rule can check this call and result, or the response was too large to keep."""
+    SKIPPED = "skipped"
+    """The audit did not run, because a limit was reached or the owner has just been caught lying."""
 
 
 class Coverage(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A node has the pool's final blocks up to `last_final`. Its state is `pruned` up to a block; None if unknown. Until it
-    has been probed, it neither honours nor ignores the block parameter."""
+    """The blocks and state that one node has, according to the daemon's probes."""
 
     height: int | None = None
     last_final: int = -1
+    """The highest of the pool's finalized blocks that the node has; -1 if unknown."""
     honours_block: bool = False
+    """Whether a probe has shown that the node reads state at the requested block. False until it is probed."""
     ignores_block: bool = False
+    """Whether a probe has shown that the node ignores the block parameter. False until it is probed."""
     pruned: int | None = None
+    """The height up to which the node has pruned its state; None if unknown."""
     is_provider: bool = False
 
     def has_final(self, height: int) -> bool:
-        """Never block 0, which some nodes take for their earliest or latest block."""
+        """Whether the node has the finalized block at this height. False for block 0, which some nodes read as their
+        earliest or latest block."""
         return 0 < height <= self.last_final
 
 
 class AuditedPool(Struct, frozen=True, kw_only=True):
-    """`method_key` is as in `Traffic`, and `headers` as in `Conventions`. `nodes` are the healthy ones.
-    `established` counts the owners past probation, including those whose nodes are down or suspended."""
+    """The state of one pool that the relay needs for audits."""
 
     kind: str
     chain: str = ""
     method_key: str | None = "method"
+    """The JSON field of a request that names its method; None for a REST API."""
     headers: dict[str, str] = {}
+    """The HTTP headers that requests to this kind of node need."""
     nodes: dict[str, Coverage] = {}
+    """The blocks and state that each healthy node has, by node id."""
     established: int = 0
+    """The number of owners past probation, including owners whose nodes are down or suspended."""
 
     def coverage(self, node: str) -> Coverage:
         return self.nodes.get(node, Coverage())
 
 
 class Findings(Struct):
-    """Since the last exchange: the number of audits by pool and outcome, and the first lie of each owner. By pool,
-    `tallies` has each owner's audits, and `contested` describes how most owners contradict each of some trusted nodes."""
+    """The results of the audits since the daemon last fetched them."""
 
     counts: dict[str, dict[Outcome, int]] = {}
+    """The number of audits, by pool and outcome."""
     lies: dict[str, Lie] = {}
+    """The first proven lie of each owner."""
     tallies: dict[str, dict[str, Tally]] = {}
+    """The numbers of confirmed and unverifiable responses, by pool and owner."""
     contested: dict[str, dict[str, str]] = {}
+    """The trusted nodes that most owners contradict, each with a description of the difference, by pool and node id."""

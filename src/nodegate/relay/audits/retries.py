@@ -13,18 +13,21 @@ from nodegate.relay.audits.examination import Testimony
 from nodegate.relay.audits.messages import AuditedPool
 
 RETRY_DELAY = 2.0
-"""Seconds until an inconclusive audit is repeated, because the witness may not have had the block yet."""
+"""Seconds until an inconclusive audit is repeated, because the other node may not have had the block yet."""
 
 MAX_RETRY_DELAYS = 10
-"""Further delays while a witness is behind."""
+"""How many more times an audit's retry is delayed while the other nodes have not passed the audited node's height."""
 
 MAX_FORK_DEPTH = 3
-"""Blocks. The health checks eject a node on a deeper fork."""
+"""The depth in blocks of a fork that an honest node may briefly be on. The health checks eject a node on a deeper
+one."""
 
 
 async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Audit:
-    """Waits until the witnesses have what the node had, by the pool's `current` state. Only then is it the last attempt,
-    at which a claim can count as unverifiable."""
+    """Wait for the witnesses to catch up with the audited node, and return the audit for the second attempt.
+
+    `current` returns the pool's latest state. If the witnesses stay behind and make no progress, the returned audit
+    cannot count a claim as unverifiable."""
     witnesses = audit.witnesses()
 
     def lowest(pool: AuditedPool) -> int:
@@ -37,26 +40,30 @@ async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Au
             break
         await asyncio.sleep(RETRY_DELAY)
     pool = current()
-    # A node that claims to be far ahead must not postpone this forever.
+    # Any progress of the witnesses is enough, or a node could evade audits by claiming to be far ahead.
     has_caught_up = target is None or lowest(pool) >= target or lowest(pool) > lowest(audit.pool)
-    # The node's chain may no longer be the one that its response came from.
+    # The audited node may have had a reorg since its response, so none of its blocks counts as finalized.
     coverage = structs.replace(pool.coverage(audit.node), last_final=-1)
     pool = structs.replace(pool, nodes={**pool.nodes, audit.node: coverage})
     return replace(audit, pool=pool, last_attempt=has_caught_up)
 
 
 class Exemptions:
-    """Data that keeps changing cannot be compared. And an honest node may be on an orphaned block for a moment, which
-    counts once, however often clients ask for that block."""
+    """Decides which unverifiable responses do not count against a node's owner.
+
+    Data that keeps changing is exempt, because it cannot be compared. An honest node may also be on an orphaned block
+    for a moment, which counts only once, however often clients ask for that block."""
 
     def __init__(self) -> None:
-        self._counted: dict[str, int] = {}  # by owner: the recent block that has counted last
+        self._counted: dict[str, int] = {}
+        """The height of the last unfinalized block for which an unverifiable response has counted, by owner."""
 
     def retain(self, owners: Container[str]) -> None:
         self._counted = {owner: height for owner, height in self._counted.items() if owner in owners}
 
     def covers(self, audit: Audit, first: Testimony | None, last: Testimony) -> bool:
-        """Whether an honest node can have caused these testimonies of the two attempts. `audit` is the first."""
+        """Whether an unverifiable response is exempt, because an honest node could explain both attempts' testimonies.
+        `audit` is the first attempt."""
         if first is not None and last.version and first.version != last.version:
             return True
         node = audit.pool.coverage(audit.node)

@@ -1,4 +1,6 @@
-"""Parses the copies that HAProxy sends (`haproxy/config/relay/audits.lua`) into calls with their results. Pure."""
+"""Parses sampled requests and responses into calls with their results. Pure.
+
+HAProxy sends the samples from `haproxy/config/relay/audits.lua`."""
 
 from __future__ import annotations
 
@@ -17,12 +19,13 @@ from nodegate.nodes.kinds.audits import audits_of, names_of
 from nodegate.relay.cache.evidence import Query
 
 UNREADABLE: Final = object()
-"""In place of a result: a client may find one in the response, but audits cannot tell which."""
+"""A sentinel for the result of a malformed or ambiguous response, from which a client might still read a result."""
 
 _CALL_KEYS = frozenset({"jsonrpc", "id", "method", "params"})
 
 _PLAIN_ID = re.compile(r"0|[1-9][0-9]{0,14}|(?![-+0-9.eE]+$)[\w:.-]{1,64}", re.ASCII)
-"""Node software may round or rewrite another id, so that it becomes that of another call."""
+"""Matches the JSON-RPC ids that nodes echo reliably. A node may round or rewrite other ids, so that two calls
+collide."""
 
 _INTEGER_ID = re.compile(r"(-?[0-9]{1,20})(?:\.0)?")
 
@@ -34,33 +37,36 @@ _MAX_GZIP_MEMBERS = 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """A request and its response. It was `weight` times as likely to be copied as a single call. `expects_json`: an
-    honest node's response with this status, to this request, is JSON. `is_truncated`: it was too large to keep.
-    `deferrals` counts how often it has waited for a trusted node."""
+    """A request and a third party's response to it, which HAProxy has copied for an audit."""
 
     pool: str
     server: str
     weight: int
+    """How many times more likely HAProxy was to sample this request than a single call."""
     http_method: str
     target: str
     request: bytes
     response: bytes
     expects_json: bool = True
+    """Whether an honest node's response to this request, with this HTTP status, is JSON."""
     is_truncated: bool = False
+    """Whether the response was too large to keep whole."""
     deferrals: int = 0
+    """How often this sample's audit has been deferred to wait for a trusted node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A node's `result` for one call. If it `is_submission`, the `query` looks up the transaction that the call has executed."""
+    """One call, and the result that the audited node has returned for it."""
 
     query: Query
     result: Any
     is_submission: bool = False
+    """Whether the client's call has executed a transaction. If so, the query is a lookup of that transaction."""
 
     @property
     def call(self) -> str:
-        """The text that rules match."""
+        """The call as the text that audit rules match: its REST path, or its method and JSON arguments."""
         query = self.query
         return query.target or f"{query.method} {compact(query.params)}"
 
@@ -70,7 +76,9 @@ def compact(value: Any) -> str:
 
 
 def parse_sample(message: bytes, headers: Mapping[str, str]) -> Sample:
-    """Raises ValueError. The previous release's HAProxy workers send no headers."""
+    """Parse HAProxy's message: a line of metadata, then the request's and the response's bodies. Raises ValueError.
+
+    The headers are optional, because HAProxy workers of an older release send none."""
     line, _, bodies = message.partition(b"\n")
     pool, server, weight, length, http_method, target = line.decode("latin-1").split(" ", 5)
     status = int(headers.get("x-status", 0))
@@ -90,7 +98,7 @@ def parse_sample(message: bytes, headers: Mapping[str, str]) -> Sample:
 
 
 def inflated(sample: Sample) -> Sample:
-    """The sample without its response's compression, if that has any."""
+    """Return the sample with its response decompressed, or unchanged if the response is not valid gzip or zlib."""
     rest = sample.response
     body = b""
     try:
@@ -108,7 +116,8 @@ def inflated(sample: Sample) -> Sample:
 
 
 def decode(body: bytes, kind: str) -> Any:
-    """`UNREADABLE` unless it is JSON. As lenient as clients are, or a stray byte would hide a lie."""
+    """Parse a response's JSON, or return `UNREADABLE`. The parser is as lenient as clients are, so that a stray byte
+    cannot hide a lie."""
     fold = str if audits_of(kind).is_case_sensitive else str.casefold
     decoder = json.JSONDecoder(
         strict=False, object_pairs_hook=partial(_normalise_names, _spellings(kind, fold), fold)
@@ -127,7 +136,10 @@ def _spellings(kind: str, fold: Callable[[str], str]) -> dict[str, str]:
 def _normalise_names(
     spellings: Mapping[str, str], fold: Callable[[str], str], pairs: list[tuple[str, Any]]
 ) -> dict[str, Any]:
-    """Parsers differ in which of two equal names they take."""
+    """Build a JSON object in which the audited fields have their canonical spelling.
+
+    Raises ValueError if an audited field has two different values, because clients' parsers differ in which they
+    take."""
     record: dict[str, Any] = {}
     for name, value in pairs:
         audited = spellings.get(fold(name))
@@ -138,7 +150,8 @@ def _normalise_names(
 
 
 def claims_of(sample: Sample, kind: str, method_key: str | None) -> list[Claim]:
-    """The claims of a sample whose response is inflated. None come from a request that nodes may read differently."""
+    """Pair each call of a sample with its result. The response must already be decompressed. A request that nodes may
+    interpret differently yields no claims."""
     response = decode(sample.response, kind)
     if response is UNREADABLE and not sample.expects_json:
         return []
@@ -160,8 +173,9 @@ def claims_of(sample: Sample, kind: str, method_key: str | None) -> list[Claim]:
 
 
 def _results(response: Any, calls: int) -> list[tuple[str | None, Any]]:
-    """The ids and results in a JSON-RPC response, or one that is unreadable. Clients take a list for a single response,
-    and the other way round."""
+    """Return the id and result of each JSON-RPC response in a body, or a single `UNREADABLE` entry.
+
+    A list is accepted in place of a single response and vice versa, as clients accept them."""
     objects = response if isinstance(response, list) else [response]
     results = [each for each in objects if isinstance(each, dict) and "result" in each]
     if response is UNREADABLE or len(results) > 2 * calls:
@@ -170,7 +184,8 @@ def _results(response: Any, calls: int) -> list[tuple[str | None, Any]]:
 
 
 def _id_of(message: Mapping[str, Any]) -> str:
-    """A node with 32-bit ids may return the same one for two calls."""
+    """Return a message's JSON-RPC id as a string. Integers are taken modulo 2**32, because some nodes keep only 32
+    bits."""
     name = str(message.get("id"))
     number = _INTEGER_ID.fullmatch(name)
     return str(int(number[1]) % 2**32) if number else name
@@ -182,7 +197,8 @@ def _batch_claims(calls: list[Any], response: Any) -> list[Claim]:
     counts = Counter(map(_id_of, calls))
     by_id: dict[str | None, Any] = {_id_of(call): call for call in calls if counts[_id_of(call)] == 1}
     results = _results(response, len(calls))
-    # No node software rewrites numbers beyond recognition. A client may still assign such a result by its position.
+    # An unknown id among numeric ones is suspicious: no node software rewrites numbers beyond recognition, and a client
+    # may still match the result to a call by its position.
     has_strays = all(map(str.isdecimal, counts)) and any(name not in counts for name, _ in results)
     if has_strays or response is UNREADABLE:
         return [claim for call in calls for claim in _call_claims(call, UNREADABLE)]
@@ -190,7 +206,8 @@ def _batch_claims(calls: list[Any], response: Any) -> list[Claim]:
 
 
 def _call_claims(call: Any, result: Any) -> list[Claim]:
-    """A notification, which has no id, gets an empty response."""
+    """Return the claim for one JSON-RPC call, or an empty list if the call is not a standard one. An unreadable
+    response to a notification is no claim either, because honest nodes send an empty body."""
     if not isinstance(call, dict) or not call.keys() <= _CALL_KEYS:
         return []
     if result is UNREADABLE and call.get("id") is None:

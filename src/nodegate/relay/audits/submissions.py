@@ -1,4 +1,4 @@
-"""Turns the result of an executed transaction into a claim that a witness can look up. Pure."""
+"""Makes a call that has executed a transaction auditable, by turning it into a lookup of that transaction. Pure."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from nodegate.relay.audits.samples import Claim
 
 
 def as_lookup(claim: Claim, kind: str) -> Claim:
-    """The claim about the transaction that the client has sent; any other claim as it is.
+    """Replace a claim's call, if it executes a transaction, with a lookup of that transaction.
 
-    The digest in the result does not count, because a node could name another transaction, which has succeeded."""
+    The digest is computed from the request, because in its result a node could name another, successful transaction."""
     submission = audits_of(kind).submission
     if submission is None or claim.query.method != submission.method:
         return claim
@@ -29,7 +29,8 @@ def as_lookup(claim: Claim, kind: str) -> Claim:
 
 
 def _digest_of(submission: Submission, params: Any) -> str | None:
-    """None if nodes may read the arguments differently, with which a client could frame an honest one."""
+    """Compute the digest of the transaction in a call's arguments. Return None if the arguments are malformed or
+    ambiguous, because a client could use them to make an honest node look like a liar."""
     if isinstance(params, dict):
         given = [params[name] for name in submission.names if name in params]
     else:

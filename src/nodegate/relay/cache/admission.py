@@ -1,10 +1,10 @@
-"""Decides which responses enter the cache, and has their evidence collected in the background.
+"""Decides which responses enter the persistent cache, and has them confirmed in the background.
 
-A result is stored once a second node has returned the same. A pool that has no second node of its own stores only blocks
-that pass the checks of `roots`. Nodes that differ are reported to the daemon.
+A result is stored once a second node has returned the same. A pool that has no second node of its own stores only
+blocks that pass the hash checks in `roots`. Nodes that differ are reported to the daemon.
 
-A backfill does not wait for that: apart from a sample, its results are stored as `unconfirmed`. The second node gets such
-a call when a client repeats it, or once the backfill is over (`backlog`)."""
+During a backfill (a sustained run of misses), only a sample is confirmed at once, and the other results are stored as
+unconfirmed. The second node gets their calls when a client repeats one, or once the backfill is over (`backlog`)."""
 
 from __future__ import annotations
 
@@ -42,63 +42,71 @@ from nodegate.relay.tasks import BackgroundTasks
 log = logging.getLogger("nodegate.cache")
 
 MAX_PENDING = 10_000
-"""Results for which a second node is being asked. Further ones are not cached, or stay unconfirmed."""
+"""The most results that may await a second node's confirmation. Further ones are not cached, or stay unconfirmed."""
 
 MAX_PENDING_BYTES = 64 * 2**20
 
 MAX_GROUP_BYTES = 65_536
-"""A group that reaches this size is complete. So a large result is confirmed alone."""
+"""The size at which a batch of results to confirm takes no further ones, so that large results are confirmed singly."""
 
 MIN_LARGE_BYTES = 4096
-"""Parsing a shorter response costs next to nothing."""
+"""The response size from which the fast path that avoids a second parse is tried. Smaller ones are cheap to parse."""
 
 PENDING_WAIT = 0.5
-"""Seconds for which a call waits for the evidence on an identical one, before it goes to a node itself."""
+"""Seconds that a call waits for an identical call's result to be confirmed and cached, before it goes to a node."""
 
 MAX_LOOKUPS = 16
-"""Hashes per request whose height is looked up."""
+"""The most block or transaction hashes per request whose height is looked up, to learn whether they are finalized."""
 
 MAX_KNOWN_HEIGHTS = 10_000
 
 REPORT_INTERVAL = 10.0
-"""Seconds between two reports that the same nodes differ in the same method."""
+"""Minimum seconds between two reports to the daemon that the same nodes return different results for the same
+method."""
 
 MAX_REPORTED_CHARS = 65_536
-"""A call with longer arguments is not reported."""
+"""The maximum length of a call's arguments for which differing results are reported to the daemon."""
 
 _BY_TRANSACTION = ("Transaction", "TransactionByHash", "_transaction", "_get")
-"""The endings of methods whose hash names a transaction and whose result lacks its block."""
+"""Name suffixes of the methods that take a transaction's hash, and whose result may not name the transaction's
+block."""
 
 _GROUPING_KEY = attrgetter("query.method", "query.path", "span")
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class _Group:
-    """Results of one `method` from one `node`, which the same `witnesses` can confirm in one request. `is_stored`: they
-    are unconfirmed entries."""
+    """Results of one method from one node, which a second node can confirm in a single request."""
 
     cache: PoolCache
     node: str
     method: str
     witnesses: Sequence[str]
+    """The other nodes that have the data to confirm these results."""
     is_stored: bool
+    """Whether the results were read from unconfirmed cache entries, which must be deleted afterwards."""
     candidates: list[Candidate] = field(default_factory=list)
     size: int = 0
 
 
 class Admission:
-    """`directory` is the cache's."""
+    """Validates nodes' results, has a second node confirm them, and stores them in the persistent cache.
+
+    Reports of differing nodes are written to `directory`, the cache's directory."""
 
     def __init__(self, directory: Path, nodes: Nodes, markers: unconfirmed.Markers) -> None:
         self._directory = directory
         self._checks: defaultdict[tuple[str, str], roots.ChainChecks] = defaultdict(roots.ChainChecks)
-        self._reported_at: dict[str, float] = {}  # by the dispute's key
+        self._reported_at: dict[str, float] = {}
+        """When each difference between nodes was last reported to the daemon, by `Dispute.key`."""
         self._nodes = nodes
         self._witnesses = Witnesses(nodes)
         self._sample = unconfirmed.Sample()
         self._markers = markers
-        self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()  # of final hashes
-        self._pending: dict[tuple[str, str], asyncio.Task[None]] = {}  # by pool and entry key
+        self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()
+        """The heights of finalized blocks and transactions, by pool, chain identity and hash."""
+        self._pending: dict[tuple[str, str], asyncio.Task[None]] = {}
+        """The task that is confirming each result, by pool and cache key."""
         self._pending_bytes = 0
         self._tasks = BackgroundTasks()
 
@@ -106,18 +114,19 @@ class Admission:
         await self._tasks.close()
 
     def is_pending(self, name: tuple[str, str]) -> bool:
-        """Whether a second node is being asked for the entry with this pool and key."""
+        """Whether a second node is being asked to confirm the cache entry with this pool and key."""
         return name in self._pending
 
     async def wait_for(self, cache: PoolCache, keys: Iterable[str], node_seconds: float = 0.0) -> None:
-        """Wait briefly for those of these entries that are about to be stored. `node_seconds` is how long a node takes
-        for them, if that is known."""
+        """Wait briefly for any running confirmations of these cache keys. `node_seconds`, a node's expected response
+        time, extends the timeout."""
         if tasks := self._tasks_of(cache, keys):
             await asyncio.wait(tasks, timeout=PENDING_WAIT + node_seconds)
 
     async def confirm(self, cache: PoolCache, keys: Sequence[str], *, for_client: bool = True) -> bool:
-        """Ask a second node for those of these entries that are unconfirmed, and wait for the result: only briefly if
-        that is `for_client`. False if there are none."""
+        """Have a second node confirm the unconfirmed entries under these keys, and return whether there were any.
+
+        If a client is waiting (`for_client`), wait only briefly for the outcome."""
         if not cache.state.is_redundant:
             return False
         methods = set()
@@ -126,7 +135,8 @@ class Admission:
             methods |= {each.query.method for each in candidates}
             self._start(cache, node, candidates, is_stored=True)
             if not for_client and (tasks := self._tasks_of(cache, keys)):
-                await asyncio.wait(tasks)  # before further values take memory
+                # Finishing these confirmations before more entries are loaded bounds the memory in use.
+                await asyncio.wait(tasks)
         if methods:
             await self.wait_for(cache, keys, max(map(self._witnesses.usual_seconds, methods)))
         return bool(methods)
@@ -139,7 +149,7 @@ class Admission:
     async def offer_response(
         self, cache: PoolCache, node: str, call: CacheableCall, response: bytes | bytearray
     ) -> dict[str, int | None]:
-        """`offer` for the response to a single call."""
+        """Offer a node's response to a single call for caching. Return the unfinalized hashes, as `offer` does."""
         if (candidate := _block_candidate(cache, call, response)) is not None:
             self.submit(cache, node, [candidate])
             return {}
@@ -148,8 +158,10 @@ class Admission:
     async def offer(
         self, cache: PoolCache, node: str, results: Iterable[tuple[CacheableCall, Raw | None]]
     ) -> dict[str, int | None]:
-        """Submit those of `node`'s results that are final; None stands for an error or `null`. Returns the requested hashes
-        that are not, each with its height, or None if the node does not know it."""
+        """Offer a node's results for caching, and submit the finalized ones. A result of None means an error or `null`.
+
+        Return the requested hashes that cannot be cached yet, each with the height that must be finalized first, or
+        with None if the node does not know the hash."""
         unfinalized: dict[str, int | None] = {}
         candidates = []
         lookups = MAX_LOOKUPS
@@ -172,7 +184,7 @@ class Admission:
         return unfinalized
 
     def submit(self, cache: PoolCache, node: str, candidates: Iterable[Candidate]) -> None:
-        """Store `node`'s results: a sample once there is evidence for it, and the others as unconfirmed."""
+        """Cache a node's results. A sample is confirmed at once, and the others are stored as unconfirmed."""
         now = time.monotonic()
         sampled: list[Candidate] = []
         deferred = []
@@ -211,7 +223,8 @@ class Admission:
                     group = _Group(
                         cache=cache, node=node, method=method, witnesses=witnesses, is_stored=is_stored
                     )
-                    groups[key] = group, self._tasks.start(self._admit(group))  # it runs after this method
+                    # The task starts only after this method has returned, so the group can still be filled.
+                    groups[key] = group, self._tasks.start(self._admit(group))
                 group, self._pending[name] = groups[key]
                 group.candidates.append(candidate)
                 group.size += size
@@ -249,7 +262,7 @@ class Admission:
         )
 
     async def _passes_hash_checks(self, group: _Group, candidate: Candidate) -> bool:
-        """Whether a result passes the checks against its block's hashes that work on this chain."""
+        """Whether a result matches its block's hashes, as far as these can be checked on this chain."""
         if group.method not in roots.METHODS or _claims_empty_block(candidate):
             return True
         cache = group.cache
@@ -264,7 +277,7 @@ class Admission:
         return await _cached(cache, height, query) or await self._witnesses.fetch(cache, node, query)
 
     async def _report(self, cache: PoolCache, nodes: Sequence[str], candidate: Candidate) -> None:
-        """Report to the daemon that these nodes differ."""
+        """Report to the daemon that these nodes have returned different results for the candidate's call."""
         query = candidate.query
         if not evidence.is_comparable(query.method) or len(candidate.entry.request) > MAX_REPORTED_CHARS:
             return
@@ -291,7 +304,8 @@ class Admission:
         ]
         if not proven:
             return
-        # They stay pending meanwhile. So a slow store turns new results away before they have cost a witness's call.
+        # The results count as pending during this wait. So a slow store turns new results away before they have cost a
+        # call to a second node.
         await cache.wait_for_room()
         method = proven[0].query.method
         spans = {each.span for each in proven}
@@ -301,7 +315,8 @@ class Admission:
             cache.put(nodes, max(span.last for span in trusted), entries)
 
     async def _is_empty_block(self, cache: PoolCache, node: str, height: int) -> bool:
-        """Nodes that have pruned a block's receipts or traces may all return an empty list."""
+        """Whether the block at this height really has no transactions. An empty list of receipts or traces does not
+        show that, because nodes that have pruned them may all return one."""
         block = await _cached(cache, height, roots.block_query(height, is_full=True))
         block = block or await self._fetch(cache, node, height, roots.block_query(height, is_full=False))
         return block is not None and evidence.transaction_count(block) == 0
@@ -339,17 +354,18 @@ class Admission:
 
 
 def is_likely_stored(cache: PoolCache, method: str) -> bool:
-    """Whether there is usually evidence for this method's results."""
+    """Whether this pool can usually cache the method's results: a second node can confirm them, or none has to."""
     return cache.settings.trust_single_node or cache.state.is_redundant or method in evidence.BLOCK_METHODS
 
 
 def _other_own_nodes(cache: PoolCache, node: str) -> list[str]:
-    """The other sources that can be asked free of charge."""
+    """Return the other nodes whose results may be cached, except providers, which may bill each call."""
     return [name for name, source in cache.state.sources.items() if name != node and not source.is_provider]
 
 
 def _witnesses_of(cache: PoolCache, node: str, method: str, span: Span) -> tuple[str, ...] | None:
-    """The nodes that can confirm such a result of `node`. None if that is not trusted with it."""
+    """Return the other nodes that can confirm a node's result for this method and these blocks. Return None if the node
+    itself is not trusted with that data."""
     sources = cache.coverage.sources(method, span)
     if node not in sources:
         return None
@@ -363,14 +379,15 @@ def _is_complete(group: _Group) -> bool:
 
 
 def _can_store(cache: PoolCache, node: str) -> bool:
-    """Whether any result of `node` other than a block can be stored."""
+    """Whether this node's results can be cached without a hash check: another node can confirm them, or none has to."""
     return node in cache.state.sources and (
         cache.settings.trust_single_node or bool(_other_own_nodes(cache, node))
     )
 
 
 def _trusted_spans(cache: PoolCache, nodes: Sequence[str], method: str, spans: set[Span]) -> set[Span]:
-    """Those for which all `nodes` are trusted with `method`. Usually one check covers them all."""
+    """Return the block ranges for which all the nodes are trusted with the method. Usually one check covers them
+    all."""
     firsts, lasts = zip(*spans, strict=True)
     whole = Span(min(firsts), max(lasts))
     if all(cache.accepts(node, method, whole) for node in nodes):
@@ -379,6 +396,7 @@ def _trusted_spans(cache: PoolCache, nodes: Sequence[str], method: str, spans: s
 
 
 def _needs_no_witness(cache: PoolCache, candidate: Candidate) -> bool:
+    """Whether a result may be cached although no second node has confirmed it."""
     value = candidate.entry.value
     if cache.settings.trust_single_node:
         # A node that lacks the state may return "0x" for any code or call.
@@ -406,8 +424,10 @@ def _height_of(cache: PoolCache, call: CacheableCall, result: Raw) -> int | Find
 
 
 def _is_storable(cache: PoolCache, call: CacheableCall, result: Raw) -> bool:
-    """An empty result is also what some nodes return when they lack the data. That can be ruled out for an EVM list, by the
-    block's transactions or the probes of old logs, and for a read of state, by the probes of old state."""
+    """Whether a result is non-empty, or is empty in a way that can be told apart from missing data.
+
+    Some nodes return an empty result when they lack the data. For an EVM list, the block's transactions or the probes
+    of old logs rule that out. For a read of state, the probes of old state do."""
     if call.method in cache.state.state_methods or not is_empty(result):
         return True
     return bytes(result).startswith(b"[") and not _has_own_fields(cache, call)
@@ -419,7 +439,8 @@ def _claims_empty_block(candidate: Candidate) -> bool:
 
 
 def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | None:
-    """None for logs with an unusual filter, or that are not in the requested range and in order."""
+    """Wrap a result as a candidate for caching. Return None for logs that have a non-standard filter, lie outside the
+    requested range, or are out of order."""
     candidate = Candidate(
         query=Query(method=call.method, params=call.params, path=call.path),
         span=Span(height, height),
@@ -436,14 +457,14 @@ def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | N
 
 
 def _block_candidate(cache: PoolCache, call: CacheableCall, response: bytes | bytearray) -> Candidate | None:
-    """A shortcut for a large result about a block by number, which it parses once instead of twice. None where that
-    does not apply."""
+    """Build the cache candidate for a large response about a block number, parsing it once instead of twice. Return
+    None if this fast path does not apply."""
     if len(response) < MIN_LARGE_BYTES or not isinstance(call.block, int):
         return None
     if call.method == logs.METHOD or _has_own_fields(cache, call):
         return None
     result = unparsed_result(response, call.id)
-    # `height_of` validates only objects and arrays.
+    # The result is still unparsed, and `height_of` will validate its JSON only if it is an object or an array.
     if result is None or bytes(memoryview(result)[:1]) not in (b"{", b"[") or is_empty(result):
         return None
     if height_of(result, call.block) != call.block:

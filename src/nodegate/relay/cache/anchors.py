@@ -1,7 +1,8 @@
-"""Ties entries to a chain by a block hash.
+"""Ties cache entries to a chain by a block hash.
 
-An entry's anchor is a finalized block of its writer, at or above the entry's own block. A fork shares the chain's id and
-early blocks, but not that block. So an entry is served only if the reader's nodes have its anchor."""
+An entry's anchor is a block that the writing gateway knew as finalized, at or above the entry's own block. A fork
+shares the chain's id and early blocks, but not that block. So a gateway serves an entry only if its nodes have the
+anchor."""
 
 from __future__ import annotations
 
@@ -22,19 +23,22 @@ from nodegate.relay.cache.state import PoolState
 from nodegate.relay.tasks import cancel_all
 
 MAX_KNOWN_HASHES = 10_000
-"""Heights whose hash is remembered."""
+"""The most block hashes that are kept in memory, for checking that cache entries belong to a pool's chain."""
 
 MAX_LOOKUPS = 16
-"""At a time. Entries with further unknown anchors are misses."""
+"""The most concurrent lookups of block hashes. A cache entry that would need a further lookup counts as a miss."""
 
 LOOKUP_WAIT = 2.0
-"""Seconds for which a request waits for a lookup, which continues afterwards."""
+"""Seconds that a request waits for a node to return a block's hash. After that, the lookup continues in the
+background."""
 
 _Height = tuple[str, str, int]
 """A pool, its chain's identity, and a height."""
 
 
 class Anchors:
+    """Chooses and verifies anchors: the finalized blocks (`HEIGHT:HASH`) that tie cache entries to one chain."""
+
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._hashes: OrderedDict[_Height, str] = OrderedDict()
@@ -47,8 +51,9 @@ class Anchors:
         await cancel_all(self._lookups.values())
 
     def for_entry(self, pool: str, state: PoolState, height: int) -> str:
-        """The anchor of a new entry about the blocks up to `height`. One anchor is kept for as long as it is high enough,
-        because each one costs a reader a call."""
+        """Return the anchor (`HEIGHT:HASH` of a finalized block) for a new entry about the blocks up to this height.
+
+        An anchor is reused while it is high enough, because each distinct one costs a reader a call to a node."""
         assert state.finalized is not None
         identity, block = self._current.get(pool, ("", state.finalized))
         if identity != state.identity or block.height < height:
@@ -58,7 +63,8 @@ class Anchors:
         return f"{block.height}:{block.hash}"
 
     async def on_chain(self, pool: str, state: PoolState, anchors: Collection[str]) -> set[str]:
-        """Those of the `anchors` that are finalized blocks of the pool."""
+        """Return the anchors (`HEIGHT:HASH`) that are finalized blocks of the pool's chain, asking a node if
+        necessary."""
         assert state.finalized is not None
         self._remember((pool, state.identity, state.finalized.height), state.finalized.hash)
         heights: dict[str, _Height] = {}
@@ -103,7 +109,8 @@ class Anchors:
 
 
 def _hash_query(state: PoolState, height: int) -> tuple[Query, str] | None:
-    """The request for the block at `height`, and the path of the hash in its result. None if the pool has none."""
+    """Return the query for the block at a height, and the path of the hash in its result. Return None if the pool's
+    policy defines no block request."""
     if state.kind == "beacon":
         query = Query(method="headers", target=f"{HEADERS}{height}", accept="application/json")
         return query, "data.root"

@@ -9,44 +9,47 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct
 
 MAX_REQUEST_CHARS = 2048
-"""A longer request is not recorded with its entry, which then matches every purge by text."""
+"""The maximum length of the call's arguments that are recorded with a cache entry. Longer ones are omitted, so the
+entry matches every purge by text."""
 
 
 class Origin(Struct, frozen=True, kw_only=True, gc=False):
-    """Where an entry came from. `request` is the lower-case text of the call's arguments; `stored_at` is Unix time.
-
-    `node` has the labels (`ID@DIGEST`) of the nodes that returned the value, separated by spaces. `anchor` is
-    `HEIGHT:HASH` of a finalized block that is, or descends from, the entry's block. Release 0.4.0 wrote a plain node id
-    and no anchor."""
+    """A cache entry's metadata: the call, the chain and the nodes that it came from."""
 
     pool: str
     identity: str
     method: str
     request: str
+    """The call's arguments as lower-case text; empty if they are too long to record."""
     node: str
+    """The space-separated labels (`ID@DIGEST`) of the nodes that returned the value. Release 0.4.0 wrote a plain id."""
     stored_at: float
+    """The Unix time at which the entry was queued for writing."""
     anchor: str = ""
+    """`HEIGHT:HASH` of a finalized block that is, or descends from, the entry's block. Release 0.4.0 wrote none."""
 
 
 class Stored(Struct, frozen=True, gc=False):
-    """An entry as read; see `Origin`. `value` is None if it was too large to load together with the others."""
+    """A cache entry as read from the backend, with the fields of its `Origin` that decide whether it may be served."""
 
     node: str
     anchor: str
     value: bytes | None
+    """The stored bytes, or None if they did not fit into the size limit of this read."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """The entries that match all given fields. `text` is searched in their requests. `nodes` are labels or ids, of which
-    one must match."""
+    """A filter for deleting cache entries. An entry must match every field that is not None."""
 
     pool: str | None = None
     identity: str | None = None
     method: str | None = None
     anchor: str | None = None
     nodes: frozenset[str] | None = None
+    """Node ids or labels (`ID@DIGEST`). An entry matches if any of these nodes has returned its value."""
     text: str | None = None
+    """A substring to search for in the arguments of an entry's call, ignoring case."""
 
     def matches(self, origin: Origin) -> bool:
         for name in ("pool", "identity", "method", "anchor"):
@@ -63,7 +66,7 @@ def node_id_of(label: str) -> str:
 
 
 class Counts(NamedTuple):
-    """Calls that were served from the cache, and cacheable calls that went to a node."""
+    """The numbers of calls that were served from the cache, and of cacheable calls that went to a node."""
 
     hits: int = 0
     misses: int = 0
@@ -76,11 +79,14 @@ class Size(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
-    """Sizes by pool and method, and this gateway's counts by pool. `limit` is the size to which the cache may grow."""
+    """The persistent cache's size and hit statistics."""
 
     sizes: Mapping[tuple[str, str], Size]
+    """The number and size of the cache's entries, by pool and method."""
     counts: Mapping[str, Counts]
+    """This gateway's hits and misses, by pool."""
     limit: int
+    """The size in bytes to which the cache may grow."""
 
 
 class Backend(Protocol):
@@ -90,7 +96,8 @@ class Backend(Protocol):
         """The entry for each key. Values are loaded until they add up to `max_bytes`; the first one always is."""
 
     def get_nowait(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None] | None:
-        """`get` for the event loop. None where that might have to wait for a server, a lock or a slow disk."""
+        """Read entries like `get`, but without blocking the event loop. Return None if the read might have to wait for
+        a server, a lock or a slow disk."""
 
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
         """Up to `limit` keys from `low` to below `high`, in order."""
@@ -99,7 +106,7 @@ class Backend(Protocol):
         """Add or replace entries, and evict others to stay within the limit."""
 
     def record(self, counts: Mapping[str, Counts], used: Sequence[str], now: float) -> None:
-        """Add to the pools' counts, and mark the keys in `used` as recently used."""
+        """Add to the pools' hit and miss counts, and mark the keys in `used` as recently used."""
 
     def remove(self, keys: Sequence[str]) -> None:
         """Delete the entries with these keys."""
@@ -108,7 +115,7 @@ class Backend(Protocol):
         """Delete the selected entries, and return their number."""
 
     def usage(self) -> Usage:
-        """The current usage. Cheap at any size."""
+        """Return the cache's size and hit statistics. This is cheap however large the cache is."""
 
     def shrink(self) -> None:
         """Evict some entries if the limit has fallen below the size."""

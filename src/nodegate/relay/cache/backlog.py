@@ -1,4 +1,6 @@
-"""Has the unconfirmed entries confirmed while no backfill is running. Only the relay's main process does this."""
+"""Has a second node confirm the cache's unconfirmed entries, once clients have stopped adding new ones.
+
+Only the relay's main process does this."""
 
 from __future__ import annotations
 
@@ -9,10 +11,11 @@ from nodegate.relay.cache.store import Store
 from nodegate.relay.cache.unconfirmed import KEY_PREFIX, KEYS_END, Markers
 
 CHECK_INTERVAL = 1.0
-"""Seconds."""
+"""Seconds between checks for pools that have unconfirmed cache entries."""
 
 KEYS_PER_STEP = 100
-"""A new backfill has the nodes to itself after this many further calls."""
+"""The number of cache entries that are confirmed at a time. Between steps, the work yields to a client's new
+backfill."""
 
 
 async def confirm_forever(store: Store, admission: Admission, markers: Markers) -> None:
@@ -23,7 +26,8 @@ async def confirm_forever(store: Store, admission: Admission, markers: Markers) 
 
 
 async def _confirm_pool(pool: str, store: Store, admission: Admission, markers: Markers) -> None:
-    """Go through the pool's entries once. Those whose node is out of service are left to their next read."""
+    """Try once to confirm each of the pool's unconfirmed entries. An entry whose node is out of service is skipped, and
+    is tried again when a client asks for it."""
     start = KEY_PREFIX
     while markers.is_quiet(pool) and (cache := store.pool(pool)) and cache.state.is_redundant:
         keys = await cache.keys_between(start, KEYS_END, KEYS_PER_STEP)

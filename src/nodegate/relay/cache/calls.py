@@ -60,36 +60,45 @@ _RESULT: msgspec.json.Decoder[Item | list[Item | str] | int | bool] = msgspec.js
 
 
 class CacheableCall(Call, frozen=True):
-    """A call that names a final `block` by number, or any by hash. `request` is the canonical form of its arguments.
-    `path` is as in `Query`."""
+    """A call whose result may be in the persistent cache."""
 
     block: int | str
+    """The number of the finalized block that the call names, or a block or transaction hash, which may be
+    unfinalized."""
     request: str
+    """The call's arguments as canonical JSON."""
     key: str
     path: str = ""
+    """The URL path to which the call was sent; empty for the pool's default API."""
 
 
 class MethodRules(msgspec.Struct, frozen=True, kw_only=True):
-    """What a method's policy says beyond `persist`. `params` has the names of each positional argument. `conditions` is
-    `persist_if`, by position and with the values as JSON. `depth` is `persist_depth`. `has_own_fields`: although
-    heights are hexadecimal, results are not EVM's."""
+    """The settings from a method's policy that affect how its results are cached."""
 
     is_decimal: bool = False
+    """Whether the chain writes block heights in decimal."""
     has_own_fields: bool = False
+    """Whether the results lack the EVM's field names, although the chain writes heights in hexadecimal."""
     params: tuple[tuple[str, ...], ...] = ()
+    """The accepted names of each positional argument, for calls that pass arguments by name."""
     conditions: dict[str, frozenset[str]] = {}
+    """The JSON values that arguments must have for the result to be cached, by position (the policy's `persist_if`)."""
     depth: int = 0
+    """The number of later blocks that must also be finalized before a result is cached (the policy's
+    `persist_depth`)."""
     height: str | None = None
+    """The comma-separated paths at which a result may state its block's height."""
 
 
 def key_of(*parts: str) -> str:
-    digest = _EMPTY_DIGEST.copy()  # cheaper than a new one
+    # Copying a hash object is cheaper than creating one.
+    digest = _EMPTY_DIGEST.copy()
     digest.update("\n".join(parts).encode("utf-8", "surrogateescape"))
     return digest.hexdigest()
 
 
 def entry_key(block: int | str, method: str, request: str) -> str:
-    """Keys sort by block, so that a backfill reads and writes adjacent pages of the index instead of one for each call."""
+    """Return a call's cache key. Keys sort by block, so that reads of consecutive blocks touch adjacent index pages."""
     if isinstance(block, int):
         return f"{block:08x}{key_of(method, request)}"
     return block[-8:].lower() + key_of(method, request)
@@ -104,7 +113,8 @@ def canonical(value: object) -> str:
 
 
 def final_block(argument: object, finalized: int) -> int | str | None:
-    """The number in `argument` if that block is final, or the hash, which may be. None for anything else, such as a tag."""
+    """Return the finalized block number or the hash that an argument names. Return None for anything else, such as a
+    tag. Whether a hash is finalized is not known here."""
     block = parse_block(argument)
     if isinstance(block, int):
         return block if block <= finalized else None
@@ -116,7 +126,11 @@ def final_block(argument: object, finalized: int) -> int | str | None:
 def as_cacheable(
     call: Call, methods: Mapping[str, str], finalized: int, rules: MethodRules | None = None, path: str = ""
 ) -> CacheableCall | None:
-    """None if the call's result cannot be in the cache. `methods` is `PoolState.methods`, and `path` as in `Query`."""
+    """Return the call with its block and cache key, or None if its result cannot be in the cache.
+
+    - `methods`: for each cacheable method, the path of the argument that names its block.
+    - `finalized`: the height of the pool's finalized block.
+    - `path`: the call's URL path; empty for the pool's default API."""
     argument = methods.get(call.method)
     if argument is None:
         return None
@@ -133,13 +147,15 @@ def as_cacheable(
 
 def _block_argument(params: Any, path: str) -> Any:
     argument = _argument(params, path)
-    if argument is None and "." in path:  # a filter may name one block instead of a range
+    # A log filter may name one block by its hash, instead of a range.
+    if argument is None and "." in path:
         return _argument(params, f"{path.rpartition('.')[0]}.blockHash")
     return argument
 
 
 def _final_block_under(rules: MethodRules, params: Any, path: str, finalized: int) -> int | str | None:
-    """`final_block` for a method with `rules`."""
+    """Return the finalized block number or the hash that a call names, or None if the method's rules forbid caching
+    it."""
     if rules.params and isinstance(params, dict):
         params = [next((params[name] for name in names if name in params), None) for names in rules.params]
     if any(canonical(_argument(params, each)) not in values for each, values in rules.conditions.items()):
@@ -153,8 +169,8 @@ def _final_block_under(rules: MethodRules, params: Any, path: str, finalized: in
 
 
 def has_distinct_ids(calls: Sequence[Call]) -> bool:
-    """Whether no node can confuse the ids of a batch, however it decodes them. Otherwise a client could have the result of
-    one call stored for another."""
+    """Whether no node can confuse the ids of a batch, however it decodes them. Otherwise a client could have the result
+    of one call stored for another."""
     ids = {call.id for call in calls}
     return len(ids) == len(calls) and _PLAIN_IDS.fullmatch(",".join(ids)) is not None
 
@@ -177,18 +193,23 @@ def _steps(path: str) -> list[tuple[str, int | None]]:
 
 
 def is_empty(result: Buffer | Raw) -> bool:
-    """True for what nodes also return when they lack the data."""
+    """Whether a result is `[]`, `{}`, `""`, `"0x"` or `false`, which nodes may also return when they lack the data."""
     return _EMPTY.fullmatch(memoryview(result)) is not None
 
 
 class Finding(Enum):
-    UNUSABLE = auto()  # about another block than the requested one, or incomplete
-    NO_HEIGHT = auto()  # the call names a hash, and the result does not say which block that is in
+    """The reason why no block height could be taken from a result."""
+
+    UNUSABLE = auto()
+    """The result is malformed, incomplete, or about a block other than the requested one."""
+    NO_HEIGHT = auto()
+    """The call names a hash, and the result does not state the height of its block."""
 
 
 def height_of(result: Raw, block: int | str) -> int | Finding:
     """The height of the block that a result is about, after checking that it is the requested `block`."""
-    if memoryview(result)[0] == ord('"'):  # as for most reads of state
+    # A string result, which most reads of state return, has no fields to check.
+    if memoryview(result)[0] == ord('"'):
         return block if isinstance(block, int) else Finding.NO_HEIGHT
     try:
         parsed = _RESULT.decode(result)
@@ -196,7 +217,8 @@ def height_of(result: Raw, block: int | str) -> int | Finding:
         return Finding.UNUSABLE
     elements = parsed if isinstance(parsed, list) else [parsed]
     items = [each for each in elements if isinstance(each, Item)]
-    # A block's trace has an error for each transaction whose tracer timed out. With an action, it is the transaction's own.
+    # A block's trace is incomplete if the tracer timed out, which shows as an item with an error but no action. An
+    # error next to an action only means that the transaction failed.
     if isinstance(parsed, list) and any(
         item.removed or (item.error != NULL and item.action == NULL) for item in items
     ):
@@ -214,7 +236,8 @@ def height_of(result: Raw, block: int | str) -> int | Finding:
 
 
 def height_in_fields(result: Buffer | Raw, block: int | str, fields: str | None) -> int | Finding:
-    """`height_of` for a chain whose results are not EVM's. `fields` is the method's `height`."""
+    """Return the block height of a non-EVM result, and check it against the requested block number. `fields` has the
+    comma-separated paths at which the result may state its height."""
     if fields is None or memoryview(result)[0] not in b"{[":
         return block if isinstance(block, int) else Finding.NO_HEIGHT
     found = _height_pattern(fields).match(memoryview(result))
@@ -228,7 +251,8 @@ def height_in_fields(result: Buffer | Raw, block: int | str, fields: str | None)
 
 @cache
 def _height_pattern(fields: str) -> re.Pattern[bytes]:
-    """Finds a height as the guard does: `PARENT.NAME` is the first `NAME` after `PARENT`, and commas separate alternatives."""
+    """Compile a pattern that finds a block height in JSON as the guard does: `PARENT.NAME` is the first `NAME` after
+    `PARENT`, and commas separate alternatives."""
     paths = ("".join(rf'(?>.*?"{name}"\s*:\s*)' for name in path.split(".")) for path in fields.split(","))
     return re.compile(
         rf'(?:{"|".join(paths)})"?(0x[0-9a-fA-F]{{1,15}}|[0-9]{{1,18}})[",}}\s]'.encode(), re.DOTALL
@@ -242,7 +266,8 @@ class _RestBody(msgspec.Struct):
 
 
 def is_final_document(body: Buffer, content_type: str, block: int | str) -> bool:
-    """Whether a beacon node's successful response may be stored. Only JSON states whether a root is finalized."""
+    """Whether a beacon node's successful response may be cached. A response about a block root must be JSON, because
+    only JSON states whether the block is finalized."""
     if "json" not in content_type:
         return isinstance(block, int) and len(body) > 0 and "octet-stream" in content_type
     try:

@@ -13,15 +13,15 @@ import zstandard
 from msgspec import Struct
 
 MAX_VALUE_BYTES = 16 * 2**20
-"""Before compression. A larger response is passed on without being stored."""
+"""The maximum uncompressed size of a cached value. A larger response is passed on without being stored."""
 
 COMPRESSION_LEVEL = 1
 
 MAX_SHORT_BYTES = 256
-"""Compressing a value up to this size would save little beside its row and its request."""
+"""The size up to which a value is stored uncompressed. The saving would be small next to the entry's metadata."""
 
 _PLAIN = 0
-"""No Zstandard frame starts with this byte."""
+"""The first byte of a value that is stored uncompressed. No Zstandard frame starts with this byte."""
 
 _PLAIN_HEADER = struct.Struct("<BI")
 
@@ -36,15 +36,16 @@ _codecs = _Codecs()
 
 
 class Compressed(Struct, gc=False):
-    """The `frame` that is stored under `key`. `nodes` are the labels of the nodes that returned its value."""
+    """A cache entry whose value is still in its stored format."""
 
     key: str
     frame: bytes
     nodes: tuple[str, ...] = ()
+    """The labels (`ID@DIGEST`) of the nodes that returned the value."""
 
     @property
     def size(self) -> int:
-        """The bytes that `decompress` needs; 0 if the frame is damaged."""
+        """The bytes of memory that decompressing the value needs; 0 if the stored data is damaged."""
         if len(self.frame) < _PLAIN_HEADER.size:
             return 0
         if self.frame[0] == _PLAIN:
@@ -56,7 +57,7 @@ class Compressed(Struct, gc=False):
         return size if 0 < size <= MAX_VALUE_BYTES + len(self.key) else 0
 
     def decompress(self) -> bytes | memoryview | None:
-        """None if the frame is damaged."""
+        """Return the original value, or None if the stored data is damaged or belongs to another key."""
         frame = self.frame
         key = self.key.encode()
         if frame and frame[0] == _PLAIN:

@@ -1,4 +1,4 @@
-"""Which of a pool's sources have the data for a call, without asking each of them for each call. Pure."""
+"""Finds the nodes that the cache trusts to have a call's data, without testing every node for every call. Pure."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.state import PoolState
 
 MAX_MEMOISED_RESULTS = 1000
-"""Results that are remembered."""
+"""The most sets of nodes that `Coverage` memoises before it clears them all."""
 
 
 class Coverage:
-    """The result changes only at the heights where a source's data begins or ends, so it is remembered between them."""
+    """A memoised lookup of the nodes that have the data for a method and a block range.
+
+    The set changes only at heights where some node's data begins or ends, so one result serves all heights in
+    between."""
 
     def __init__(self, state: PoolState) -> None:
         self._state = state
@@ -26,7 +29,7 @@ class Coverage:
         self._known: dict[tuple[str, int, int, bool], frozenset[str]] = {}
 
     def sources(self, method: str, span: Span) -> frozenset[str]:
-        """The nodes for which `PoolState.has_data` is true."""
+        """Return the ids of the nodes that the cache trusts to have the method's data for these blocks."""
         state = self._state
         start = bisect_right(self._starts, span.first)
         end = bisect_left(self._ends, span.last + state.depth_of(method))

@@ -1,7 +1,8 @@
-"""The envelopes of hits in pools that speak JSON-RPC 1.0. Pure.
+"""Builds the envelope (the fields around the result) of cache hits in pools that speak JSON-RPC 1.0. Pure.
 
-An entry has only the result. Whether a response also has `"jsonrpc"` and `"error":null` depends on the node's software and
-on the request's version, and clients rely on it. So hits get the envelope of the last miss with the same version."""
+An entry has only the result. Whether a response also has `"jsonrpc"` and `"error":null` depends on the node's software
+and on the request's version, and clients rely on it. So hits get the envelope of the last miss with the same
+version."""
 
 from __future__ import annotations
 
@@ -25,10 +26,11 @@ _MEMBERS = msgspec.json.Decoder(_Members)
 
 class Envelopes:
     def __init__(self) -> None:
-        self._members: dict[tuple[str, bool], bytes] = {}  # by pool, and whether the request is JSON-RPC 2.0
+        self._members: dict[tuple[str, bool], bytes] = {}
+        """The `jsonrpc` and `error` fields of the last successful response, by pool and by whether its call was 2.0."""
 
     def learn(self, pool: str, call: Call, response: Buffer) -> None:
-        """Remember the envelope of a node's `response` to `call`, unless that is an error."""
+        """Remember the JSON-RPC envelope of a node's response for later cache hits. Error responses are ignored."""
         try:
             members = _MEMBERS.decode(response)
         except (ValueError, RecursionError):
@@ -42,7 +44,8 @@ class Envelopes:
             self._members[pool, _is_version_2(call)] = text
 
     def result_start(self, pool: str, call: Call) -> bytes | None:
-        """Like `jsonrpc.result_start`. None until a node has responded to a call with this version."""
+        """Return the bytes that precede the result in a response, with the fields that the pool's nodes send. Return
+        None until a node has responded to a call with the same JSON-RPC version."""
         members = self._members.get((pool, _is_version_2(call)))
         if members is None:
             return None

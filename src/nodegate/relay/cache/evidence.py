@@ -1,4 +1,4 @@
-"""What counts as evidence for a result, and when two nodes' results are the same. Pure."""
+"""Compares two nodes' results for the cache, and checks that logs and blocks are complete. Pure."""
 
 from __future__ import annotations
 
@@ -18,13 +18,15 @@ from nodegate.relay.cache.logs import Span
 from nodegate.relay.jsonrpc import Buffer
 
 LIMIT_STEPS = (10, 64)
-"""Nodes that truncate logs without an error do so at a round number: a multiple of one of these."""
+"""Divisors that make a number of logs suspicious: nodes that silently truncate logs do so at a multiple of one of
+them."""
 
 EXTRA_LOGS = 5
-"""A range is widened on each side by as many blocks as hold this many logs on average."""
+"""The number of further logs to aim for on each side, when a block range is widened to test a result for truncation."""
 
 BLOCK_METHODS = frozenset({"eth_getBlockByNumber", "eth_getBlockByHash", "iota_getCheckpoint"})
-"""Their result is a header with its body, which `transaction_count` checks."""
+"""The methods that return a block's header together with its body, so that the two can be checked against each
+other."""
 
 _EXECUTES = re.compile(r"trace|_call|estimate|simulate|accesslist|proof", re.IGNORECASE)
 
@@ -34,7 +36,8 @@ _DOCUMENT_HEADERS = ("content-type", "eth-")
 """Name prefixes of the response headers that are stored with a REST body."""
 
 _RECORD_IDS = frozenset({"hash", "transactionHash", "digest"})
-"""An object with one of these is a block, checkpoint, transaction, receipt or log. Node software adds its own fields to them."""
+"""The fields that mark an object as a block, checkpoint, transaction, receipt or log. Node software may add fields of
+its own to these objects."""
 
 ESSENTIAL = frozenset(
     {
@@ -52,25 +55,27 @@ ESSENTIAL = frozenset(
     }
     | {"blockHash", "blockNumber", "contractAddress", "gasUsed", "result", "error", *_RECORD_IDS}
 )
-"""The fields of such an object that no node software leaves out."""
+"""The fields of blocks, transactions, receipts and logs that no node software leaves out."""
 
 _Object = Mapping[str, Any]
 _Compared = Callable[[str, _Object, _Object], set[str]]
-"""Selects the fields in which two objects must be equal. It gets the name of the field that contains them."""
+"""A function that selects the fields in which two objects must be equal, given their parent field's name and both."""
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
-    """A request that can be repeated at any node: a JSON-RPC call, or a REST request for `target`. `path` is where
-    the call goes, unless that is the usual place: a node may serve each version of its API at another one."""
+    """A request that can be repeated at any node: a JSON-RPC call, or a REST request."""
 
     method: str
     params: Any = None
     target: str = ""
+    """The path and query string of a REST request; empty for JSON-RPC."""
     accept: str = ""
     path: str = ""
+    """The URL path of a JSON-RPC call; empty for the default. A node may serve each version of its API at its own
+    path."""
 
     def for_span(self, span: Span) -> Query:
-        """The same call for logs, in another range."""
+        """Return a copy of this `eth_getLogs` query with another block range."""
         criteria = {**self.params[0], "fromBlock": hex(span.first), "toBlock": hex(span.last)}
         return msgspec.structs.replace(self, params=[criteria])
 
@@ -89,7 +94,8 @@ def unpack_document(value: Buffer) -> tuple[dict[str, str], memoryview]:
 
 
 def is_comparable(method: str) -> bool:
-    """False for methods whose results depend on a node's software and settings, such as its gas cap."""
+    """Whether all correct nodes return the same results for a method. Traces and simulations, for example, depend on a
+    node's software and settings, such as its gas cap."""
     return _EXECUTES.search(method) is None
 
 
@@ -111,7 +117,8 @@ def is_same(query: Query, first: Buffer, second: Buffer, known: Differences) -> 
 def contradicts(
     query: Query, first: Buffer, second: Buffer, known: Differences, fields: Set[str] = ESSENTIAL
 ) -> bool:
-    """Whether one of two results must be wrong. Of blocks, transactions, receipts and logs, only these `fields` count."""
+    """Whether one of two results must be wrong. Of blocks, transactions, receipts and logs, only these `fields`
+    count."""
 
     def compared(parent: str, one: _Object, other: _Object) -> set[str]:
         names = _common_names(one, other)
@@ -127,7 +134,7 @@ def _common_names(one: _Object, other: _Object) -> set[str]:
 
 
 def _is_equivalent(query: Query, first: Buffer, second: Buffer, compared: _Compared) -> bool:
-    """Of a beacon node's JSON, only `data` counts."""
+    """Whether two results are equal in the fields that `compared` selects. Of a beacon response, only `data` counts."""
     if query.target:
         first = unpack_document(first)[1]
         second = unpack_document(second)[1]
@@ -157,29 +164,31 @@ def _are_equal(first: Any, second: Any, parent: str, compared: _Compared) -> boo
     return all(_are_equal(first.get(name), second.get(name), name, compared) for name in names)
 
 
-# Logs
+# Detection of silently truncated logs
 
 
 def may_be_truncated(count: int) -> bool:
-    """Whether this number of logs could be a limit that several nodes share."""
+    """Whether a number of logs is so round that several nodes may have silently truncated the result at the same
+    limit."""
     return count > 0 and any(count % step == 0 for step in LIMIT_STEPS)
 
 
 def widened(span: Span, count: int, retained: Span) -> Span:
-    """A range within `retained` that probably has more logs than `span`, which has `count`."""
+    """Widen a block range that has `count` logs, so that it probably has a few more. The result stays within
+    `retained`, the blocks whose logs the node has."""
     margin = -(-(span.last - span.first + 1) * EXTRA_LOGS // count)
     return Span(max(retained.first, span.first - margin), min(retained.last, span.last + margin))
 
 
 def confirms_complete(query: Query, span: Span, result: bytes, wider: bytes, known: Differences) -> bool:
-    """Whether another node's logs for a `wider` range prove the `result` for `span`. They must be the same in that span
-    and have more outside it, which shows that the node's limit is higher."""
+    """Whether a second node's logs for a wider block range prove that the result for `span` is complete. They must be
+    the same within the span, and include more outside it, which shows that the second node's limit is higher."""
     inside, has_more = logs_within(span, wider)
     return has_more and is_same(query, result, inside, known)
 
 
 def logs_within(span: Span, wider: bytes) -> tuple[bytes, bool]:
-    """The part of a result for a `wider` range that is in `span`, and whether there are further logs."""
+    """Filter the logs of a wider block range down to `span`. Return them as JSON, and whether any were outside it."""
     heights = logs.heights_of(wider)
     if heights is None:
         return wider, False
@@ -188,7 +197,7 @@ def logs_within(span: Span, wider: bytes) -> tuple[bytes, bool]:
     return msgspec.json.encode(inside), len(inside) < len(heights)
 
 
-# Blocks
+# Checks that a block's body matches its header
 
 
 class _Block(msgspec.Struct, rename="camel"):

@@ -1,7 +1,7 @@
-"""Log ranges as cache entries, so that a range hits however it is cut (`cache.combine_log_ranges`). Pure.
+"""Caches logs so that a block range can be served from overlapping earlier ones (`cache.combine_log_ranges`). Pure.
 
-The logs that match one filter are stored in segments of consecutive blocks. Keys sort by filter and then by block, so the
-segments that overlap a range are found by one scan."""
+The logs that match one filter are stored in segments of consecutive blocks. Keys sort by filter and then by block, so
+the segments that overlap a range are found by one scan."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ from nodegate.relay.jsonrpc import Buffer
 METHOD = "eth_getLogs"
 
 SEGMENT_BLOCKS = 500
-"""No segment spans a multiple of this, which bounds both the scan and the logs that are read in vain."""
+"""The most blocks in one cached segment of logs. Segments are cut at multiples of this number, which bounds both the
+scan of keys and the unwanted logs that a read loads."""
 
 _FIELDS = {"fromBlock", "toBlock", "address", "topics"}
 
@@ -40,9 +41,10 @@ class Span(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogQuery:
-    """A call for the logs in `span`. `series` is the key of its filter without the range."""
+    """An `eth_getLogs` call, split into its filter and its block range."""
 
     series: str
+    """The hash of the filter's addresses and topics, with which the cache keys of all its logs begin."""
     span: Span
 
     def key(self, segment: Span) -> str:
@@ -50,20 +52,22 @@ class LogQuery:
 
     @property
     def key_range(self) -> tuple[str, str]:
-        """Bounds for the keys of all segments that may overlap the span."""
+        """The lower and upper bounds of the cache keys of all log segments that may overlap this query's block
+        range."""
         first, last = self.span
         return self.key(Span(first - first % SEGMENT_BLOCKS, 0)), self.key(Span(last + 1, 0))
 
 
 class Step(NamedTuple):
-    """A part of a range, and the stored segment that contains it; None for a gap."""
+    """A part of a requested block range, which one cached segment of logs covers, or none does."""
 
     span: Span
     segment: Span | None
+    """The block range of the cached segment that has these logs; None if they must be fetched from a node."""
 
 
 def parse_query(call: CacheableCall) -> LogQuery | None:
-    """None unless the call is for the logs of a range of final blocks, with a standard filter."""
+    """Parse an `eth_getLogs` call. Return None unless it has a range of finalized blocks and a standard filter."""
     if call.method != METHOD or not isinstance(call.block, int):
         return None
     if not isinstance(call.params, list) or len(call.params) != 1:
@@ -79,7 +83,7 @@ def parse_query(call: CacheableCall) -> LogQuery | None:
         return None
     if not isinstance(topics, list):
         return None
-    # A trailing wildcard stays: it requires that a log has that many topics.
+    # A trailing wildcard topic stays in the key, because it only matches logs that have a topic at its position.
     parts = (_alternatives(each) for each in (criteria.get("address"), *topics))
     return LogQuery(series=key_of(METHOD, *parts), span=Span(first, call.block))
 
@@ -90,8 +94,9 @@ def _alternatives(value: Any) -> str:
 
 
 def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
-    """Cover the query's span with the fewest of the segments that have these `keys`, and with gaps."""
-    matches = filter(None, map(_SEGMENT_KEY.search, keys))  # a key may be damaged
+    """Split the query's block range into the fewest cached segments, given their keys, and the gaps between them."""
+    # Keys that do not match the pattern are damaged, and are skipped.
+    matches = filter(None, map(_SEGMENT_KEY.search, keys))
     segments = sorted((Span(int(each["first"], 16), int(each["last"], 16)) for each in matches), reverse=True)
     steps = []
     (position, last) = query.span
@@ -104,7 +109,8 @@ def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
         )
         if best:
             end = min(last, best.last)
-        elif segments:  # a gap before the next segment
+        elif segments:
+            # No cached segment covers this block, so a gap extends to the start of the next segment.
             end = min(last, segments[-1].first - 1)
         else:
             end = last
@@ -126,7 +132,7 @@ def heights_of(result: Buffer) -> list[int] | None:
 
 
 def logs_of(result: Buffer) -> list[Raw]:
-    """The logs of a result that has `heights_of`."""
+    """Split a result into the raw JSON of each log. `heights_of` must have accepted the result."""
     return _RAW_LOGS.decode(result)
 
 
@@ -151,7 +157,8 @@ def _aligned(span: Span) -> Iterator[Span]:
 
 
 def _encode(heights: list[int], logs: list[Raw], span: Span) -> bytes:
-    """A line that lists each block with logs and the offset of its first one; then the logs, each followed by a comma."""
+    """Encode the logs within a block range as a cache segment: an index line with each block that has logs and the
+    offset of its first one, and then the logs, each followed by a comma."""
     start = bisect_left(heights, span.first)
     end = bisect_right(heights, span.last)
     offsets: dict[int, int] = {}

@@ -1,4 +1,4 @@
-"""The requests of the cache and of audits to nodes, through HAProxy's frontend `evidence`."""
+"""Sends the cache's and the audits' own requests to chosen nodes, through HAProxy's frontend `evidence`."""
 
 from __future__ import annotations
 
@@ -19,13 +19,15 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import encode_call, result_of, unparsed_result
 
 SPARE_BYTES = 2**20
-"""A response may exceed three times the expected size by this much. A larger one counts as none."""
+"""Headroom in the size limit for a node's response, which is three times the expected size plus this many bytes. A
+larger response counts as a failure."""
 
 _USER_AGENT = f"nodegate/{__version__}"
 
 
 class Nodes:
-    """`socket` is that frontend's."""
+    """Sends the cache's and the audits' own requests to chosen nodes, over the socket of HAProxy's frontend
+    `evidence`."""
 
     def __init__(self, socket: Path) -> None:
         self._client = Client(socket)
@@ -43,8 +45,9 @@ class Nodes:
         *,
         spare_bytes: int = SPARE_BYTES,
     ) -> bytes | None:
-        """The result from one of the pool's sources, as it would be stored. None after any error, and for `null`.
-        `expected` is what another node has returned."""
+        """Fetch a query's result from one node, in the form in which it is cached. Return None for an error or `null`.
+
+        `expected` is another node's result. It sets the size limit, and saves parsing an identical response."""
         max_bytes = 3 * len(expected) + spare_bytes
         if query.target:
             headers = server_headers(pool, state.sources[node].server)
@@ -67,7 +70,7 @@ class Nodes:
     async def post(
         self, pool: str, state: PoolState, node: str, body: bytes, max_bytes: int, path: str = ""
     ) -> bytes | None:
-        """The source's response to a JSON-RPC request. None after any error, and if it has over `max_bytes`."""
+        """Send a JSON-RPC request to one node. Return the response's body, or None on failure or if it is too large."""
         headers = server_headers(pool, state.sources[node].server)
         response = await self.request(node, path or "/", headers, body, max_bytes)
         if response is None:
@@ -77,7 +80,9 @@ class Nodes:
     async def request(
         self, node: str, target: str, headers: Mapping[str, str], body: bytes, max_bytes: int
     ) -> tuple[Mapping[str, str], bytes] | None:
-        """The headers and body of the node's response. `headers` include its `server_headers`."""
+        """Send an HTTP request to one node, and return the response's headers and body, or None on any failure.
+
+        `headers` must include the result of `server_headers`, by which HAProxy selects the node."""
         method = "GET"
         if body:
             method = "POST"
@@ -85,7 +90,7 @@ class Nodes:
         with suppress(OSError):
             async with asyncio.timeout(EVIDENCE_TIMEOUT):
                 with await self._client.request(method, target, headers.items(), body, reuse=True) as reply:
-                    # HAProxy chooses another node if this one has just left the pool.
+                    # The responder is checked, because HAProxy picks another node if the requested one has just left.
                     if reply.status != HTTPStatus.OK or reply.headers.get(SOURCE) != node:
                         return None
                     chunks = []

@@ -1,4 +1,5 @@
-"""Reads from the cache with a timeout. Single keys are read in groups: one query serves all requests that arrive together."""
+"""Reads from the cache with a timeout. Single keys are read in groups: one query serves all requests that arrive
+together."""
 
 from __future__ import annotations
 
@@ -16,10 +17,10 @@ from nodegate.relay.tasks import BackgroundTasks
 log = logging.getLogger("nodegate.cache")
 
 MAX_READ_BYTES = 2 * 2**20
-"""Compressed bytes that one read loads, besides its last value."""
+"""The limit on the compressed bytes that one read loads from the cache. The last value may overshoot it."""
 
 MAX_GROUP_KEYS = 32
-"""A group's keys are read one after another, which a slow disk has to manage within the timeout."""
+"""The most keys that are combined into one cache read. A slow disk must manage them all within the read's timeout."""
 
 READ_TIMEOUT = 2.0
 """Seconds after which a read counts as a miss."""
@@ -35,22 +36,24 @@ _Group = list[tuple[str, asyncio.Future[Stored | None]]]
 
 
 class Reader:
-    """Reads from `backend`. A failure is a miss, and sets `retry_at`, the loop's time until which to bypass the cache."""
+    """Reads entries from the cache's backend for the event loop. A failed read counts as a miss."""
 
     def __init__(self, backend: Backend) -> None:
         self.retry_at = 0.0
+        """The event loop's time until which callers should bypass the cache, because a read has failed."""
         self._backend = backend
         self._loop = asyncio.get_running_loop()
         self._threads = ThreadPoolExecutor(THREADS)
         self._tasks = BackgroundTasks()
-        self._group: _Group | None = None  # until it is full, or its read begins
+        self._group: _Group | None = None
+        """The batch of keys that is being collected for the next read; None if no batch is open."""
 
     async def close(self) -> None:
         await self._tasks.close()
         await asyncio.to_thread(self._threads.shutdown)
 
     def get_one(self, key: str) -> asyncio.Future[Stored | None]:
-        """The entry, with its value. It is read in the next iteration of the event loop."""
+        """Queue a key for a batched read in the event loop's next iteration. Return a future for the complete entry."""
         if self._group is None or len(self._group) >= MAX_GROUP_KEYS:
             self._group = []
             self._tasks.start(self._read_group(self._group))
@@ -59,7 +62,8 @@ class Reader:
         return row
 
     async def get(self, keys: Sequence[str]) -> Sequence[Stored | None]:
-        """The entry for each key. Those beyond `MAX_READ_BYTES` lack their value."""
+        """Read the entry for each key; None for a miss. Once `MAX_READ_BYTES` are loaded, entries come without a
+        value."""
         rows = self._backend.get_nowait(keys, MAX_READ_BYTES)
         if rows is None:
             rows = await self._in_thread(partial(self._backend.get, keys, MAX_READ_BYTES))
@@ -74,7 +78,8 @@ class Reader:
         try:
             group = await self._read_some(group)
             while group:
-                await asyncio.sleep(0)  # the values so far enter the memory budget, or are dropped
+                # Yielding lets the requests reserve memory for the loaded values, or drop them, before more are read.
+                await asyncio.sleep(0)
                 group = await self._read_some(group)
         finally:
             for _, waiter in group:
@@ -82,7 +87,7 @@ class Reader:
                     waiter.set_result(None)
 
     async def _read_some(self, group: _Group) -> _Group:
-        """Returns the keys whose values did not fit into this read."""
+        """Read a batch of keys, and resolve their futures. Return the keys whose values did not fit into this read."""
         rows = await self.get([key for key, _ in group])
         remaining = []
         for (key, waiter), row in zip(group, rows, strict=True):

@@ -22,48 +22,55 @@ from nodegate.relay.tasks import BackgroundTasks
 log = logging.getLogger("nodegate.cache")
 
 HITS_PER_RECHECK = 199
-"""A prime, so that a client which repeats a few calls in turn has each of them rechecked."""
+"""One cache hit in this many is compared with a node's current result. The number is prime, so that a client which
+cycles through a few calls has each of them rechecked."""
 
 MAX_CONCURRENT = 2
-"""While this many rechecks are in flight, the next one is postponed."""
+"""The most cache hits that are being rechecked on nodes at once. Further rechecks are postponed."""
 
 
 class Rechecks:
-    """`directory` is the cache's."""
+    """Compares a sample of cache hits with the nodes' current results, and reports mismatches in the cache's
+    directory."""
 
     def __init__(self, directory: Path, nodes: Nodes) -> None:
         self._directory = directory
         self._nodes = nodes
-        self._hits: Counter[str] = Counter()  # by pool, since the last recheck
+        self._hits: Counter[str] = Counter()
+        """The number of cache hits since the last recheck, by pool."""
         self._tasks = BackgroundTasks()
 
     async def close(self) -> None:
         await self._tasks.close()
 
     def is_due(self, cache: PoolCache, hits: int = 1) -> bool:
-        """Count these hits, and say whether to `start` a recheck of one of them."""
+        """Count cache hits, and return whether the caller should now have one of them rechecked on a node."""
         self._hits[cache.name] += hits
         return self._hits[cache.name] >= HITS_PER_RECHECK and len(self._tasks) < MAX_CONCURRENT
 
     def start(
         self, cache: PoolCache, query: Query, span: Span | None, entry: Compressed, value: Buffer
     ) -> None:
-        """Recheck the `value` that `entry` has for `query`. `span` has its blocks, unless the query names a hash."""
+        """Start comparing a cached value with a node's current result, in the background. `span` is the query's block
+        range, or None if the query names a hash."""
         self._hits[cache.name] %= HITS_PER_RECHECK
         self._tasks.start(self._recheck(cache, query, span, entry, bytes(value)))
 
     async def _recheck(
         self, cache: PoolCache, query: Query, span: Span | None, entry: Compressed, value: bytes
     ) -> None:
-        """A node that merely disagrees costs this one entry, since it may be the wrong one. If one of the entry's own
-        nodes contradicts it, its other entries for the method are deleted as well."""
+        """Repeat a cached call on a node. If the result differs, delete the entry and report it to the daemon.
+
+        Usually only this entry is lost, since the node may be the one that is wrong. But if a node that supplied the
+        entry now contradicts it, the daemon also deletes that node's other entries for the method."""
         sources = cache.state.sources
         blocks = span or Span(cache.finalized, cache.finalized)
         nodes = list(cache.coverage.sources(query.method, blocks))
         nodes = [node for node in nodes if not sources[node].is_provider] or nodes
         random.shuffle(nodes)
         own = [node for node in nodes if sources[node].label in entry.nodes]
-        if "trace" in query.method.lower():  # each node software has its own format
+        # Each node software has its own trace format, so only the nodes that supplied a trace can recheck it.
+        if "trace" in query.method.lower():
             nodes = own
         if not nodes:
             return
@@ -84,7 +91,8 @@ class Rechecks:
     async def _differs(
         self, cache: PoolCache, node: str, query: Query, span: Span | None, value: bytes
     ) -> bool:
-        """An error is no difference. Nor is an empty result, which may come from pruning, except for retained logs."""
+        """Whether a node's current result differs from the cached value. An error does not count. Nor does an empty
+        result, which pruning may cause, except for logs that the node is known to retain."""
         result = await self._nodes.fetch(cache.name, cache.state, node, query, value)
         has_logs = query.method == LOGS and span is not None
         if result is None or (is_empty(result) and not has_logs):

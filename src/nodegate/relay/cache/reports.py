@@ -1,4 +1,4 @@
-"""Failed rechecks and differences between nodes, which the relay's processes report to the daemon as files in the cache's directory."""
+"""Reports to the daemon that a node contradicts a cache entry or another node, as files in the cache's directory."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ from nodegate.relay.cache.logs import Span
 
 
 class Mismatch(msgspec.Struct, frozen=True, kw_only=True):
-    """`node` has returned another result than a cache entry from `entry_nodes`. All are labels."""
+    """A report that a node's current result differs from a cache entry."""
 
     pool: str
     method: str
     entry_nodes: tuple[str, ...]
+    """The labels (`ID@DIGEST`) of the nodes that supplied the cache entry."""
     node: str
+    """The label (`ID@DIGEST`) of the node whose result differs from the cache entry."""
 
     @property
     def key(self) -> str:
@@ -39,11 +41,13 @@ class Mismatch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Dispute(msgspec.Struct, frozen=True, kw_only=True):
-    """Two `nodes`, by label, have returned different results of `query`, about the blocks in `span` of the chain `identity`."""
+    """A report that two nodes have returned different results for the same query about finalized blocks."""
 
     pool: str
     identity: str
+    """The identity of the pool's chain when the results were compared."""
     nodes: frozenset[str]
+    """The labels (`ID@DIGEST`) of the two nodes whose results differ."""
     query: Query
     span: Span
 
@@ -60,14 +64,17 @@ class Dispute(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """A dispute that the daemon has reproduced, last at `seen_at`. The `wrong` nodes, if any, contradict the `evidence`."""
+    """The daemon's conclusion about a difference between two nodes' results, which it has reproduced."""
 
     dispute: Dispute
     since: float
     seen_at: float
+    """When the daemon last reproduced the difference between the nodes."""
     reviewed_at: float
     wrong: frozenset[str] = frozenset()
+    """The labels of the nodes whose result is proven wrong; empty if nothing shows which node is right."""
     evidence: str = ""
+    """A phrase for messages that names what the wrong nodes contradict, such as "the block's hashes"."""
 
     @property
     def parties(self) -> frozenset[str]:
@@ -85,7 +92,8 @@ Report = TypeVar("Report", Mismatch, Dispute)
 
 
 def write(directory: Path, report: Mismatch | Dispute) -> None:
-    """Reports with one key share a file, which bounds their number. Raises OSError."""
+    """Write a report for the daemon atomically. Reports with one key share a file, which bounds their number. Raises
+    OSError."""
     draft = directory / f"report-{os.getpid()}-{id(report)}.new"
     try:
         draft.write_bytes(msgspec.json.encode(report))

@@ -1,4 +1,4 @@
-"""Checks EVM blocks and receipts against their hashes, and learns for each pool which of these checks its chain passes."""
+"""Checks EVM blocks and receipts against their hashes, and learns which of these checks work on each pool's chain."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ RECEIPTS = "eth_getBlockReceipts"
 METHODS = BLOCKS | {RECEIPTS}
 
 MAX_FAILURES = 100
-"""A check that has failed this often and has never passed does not fit the chain."""
+"""The number of failures after which a hash check that has never passed is assumed not to work on this chain."""
 
 Fetch = Callable[[Query], Awaitable[bytes | None]]
-"""Returns one node's result, or None."""
+"""Sends a query to one node, and returns its result, or None on failure."""
 
 
 class Part(StrEnum):
@@ -32,7 +32,7 @@ class Part(StrEnum):
 
 
 Matches = dict[Part, bool]
-"""Whether each part matches its hash. Parts that cannot be checked are absent."""
+"""Whether each part of a block matches its hash. Parts that cannot be checked are absent."""
 
 
 def block_query(height: int, *, is_full: bool) -> Query:
@@ -40,7 +40,7 @@ def block_query(height: int, *, is_full: bool) -> Query:
 
 
 def parse(value: bytes | None) -> Any:
-    """None for a missing or malformed result."""
+    """Parse a result's JSON. Return None if the result is missing or malformed."""
     try:
         return msgspec.json.decode(value or b"null")
     except (ValueError, RecursionError):
@@ -48,8 +48,10 @@ def parse(value: bytes | None) -> Any:
 
 
 async def check(method: str, height: int, value: bytes, fetch: Fetch) -> Matches:
-    """Check a result of one of the `METHODS`. `fetch` supplies the header of receipts, or the transactions of a block that
-    lists only their hashes."""
+    """Check a block, or a block's receipts, against the hashes in its header.
+
+    `fetch` supplies what the result lacks: the header for receipts, or the transactions of a block that lists only
+    their hashes."""
     result = await offload(len(value), parse, value)
     query = _further_query(method, height, result)
     further = await fetch(query) if query else None
@@ -92,7 +94,7 @@ def _block_matches(block: Mapping[str, Any], full: Mapping[str, Any]) -> Matches
             transactions,
             is_match=is_listed and evm_proofs.transactions_match(whole),
         )
-    # OP Stack has an empty list, and uses its root for something else.
+    # OP Stack blocks have an empty list of withdrawals, and use `withdrawalsRoot` for something else.
     if block.get("withdrawals") or Part.TRANSACTIONS in matches:
         _add(
             matches, Part.WITHDRAWALS, block.get("withdrawals"), is_match=evm_proofs.withdrawals_match(block)
@@ -101,24 +103,28 @@ def _block_matches(block: Mapping[str, Any], full: Mapping[str, Any]) -> Matches
 
 
 def _add(matches: Matches, part: Part, items: object, *, is_match: bool) -> None:
-    """An empty list also matches on chains whose other blocks do not, such as Cronos."""
+    """Record whether a part of a block matches its hash, unless the match is that of an empty list. Empty lists also
+    match on chains where the check does not work, such as Cronos."""
     if items or not is_match:
         matches[part] = is_match
 
 
 class ChainChecks:
-    """Decides whether a result may be stored on one node's word, for one chain.
+    """Decides by hash checks whether a result that only one node has returned may be cached, for one chain.
 
     A failed check counts if other blocks have passed it. Until one has, a chain whose headers hash like Ethereum's is
-    assumed to have its roots too: the very first blocks may be the damaged ones."""
+    assumed to compute its Merkle roots like Ethereum too: the very first blocks may be the damaged ones."""
 
     def __init__(self) -> None:
         self._passed: set[Part] = set()
-        self._failures: Counter[Part] = Counter()  # which include results that could not be checked
-        self._header_heights: tuple[int, int] | None = None  # the lowest and highest that have passed
+        self._failures: Counter[Part] = Counter()
+        """How often each part of a block has failed its hash check, or could not be checked."""
+        self._header_heights: tuple[int, int] | None = None
+        """The lowest and the highest height at which a header has matched its block hash."""
 
     async def accepts(self, method: str, height: int, value: bytes, fetch: Fetch | None) -> bool:
-        """Without `fetch`, only what the result itself contains is checked."""
+        """Whether a result passes the hash checks that work on this chain. Without `fetch`, only what the result itself
+        contains is checked."""
         body = Part.RECEIPTS if method == RECEIPTS else Part.TRANSACTIONS
         responses: list[bytes | None] = []
 
@@ -147,7 +153,7 @@ class ChainChecks:
         if has_header:
             self._header_heights = min(low, height), max(high, height)
             return not any(map(self._may_apply, failed))
-        # A fork can change the header's format, so that a failure counts only between blocks that have passed.
+        # A hard fork can change the header's format, so a mismatch counts only between heights whose headers matched.
         if has_header is False and low < height < high:
             return False
         return self._passed.isdisjoint(failed)

@@ -1,6 +1,7 @@
-"""The embedded backend: one SQLite file. A damaged or deleted file is replaced by an empty one.
+"""The cache's embedded backend: one SQLite file. A damaged or deleted file is replaced by an empty one.
 
-It has a rollback journal. WAL mode maps a file into memory, and truncating that file would kill every process that uses it."""
+The database uses a rollback journal. WAL mode maps a file into memory, and truncating that file would kill every
+process that uses it."""
 
 # ruff: noqa: S608 -- only placeholders are formatted into statements
 
@@ -27,36 +28,40 @@ from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored
 from nodegate.relay.cache.state import prepare_directory
 
 FILE_NAME = "finalized-1.sqlite"
-"""The number is the format's version."""
+"""The name of the cache's database file. The number is the format's version."""
 
 MIN_RESERVE_BYTES = 256 * 2**20
 MAX_RESERVE_BYTES = 5 * 2**30
-"""The cache leaves a tenth of the file system free, within these bounds."""
+"""The upper bound on the disk space that the cache leaves free, which is normally a tenth of the file system."""
 
 JOURNAL_BYTES = 8 * 2**20
-"""The free space that the journal of a deletion needs."""
+"""The free disk space that SQLite's journal needs in order to delete rows."""
 
 LOCK_TIMEOUT = 2.0
-"""Seconds to wait for a lock."""
+"""Seconds to wait for another connection's lock on the database."""
 
 ROWS_PER_TRANSACTION = 1000
-"""Bulk deletions hold the write lock only briefly, and keep the journal small."""
+"""The most rows that a bulk deletion handles at a time, so that it holds the write lock briefly and its journal stays
+small."""
 
 MAX_EVICTIONS = 5000
-"""Entries that are evicted at a time: enough small ones to make room for a group of large ones."""
+"""The number of entries after which one round of eviction stops: enough small ones to free space for several large
+ones."""
 
 ROWS_PER_STATEMENT = 90
-"""Python releases its global lock for each statement, and getting it back is what costs most. Old versions of SQLite
-allow 999 parameters."""
+"""The most rows in one SQL statement. Fewer statements are faster, because Python must reacquire the GIL after each,
+but old versions of SQLite allow only 999 parameters."""
 
 SLOW_READ = 0.005
-"""Seconds. A read that takes longer, and has needed the disk, shows that the disk is too slow for the event loop."""
+"""Seconds that a cache read may block the event loop. A longer read that has accessed the disk marks the disk as
+slow."""
 
 STALLED_READ = 0.25
-"""Seconds. So does any read that takes this long: not all file systems report their input."""
+"""Seconds after which a read marks the disk as slow even if no disk access was counted: some file systems report
+none."""
 
 SLOW_DISK_MEMORY = 30.0
-"""Seconds after a slow read for which all reads take a thread."""
+"""Seconds after a slow read for which all cache reads run in a thread, instead of on the event loop."""
 
 _PROGRESS_INSTRUCTIONS = 200
 """A read on the event loop checks its deadline after this many of SQLite's instructions: every few keys."""
@@ -86,7 +91,7 @@ PRAGMA user_version = 1;
 COMMIT;
 """
 
-# Of the least recently used entries, as many as add up to a number of bytes.
+# This statement deletes the least recently used entries until their sizes add up to a given number of bytes.
 _EVICT = """
 DELETE FROM entries WHERE id IN (
     SELECT id FROM (
@@ -97,10 +102,11 @@ DELETE FROM entries WHERE id IN (
 """
 
 _ENTRY_BYTES = 300
-"""What an entry's row and index entries take, besides its value and request."""
+"""The estimated disk space for a cache entry's row and indexes, besides its value and request."""
 
 _GARBAGE_ERRORS = (msgspec.ValidationError, UnicodeDecodeError, OverflowError)
-"""What garbage in a row raises. SQLite checks only the structure of its pages."""
+"""The exceptions that reading a row with corrupt content raises. SQLite itself checks only the structure of its
+pages."""
 
 _ERRORS = (sqlite3.Error, OSError, UnicodeEncodeError, MemoryError, *_GARBAGE_ERRORS)
 
@@ -109,8 +115,10 @@ _DAMAGE_CODES = {
     sqlite3.SQLITE_NOTADB,
     sqlite3.SQLITE_CONSTRAINT,
     sqlite3.SQLITE_MISMATCH,
-    sqlite3.SQLITE_ERROR,  # the statements are constant, so the schema is wrong
-    sqlite3.SQLITE_READONLY,  # the header names an unknown version
+    # The SQL statements are fixed, so a generic error means that the file's schema is wrong.
+    sqlite3.SQLITE_ERROR,
+    # SQLite treats a file as read-only if its header names an unknown format version.
+    sqlite3.SQLITE_READONLY,
 }
 
 _T = TypeVar("_T")
@@ -123,14 +131,16 @@ def size_limit(max_bytes: int, file_bytes: int, free: int, total: int) -> int:
 
 
 class SqliteBackend:
-    """See `Backend`. Each thread has its own connection."""
+    """The cache `Backend` that stores entries in a local SQLite file. Each thread has its own connection."""
 
     def __init__(self, directory: Path, max_bytes: int) -> None:
         self._path = directory / FILE_NAME
         self._name = str(self._path)
         self._max_bytes = max_bytes
-        self._connections: dict[int, tuple[sqlite3.Connection, int]] = {}  # by thread, with the file's inode
-        self._nowait: tuple[sqlite3.Connection, int] | None = None  # for the event loop
+        self._connections: dict[int, tuple[sqlite3.Connection, int]] = {}
+        """Each thread's connection and the inode of the file that it has opened, by thread id."""
+        self._nowait: tuple[sqlite3.Connection, int] | None = None
+        """The event loop's connection, which never waits for a lock, and the inode of the file that it has opened."""
         self._nowait_lock = threading.Lock()
         self._nowait_deadline = 0.0
         self._slow_until = 0.0
@@ -144,8 +154,10 @@ class SqliteBackend:
             return found
 
     def get_nowait(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None] | None:
-        """A read from the page cache costs a fraction of a change of thread. Whether a page is there is not known in
-        advance, so one read finds out that the disk is slow, and is cut short."""
+        """Read entries directly on the event loop. Return None if the caller must use `get` in a thread instead.
+
+        A read from the page cache is much cheaper than a switch of threads. Whether a page is cached is not known in
+        advance, so a read that turns out to be slow is interrupted."""
         now = time.monotonic()
         if self._nowait is None or now < self._slow_until:
             return None
@@ -157,7 +169,8 @@ class SqliteBackend:
         except _ERRORS as error:
             if code_of(error) in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_INTERRUPT}:
                 return None
-        self._close_nowait()  # `get` finds out what is wrong
+        # The caller falls back to `get`, which handles a damaged or replaced file.
+        self._close_nowait()
         return None
 
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
@@ -194,7 +207,8 @@ class SqliteBackend:
             with self._connection() as db:
                 cursor = db.execute(query, (last, ROWS_PER_TRANSACTION))
                 rows = _typed_rows(cursor, tuple[int, str, str, str, str, float, str])
-                if rows and rows[-1][0] <= last:  # this loop would never end
+                # In a damaged file the ids may not increase, and this loop would never end.
+                if rows and rows[-1][0] <= last:
                     raise sqlite3.OperationalError("the entries are out of order")
             if not rows:
                 return deleted
@@ -216,12 +230,13 @@ class SqliteBackend:
             )
 
     def shrink(self) -> None:
-        """Also returns free pages to the file system, if the file is over the limit."""
+        """Evict entries and return their pages to the file system, while the file is over its size limit."""
         while True:
             with self._connection() as db:
                 limit = self._limit()
                 pages = _pragma(db, "page_count")
-                if pages * _pragma(db, "page_size") <= limit * 1.01:  # pages split when entries are added
+                # The file may exceed the limit by 1%, because pages split when entries are added.
+                if pages * _pragma(db, "page_size") <= limit * 1.01:
                     return
             with self._transaction() as db:
                 _evict(db, limit)
@@ -242,7 +257,7 @@ class SqliteBackend:
             return _read(db, keys, max_bytes)
         finally:
             end = time.monotonic()
-            # Time alone would mistake a busy CPU for a slow disk.
+            # Disk access is checked too, because the duration alone cannot tell a slow disk from a busy CPU.
             if end - start > STALLED_READ or (end - start > SLOW_READ and _blocks_read() > blocks):
                 self._slow_until = end + SLOW_DISK_MEMORY
 
@@ -281,7 +296,8 @@ class SqliteBackend:
                 self._connect(thread)
             yield self._connections[thread][0]
         except _ERRORS as error:
-            # Deleting rows needs space, too, and the gateway needs it more.
+            # On a full disk the whole file is deleted: deleting rows would need space for the journal, and the rest of
+            # the gateway needs the space more than the cache does.
             is_full = code_of(error) == sqlite3.SQLITE_FULL and not self._has_journal_space()
             if (is_full or _is_damage(error)) and self._is_current(thread):
                 self._discard()
@@ -289,7 +305,8 @@ class SqliteBackend:
             raise Unavailable(f"{self._path}: {error}") from error
         finally:
             if thread in self._threads_in_wal_mode:
-                self._disconnect(thread)  # or this connection would keep the file in that mode
+                # An open connection would prevent the file's conversion from WAL mode.
+                self._disconnect(thread)
 
     def _is_current(self, thread: int) -> bool:
         """Whether the thread is connected to the file that the path names now."""
@@ -301,16 +318,18 @@ class SqliteBackend:
         self._disconnect(thread)
         prepare_directory(self._path.parent)
         if self._inode() is None:
-            self._discard()  # the journal of a deleted database must not be applied to the new one
+            # A deleted database may have left its journal, which must not be applied to the new one.
+            self._discard()
         db = sqlite3.connect(self._path, timeout=LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
         self._connections[thread] = db, self._inode() or 0
         if not _leave_wal_mode(db):
             self._threads_in_wal_mode.add(thread)
-        # Readers wait for a commit, so it must not wait for the disk. A power failure may cost the cache.
+        # Commits skip fsync, because they block readers. A power failure may therefore destroy the cache.
         db.execute("PRAGMA synchronous = OFF")
         if not _pragma(db, "user_version"):
             db.executescript(_SCHEMA)
-        db.execute("PRAGMA secure_delete = OFF")  # some builds overwrite whatever is deleted
+        # Some builds of SQLite overwrite deleted data by default, which costs extra writes.
+        db.execute("PRAGMA secure_delete = OFF")
 
     def _disconnect(self, thread: int) -> None:
         self._threads_in_wal_mode.discard(thread)
@@ -329,14 +348,15 @@ class SqliteBackend:
             return None
 
     def _discard(self) -> None:
-        """Delete the files. Other connections notice that by the inode."""
+        """Delete the database and its journal files. Other connections notice, because the path's inode changes."""
         for suffix in ("-journal", "-wal", "-shm", ""):
             with suppress(OSError):
                 self._path.with_name(FILE_NAME + suffix).unlink()
 
 
 def _leave_wal_mode(db: sqlite3.Connection) -> bool:
-    """Convert a file of release 0.5.0 or earlier. False while another connection has it open, as during an upgrade."""
+    """Switch the database from WAL mode, which releases up to 0.5.0 used, to a rollback journal. Return False if
+    another connection prevents the switch, as during an upgrade."""
     if db.execute("PRAGMA journal_mode").fetchall() != [("wal",)]:
         return True
     try:
@@ -356,12 +376,12 @@ def _is_damage(error: Exception) -> bool:
 
 
 def _typed_rows(cursor: sqlite3.Cursor, row_type: type[_T]) -> list[_T]:
-    """Raises ValidationError for a row of another type."""
+    """Fetch all rows, and check their types. Raises ValidationError for a row of another type."""
     return [msgspec.convert(row, row_type) for row in cursor.fetchall()]
 
 
 def _blocks_read() -> int:
-    """What this thread has read from disks, as opposed to the page cache."""
+    """The number of blocks that this thread has read from disks, as opposed to the page cache."""
     return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
 
 
@@ -371,12 +391,14 @@ def _parts(rows: Sequence[_T]) -> Iterator[Sequence[_T]]:
 
 
 def _row(columns: int) -> str:
-    """The placeholders for one row, or for a list."""
+    """Return the SQL placeholders for one row or list, such as `(?,?,?)`."""
     return f"({','.join('?' * columns)})"
 
 
 def _read(db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
-    """Values within an equal share of `max_bytes` come with their entries; larger ones are read one by one."""
+    """Read the entry for each key, loading values until they add up to `max_bytes`.
+
+    Values within an equal share of that limit are read in bulk, and larger ones one by one."""
     found: dict[str, Stored] = {}
     for part in _parts(keys):
         found.update(_select(db, part, max_bytes // len(keys)))
@@ -396,14 +418,16 @@ def _read(db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[S
 
 
 def _select(db: sqlite3.Connection, keys: Sequence[str], max_size: int) -> dict[str, Stored]:
-    """Entries over `max_size` lack their value."""
+    """Read the entries with these keys in one statement. An entry over `max_size` bytes comes without its value."""
     rows = db.execute(_select_statement(len(keys)), (max_size, *keys))
     return {key: Stored(str(node), str(chain).partition(" ")[2], value) for key, node, chain, value in rows}
 
 
 @cache
 def _select_statement(keys: int) -> str:
-    """`key IN (…)` would first build a temporary index. CROSS JOIN keeps the keys in the outer loop. The casts turn a
+    """Return the SQL statement that reads the entries for this many keys.
+
+    `key IN (…)` would first build a temporary index. CROSS JOIN keeps the keys in the outer loop. The casts turn a
     damaged row into a value that fails its checksum."""
     return (
         "SELECT key, node, identity, "

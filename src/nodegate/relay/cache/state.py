@@ -1,4 +1,4 @@
-"""The state that the daemon publishes for the relay: where the cache is, what is final, and which nodes are trusted."""
+"""The cache's state, which the daemon publishes for the relay: its location, finalized blocks and trusted nodes."""
 
 from __future__ import annotations
 
@@ -18,43 +18,53 @@ from nodegate.relay.cache.reports import Verdict
 from nodegate.relay.cache.roots import RECEIPTS
 
 MAX_AGE = 15.0
-"""Seconds after the daemon's last reconciliation. Then nobody checks the nodes, and the cache is bypassed."""
+"""Seconds after the daemon's last reconciliation until the relay bypasses the cache, because nobody checks the
+nodes."""
 
 FORMER_STATE_FILE = "state-1.json"
-"""Of release 0.4.0, whose entries lack evidence and are never served."""
+"""The name of the cache's state file in release 0.4.0, whose entries are unconfirmed and are never served."""
 
 _TAG = b"Signature: 8a477f597d28d172789f06886806bc55\n# nodegate's cache. It can be deleted at any time.\n"
-"""Makes backup tools skip the directory (Cache Directory Tagging Specification)."""
+"""The content of `CACHEDIR.TAG`, which makes backup tools skip the directory (Cache Directory Tagging
+Specification)."""
 
 
 class Location(msgspec.Struct, frozen=True, kw_only=True):
-    """The cache's storage: the server at `url`, or else a local file. `gateway` names this gateway's counters."""
+    """Where the persistent cache is stored, and how large it may grow."""
 
     url: str | None = None
+    """The URL of a Valkey or Redis server; None for a local SQLite file."""
     max_bytes: int
     gateway: str = ""
+    """The name under which this gateway keeps its hit and miss counts on a shared cache server."""
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """A node whose responses may be stored. `label` identifies it in entries, and `server` in HAProxy.
-
-    It has the final blocks from `first_block` to `last_block`, and their receipts, logs and state from
-    `first_receipt`, `first_logs` and `first_state` on. None means that it is not trusted with these. Calls to a provider
-    may cost money. It has lost a dispute about each of the `wrong_methods`."""
+    """A node whose responses may be cached, and the finalized data that it has."""
 
     label: str
+    """The node's name in cache entries, in the form `ID@DIGEST`."""
     server: str
+    """The node's server name in HAProxy."""
     last_block: int
+    """The highest finalized block that the node has."""
     first_block: int = 0
+    """The lowest block that the node has."""
     first_receipt: int = 0
+    """The lowest block whose receipts the node has."""
     first_logs: int | None = 0
+    """The lowest block whose logs the node has; None if its logs must not be cached."""
     first_state: int | None = 0
+    """The lowest block whose state the node has; None if its reads of state must not be cached."""
     is_provider: bool = False
+    """Whether the node belongs to a provider, so that calls to it may cost money."""
     wrong_methods: frozenset[str] = frozenset()
+    """The methods for which the daemon has found the node's results to be wrong."""
 
 
 class BlockRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """The policy's `chain.block_request`."""
+    """The call that fetches a block by height, and the path of the hash in its result (policy:
+    `chain.block_request`)."""
 
     method: str
     params: Any
@@ -62,7 +72,8 @@ class BlockRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HeaderRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """The policy's `chain.header_request`."""
+    """The call that fetches a header by hash, and the path of the height in its result (policy:
+    `chain.header_request`)."""
 
     method: str
     further_params: tuple[Any, ...] = ()
@@ -70,28 +81,33 @@ class HeaderRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PoolState(msgspec.Struct, frozen=True, kw_only=True):
-    """One pool. Entries belong to the chain `identity`; nothing is cached while `finalized` is None.
-
-    `methods` maps each cacheable method to the argument that names its block, and `state_methods` are those that read
-    state. `sources` are by node id. `inactive` has the labels of the nodes that are drained, down or in doubt. Nodes take
-    batches of `max_batch` calls. `rules` has the methods for which `methods` does not say everything. `jsonrpc_1`: the
-    envelope of a response depends on the node and on the request. Results at all but the `usual_paths` are kept apart,
-    unless that is None."""
+    """The data that the relay needs to cache one pool's results."""
 
     kind: str
     identity: str
+    """The identity of the pool's chain. It is part of every cache key, so that chains never share entries."""
     finalized: BlockRef | None
+    """The pool's newest finalized block. While this is None, the cache is bypassed."""
     methods: dict[str, str]
+    """For each cacheable method, the path of the argument that names its block."""
     state_methods: frozenset[str] = frozenset()
+    """The methods that read the chain's state, such as balances."""
     sources: dict[str, Source]
+    """The nodes whose responses may be cached, by node id."""
     inactive: frozenset[str] = frozenset()
+    """The labels of the nodes that are drained, down or in doubt. An entry from only these nodes is not served."""
     max_batch: int = 1
+    """The most calls that the cache may send to a node in one batch."""
     rules: dict[str, MethodRules] = {}
+    """Further caching rules, such as conditions on arguments, for the methods that have any."""
     block_request: BlockRequest | None = None
     header_request: HeaderRequest | None = None
     jsonrpc_1: bool = False
+    """Whether the pool accepts JSON-RPC 1.0, so that a response's envelope depends on the node and on the request."""
     has_third_parties: bool = False
     usual_paths: frozenset[str] | None = None
+    """The URL paths of the default API, which share cache entries. Each other path has its own. If None, all paths
+    share."""
     chain: str = ""
 
     @property
@@ -99,7 +115,7 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
         return differences_of(self.kind, self.chain)
 
     def path_of(self, target: str) -> str:
-        """`Query.path` for a call to this path and query."""
+        """Return the URL path under which a call to this target is cached and repeated; empty for the default API."""
         if self.usual_paths is None or target in self.usual_paths:
             return ""
         return target
@@ -111,15 +127,16 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_redundant(self) -> bool:
-        """Whether every node's results can be confirmed by another one, free of charge."""
+        """Whether at least two nodes besides providers may fill the cache, so that any result can be confirmed for
+        free."""
         return sum(not source.is_provider for source in self.sources.values()) > 1
 
     def has_data(self, node: str, method: str, span: Span) -> bool:
-        """Whether `node` `retains` this data, and is not known to return it wrongly."""
+        """Whether a node has the method's data for these blocks, and is not known to return it wrongly."""
         return self.retains(node, method, span) and method not in self.sources[node].wrong_methods
 
     def retains(self, node: str, method: str, span: Span) -> bool:
-        """Whether `node` is a source that has what `method` reads in these blocks. All have the genesis block."""
+        """Whether a node may fill the cache, and has the method's data for these blocks. All have the genesis block."""
         source = self.sources.get(node)
         if source is None or span.last + self.depth_of(method) > source.last_block:
             return False
@@ -136,16 +153,20 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CacheState(msgspec.Struct, frozen=True, kw_only=True):
-    """`nodes` has the labels of all cached pools' nodes. The entries of those in `purging` are not served, and are about
-    to be deleted. `verdicts` are kept for the daemon's next run. The other fields are the settings of that name."""
+    """The content of the cache's state file, which the daemon writes and the relay reads."""
 
     location: Location
     pools: dict[str, PoolState]
     nodes: frozenset[str] = frozenset()
+    """The labels (`ID@DIGEST`) of the nodes of all cached pools."""
     purging: frozenset[str] = frozenset()
+    """The labels of the nodes whose cache entries are about to be deleted, and are no longer served."""
     verdicts: tuple[Verdict, ...] = ()
+    """The daemon's conclusions about nodes whose results differ, saved here so that they survive its restart."""
     trust_single_node: bool = False
+    """Whether a result may be cached without a second node's confirmation (the setting of the same name)."""
     combine_log_ranges: bool = False
+    """Whether logs are cached in segments that can serve other block ranges (the setting of the same name)."""
 
 
 def cache_directory(state_directory: Path) -> Path:
@@ -161,7 +182,7 @@ def prepare_directory(directory: Path) -> None:
 
 
 class StateFile:
-    """The file in the cache's `directory`. Its modification time is the daemon's heartbeat."""
+    """The file in which the daemon publishes the cache's state. Its modification time is the daemon's heartbeat."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / "state-2.json"
@@ -171,7 +192,8 @@ class StateFile:
         self._version = (0, 0)
 
     def read(self, max_age: float = MAX_AGE) -> CacheState | None:
-        """None if the file is missing, damaged or older than `max_age` seconds. A heartbeat keeps the same object."""
+        """Return the cache's state, or None if its file is missing, damaged or older than `max_age` seconds. While the
+        file's content is unchanged, the same object is returned."""
         try:
             status = os.stat(self._name)
             if (version := (status.st_ino, status.st_mtime_ns)) != self._version:
@@ -186,14 +208,16 @@ class StateFile:
         return None
 
     def write(self, state: CacheState) -> None:
-        """Publish `state`. Needs no disk space if it is unchanged. Raises OSError, after withdrawing the old state."""
+        """Publish the state for the relay. An unchanged state only renews the heartbeat, which needs no disk space. On
+        failure, delete the old state and raise OSError."""
         try:
             if self.read() == state:
                 self._path.touch()
                 return
             prepare_directory(self._path.parent)
             draft = self._path.with_suffix(".new")
-            draft.touch(mode=0o600)  # the URL may contain a password
+            # The file is private, because the cache server's URL may contain a password.
+            draft.touch(mode=0o600)
             draft.write_bytes(msgspec.json.encode(state))
             draft.replace(self._path)
         except OSError:

@@ -24,20 +24,21 @@ from nodegate.relay.cache.writer import Writer
 from nodegate.relay.jsonrpc import Buffer
 
 MAX_KNOWN_SOURCES = 10_000
-"""Combinations of nodes and anchor whose check is remembered until the state changes."""
+"""The most origins of cache entries (their nodes and chain) that a pool remembers as already validated."""
 
 
 def open_backend(directory: Path, location: Location) -> Backend:
-    """Does no I/O."""
+    """Create the SQLite or Valkey backend for a location. This does no I/O: the backend connects on first use."""
     if location.url is None:
         return SqliteBackend(directory, location.max_bytes)
-    from nodegate.relay.cache.valkey import ValkeyBackend  # its client library takes a while to import
+    # The import is deferred, because the Redis client library is slow to load.
+    from nodegate.relay.cache.valkey import ValkeyBackend
 
     return ValkeyBackend(location.url, location.max_bytes, location.gateway)
 
 
 class Entry(Struct, frozen=True, gc=False):
-    """A value to store under `key`, for a call of `method` with the arguments `request`."""
+    """A result to cache, with its key and its call's method and arguments."""
 
     key: str
     method: str
@@ -46,7 +47,7 @@ class Entry(Struct, frozen=True, gc=False):
 
 
 class Store:
-    """The cache in `directory`, or wherever the daemon's state file there points."""
+    """The relay's handle on the persistent cache. It follows the state file that the daemon writes in `directory`."""
 
     def __init__(self, directory: Path, anchors: Anchors) -> None:
         self._directory = directory
@@ -54,15 +55,17 @@ class Store:
         self._file = StateFile(directory)
         self._state: CacheState | None = None
         self._state_read_at = -1.0
-        self._pools: dict[str, PoolCache | None] = {}  # for that state
-        # Requests in flight may still write to a former location.
+        self._pools: dict[str, PoolCache | None] = {}
+        """Each pool's view of the cache, kept until the daemon publishes a new state."""
+        # Backends stay open when the cache's location changes, because requests in flight may still write to them.
         self._opened: dict[Location, tuple[Backend, Reader, Writer]] = {}
         self._clock = asyncio.get_running_loop().time
 
     def pool(self, name: str) -> PoolCache | None:
         """The pool's part of the cache as of now; None if it has to be bypassed."""
         now = self._clock()
-        if now != self._state_read_at:  # uvloop's clock stands still within an iteration of the loop
+        # The state file is checked at most once per iteration of the event loop, in which uvloop's clock stands still.
+        if now != self._state_read_at:
             self._state_read_at = now
             if (state := self._file.read()) is not self._state:
                 self._state = state
@@ -86,7 +89,7 @@ class Store:
         pool = state.pools.get(name)
         if pool is None or pool.finalized is None:
             return None
-        # Entries that were admitted under other rules, or by release 0.4.0, have other keys.
+        # The key prefix hides entries from another chain, from other admission settings, or from release 0.4.0.
         namespace = f"{name} {pool.identity} {state.trust_single_node} {state.combine_log_ranges}"
         prefix = blake2b(namespace.encode(), digest_size=8).hexdigest()
         if state.location not in self._opened:
@@ -100,7 +103,7 @@ class Store:
 
 @dataclass(frozen=True, slots=True)
 class PoolCache:
-    """One pool's entries for its current chain, as one request sees them. `finalized` is the highest cacheable block."""
+    """One pool's view of the persistent cache, under the daemon's state at the time when a request began."""
 
     _store: Store
     _reader: Reader
@@ -110,12 +113,14 @@ class PoolCache:
     coverage: Coverage
     settings: CacheState
     finalized: int
+    """The height of the highest block whose data may be cached."""
     _prefix: str
     _servable: dict[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)
-    """The labels of the nodes, by the `node` and `anchor` of entries that are known to be servable in this state."""
+    """The origins (`Stored.node`, `Stored.anchor`) whose entries are known to be servable, each with its nodes'
+    labels."""
 
     async def get_one(self, key: str) -> Compressed | None:
-        """The entry, if it may be served."""
+        """Read one cache entry. Return None if it is missing, or if its nodes or its chain are not trusted."""
         key = self._prefix + key
         if key in self._writer.pending_keys:
             await self._writer.flush([key])
@@ -132,7 +137,8 @@ class PoolCache:
         return Compressed(key, row.value, nodes)
 
     async def get(self, keys: Sequence[str]) -> Mapping[str, Compressed | None]:
-        """The entries that may be served, by key. Those beyond `MAX_READ_BYTES` are None, and have to be read again."""
+        """Read the entries that may be served, by key. Misses are absent. A key maps to None if its value did not fit
+        into this read's size limit, and must be read again."""
         if not keys:
             return {}
         full = [self._prefix + key for key in keys]
@@ -152,8 +158,10 @@ class PoolCache:
         return found
 
     async def read_unconfirmed(self, keys: Sequence[str]) -> AsyncIterator[tuple[str, list[Buffer]]]:
-        """The values of those entries that one of the sources has returned, with its id, as many at a time as one read
-        loads. They must not be served."""
+        """Yield the values of unconfirmed entries, in lists with the id of the node that returned them.
+
+        Entries from another chain, or from a node that is no longer trusted, are skipped. The values are loaded in
+        portions to bound memory, and must not be served to clients."""
         remaining = [self._prefix + key for key in keys]
         while remaining:
             rows = [
@@ -183,8 +191,8 @@ class PoolCache:
         return [key.removeprefix(self._prefix) for key in keys]
 
     def accepts(self, node: str, method: str, span: Span) -> bool:
-        """Whether `node` is trusted with `method` for these blocks. That has to be so both when the request began and
-        now, for the same node and chain."""
+        """Whether a node's result for this method and these blocks may be cached. The node must be trusted with the
+        data both when the request began and now, on the same chain."""
         now = self._store.pool(self.name)
         if now is None or now._prefix != self._prefix:
             return False
@@ -201,8 +209,10 @@ class PoolCache:
         await self._writer.wait_for_room()
 
     def put(self, nodes: Sequence[str], height: int, entries: Sequence[Entry]) -> None:
-        """Queue entries about the blocks up to `height`, which these `nodes` have returned and `accepts` has allowed.
-        From now on `get` finds them."""
+        """Queue entries for writing. From now on, this process's reads find them.
+
+        - `nodes`: the nodes that returned the values. The caller must have checked each with `accepts`.
+        - `height`: the highest block that the entries are about."""
         now = time.time()
         labels = " ".join(self.state.sources[node].label for node in nodes)
         anchor = self._store._anchors.for_entry(self.name, self.state, height)
@@ -242,7 +252,8 @@ class PoolCache:
         return source is not None and source.label == label and label not in self.settings.purging
 
     async def _check_origins(self, origins: Collection[tuple[str, str]]) -> None:
-        """Add to `_servable` those pairs of nodes and anchor that are trusted, and on the pool's chain."""
+        """Remember as servable each origin (nodes and anchor block) whose nodes are trusted and whose block is on the
+        pool's chain."""
         trusted = [(nodes, anchor) for nodes, anchor in origins if self._is_trusted(set(nodes.split()))]
         anchors = {anchor for _, anchor in trusted}
         on_chain = await self._store._anchors.on_chain(self.name, self.state, anchors)
@@ -253,7 +264,9 @@ class PoolCache:
                 self._servable[nodes, anchor] = tuple(nodes.split())
 
     def _is_trusted(self, labels: Set[str]) -> bool:
-        """The nodes of other gateways are not known here. Those gateways delete their entries."""
+        """Whether an entry that these nodes have returned may be served.
+
+        Unknown nodes count as trusted: they belong to other gateways, which delete their own bad entries."""
         if labels <= self.state.inactive or labels & self.settings.purging:
             return False
         return len(labels) > 1 or self.settings.trust_single_node or not self.state.is_redundant

@@ -21,20 +21,21 @@ from nodegate.relay.jsonrpc import Buffer
 
 KEY_PREFIX = "?"
 KEYS_END = "@"
-"""All keys with that prefix sort below this."""
+"""The exclusive upper bound for a scan of unconfirmed entries' keys: the character that follows their prefix."""
 
 QUIET_SECONDS = 1.0
-"""A pause of this length ends a backfill."""
+"""Seconds without a new result to cache, after which a backfill (a sustained run of misses) counts as finished."""
 
 FIRST_RESULTS = 16
-"""Of a backfill, by method. They are confirmed at once, and so are occasional reads."""
+"""The number of results per method, at the start of a run of cache misses, that a second node confirms at once.
+Occasional reads are therefore never left unconfirmed."""
 
 RESULTS_PER_SAMPLE = 47
-"""One later result in this many is confirmed at once, which finds a node with gaps early. It is a prime, so that a client
-which repeats a few calls in turn has each of them checked."""
+"""In a long run of cache misses, a second node confirms one result in this many at once, which finds a node with gaps
+early. The number is prime, so that a client which cycles through a few calls has each of them checked."""
 
 MARK_INTERVAL = 0.25
-"""Seconds between two updates of a pool's marker by one process."""
+"""Minimum seconds between one process's updates of the file that marks a pool as having unconfirmed entries."""
 
 _MARKER = "unconfirmed-"
 
@@ -46,7 +47,7 @@ def pack(candidate: Candidate) -> Entry:
 
 
 def unpack(value: Buffer) -> Candidate | None:
-    """None for a value in another release's format."""
+    """Decode the value of an unconfirmed cache entry. Return None if it has another release's format."""
     call, _, result = bytes(value).partition(b"\n")
     try:
         candidate = msgspec.json.decode(call, type=Candidate)
@@ -56,11 +57,12 @@ def unpack(value: Buffer) -> Candidate | None:
 
 
 class Sample:
-    """Chooses the results that are confirmed at once. Pure."""
+    """Chooses the results that a second node confirms at once, rather than after a run of cache misses has ended.
+    Pure."""
 
     def __init__(self) -> None:
-        # By pool and method: the results so far, and the last one's time.
         self._backfills: dict[tuple[str, str], tuple[int, float]] = {}
+        """The number of results in the current run of cache misses, and the time of the last, by pool and method."""
 
     def takes(self, pool: str, method: str, now: float) -> bool:
         count, last = self._backfills.get((pool, method), (0, -math.inf))
@@ -71,8 +73,10 @@ class Sample:
 
 
 class Markers:
-    """A file in the cache's `directory` for each pool that has unconfirmed entries. Its time is that of the newest.
-    So the main process learns of its workers' entries, and of those from before a restart."""
+    """Marker files that show which pools have unconfirmed cache entries.
+
+    A file's modification time is that of the pool's newest entry. The relay's main process thus learns of its workers'
+    entries, and of entries from before a restart."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -82,7 +86,8 @@ class Markers:
         now = time.time()
         if abs(now - self._marked_at.get(pool, 0.0)) >= MARK_INTERVAL:
             self._marked_at[pool] = now
-            with suppress(OSError):  # the entries are then confirmed by their next read
+            # Without the marker file, an entry is still confirmed when a client next asks for it.
+            with suppress(OSError):
                 stamp(self._path(pool), now)
 
     def pools(self) -> list[str]:
@@ -93,7 +98,7 @@ class Markers:
         return [name.removeprefix(_MARKER) for name in names if name.startswith(_MARKER)]
 
     def is_quiet(self, pool: str) -> bool:
-        """True if the pool has a marker, and no backfill is running."""
+        """Whether the pool is marked as having unconfirmed entries, but none was added in the last `QUIET_SECONDS`."""
         try:
             return abs(time.time() - self._path(pool).stat().st_mtime) >= QUIET_SECONDS
         except OSError:

@@ -16,15 +16,16 @@ from nodegate.common.errors import Unavailable
 from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored, Usage
 
 PREFIX = "nodegate:1:"
-"""Of all keys. The number is the format's version."""
+"""The prefix of all of the cache's keys on the server. The number is the format's version."""
 
 TIMEOUT = 1.0
-"""Seconds to connect, and for each response."""
+"""Seconds to wait for a connection to the cache server, and for each of its responses."""
 
 SCAN_COUNT = 500
 
-# Keys: `value:KEY`; `origins`, a hash of `SIZE ORIGIN` by key; the sorted sets `used` (by time) and `keys` (by name); and
-# the hash `sizes`. A value without its origin is never served, because it could not be deleted along with its node.
+# The Lua functions that the writing scripts share. They maintain these keys: `value:KEY`; `origins`, a hash with each
+# entry's size and metadata (`SIZE ORIGIN`); the sorted sets `used` (by time) and `keys` (by name); and the hash
+# `sizes`. A value without its metadata is never served, because a purge of its node's entries could not find it.
 _COMMON = """
 local prefix = ARGV[1]
 local origins, used, keys, sizes = prefix .. 'origins', prefix .. 'used', prefix .. 'keys', prefix .. 'sizes'
@@ -92,7 +93,7 @@ return found
 """
 
 _ENTRY_BYTES = 500
-"""What an entry takes in the server's memory, besides its value and origin."""
+"""The estimated memory for one cache entry on the server, besides its value and metadata."""
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -118,7 +119,9 @@ def _operation(
 
 
 class ValkeyBackend:
-    """See `Backend`. It uses at most `max_bytes`, or half of the server's `maxmemory` if the user may read that."""
+    """The cache `Backend` that stores entries on a Valkey or Redis server.
+
+    It uses at most `max_bytes`, and at most half of the server's `maxmemory` if the server reveals that setting."""
 
     def __init__(self, url: str, max_bytes: int, gateway: str) -> None:
         if url.startswith("valkey"):
@@ -153,7 +156,7 @@ class ValkeyBackend:
         return entries
 
     def get_nowait(self, keys: Sequence[str], max_bytes: int) -> None:
-        """Every read waits for the server."""
+        """Return None, so that the caller reads in a thread: every read has to wait for the server."""
 
     @_operation
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
@@ -229,12 +232,13 @@ class ValkeyBackend:
             self._client.connection_pool.disconnect(inuse_connections=False)
 
     def _maxmemory(self) -> int:
-        """The server's limit in bytes; 0 if it has none, or does not reveal it."""
+        """The server's memory limit in bytes; 0 if it has none, or does not reveal it."""
         if self._is_info_denied:
             return 0
         try:
             return int(self._client.info("memory").get("maxmemory", 0))
-        except redis.ResponseError as error:  # INFO is in the ACL category @dangerous, and can be renamed
+        except redis.ResponseError as error:
+            # The server may refuse INFO, which is in the ACL category @dangerous and can be renamed.
             # A denied INFO is not tried again, because each attempt enters the server's ACL log.
             self._is_info_denied = isinstance(error, NoPermissionError)
             return 0
@@ -247,7 +251,7 @@ class ValkeyBackend:
         return self._known_limit
 
     def _numbers(self, key: str) -> dict[tuple[str, str], int]:
-        """The values of a hash, by the first word of each field and the rest."""
+        """Read a Redis hash of integers. Each field's name is split at its first space, as in `("hits", pool)`."""
         fields = {
             name.decode().partition(" "): int(value) for name, value in self._client.hgetall(key).items()
         }
@@ -255,7 +259,7 @@ class ValkeyBackend:
 
 
 def _origin(record: bytes) -> Origin | None:
-    """None for a damaged record."""
+    """Decode an entry's metadata from its `SIZE ORIGIN` record. Return None if the record is damaged."""
     try:
         return msgspec.json.decode(record.partition(b" ")[2], type=Origin)
     except ValueError:

@@ -23,47 +23,57 @@ from nodegate.relay.cache.store import Entry, PoolCache
 from nodegate.relay.jsonrpc import encode_batch, join_batch, parse_responses, result_response
 
 REQUESTS_PER_NODE = 8
-"""Requests for evidence that one node gets at a time."""
+"""The most concurrent requests that one node gets for confirming results before they are cached."""
 
 MAX_WITNESSES = 2
-"""Nodes that are asked for one result, if the first returns an error. Logs get only one call."""
+"""The most nodes that are asked in turn to confirm one result, if they return errors. For logs, only one is asked."""
 
 FAILURE_COOLDOWN = 60.0
-"""Seconds for which a node that has returned an error is asked last for that method, and for which one that has failed a
-batch gets single calls."""
+"""Seconds for which a node's failure affects requests for confirmation. After an error, the node is asked last for that
+method. After a failed batch, it gets single calls."""
 
 
 class Testimony(Enum):
+    """How a second node's response compares with a result that waits to be cached."""
+
     CONFIRMS = auto()
     DIFFERS = auto()
-    INCONCLUSIVE = auto()  # the same logs, but both nodes may have truncated them
+    INCONCLUSIVE = auto()
+    """Both nodes have returned the same logs, but both may have truncated them."""
     NO_RESULT = auto()
 
 
 class Candidate(msgspec.Struct, frozen=True, kw_only=True):
-    """The `entry` for a node's result of `query`, about the blocks in `span`. `log_query` is set for a range of logs,
-    and `log_count` for all logs."""
+    """A node's result that waits to be confirmed and cached, with the query that reproduces it."""
 
     query: Query
     span: Span
     entry: Entry
     log_query: logs.LogQuery | None = None
+    """The parsed filter, if the call is `eth_getLogs` for a block range."""
     log_count: int = 0
+    """The number of logs in the result, if the call is `eth_getLogs`."""
 
 
 class Witnesses:
+    """Repeats calls on second nodes to confirm their results, within a concurrency limit per node."""
+
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(REQUESTS_PER_NODE)
         )
-        self._failed_at: dict[tuple[str, str], float] = {}  # by node and method
-        self._batch_failed_at: dict[str, float] = {}  # by node
-        self._seconds: dict[str, float] = {}  # by method: what its last request for evidence took
-        self._comparing = asyncio.Lock()  # a parsed result takes many times its size
+        self._failed_at: dict[tuple[str, str], float] = {}
+        """When a request for confirmation last got no result, by node and method."""
+        self._batch_failed_at: dict[str, float] = {}
+        """When each node last failed to respond to all calls of a batch."""
+        self._seconds: dict[str, float] = {}
+        """The duration of the last successful request for confirmation, by method."""
+        # Only one comparison runs at a time, because a parsed result takes many times its size in memory.
+        self._comparing = asyncio.Lock()
 
     def choose(self, nodes: Iterable[str], method: str) -> list[str]:
-        """Those of the `nodes` to ask, in order."""
+        """Choose the nodes to ask for a confirmation, in random order but with recently failed ones last."""
         ordered = list(nodes)
         random.shuffle(ordered)
         forgotten = time.monotonic() - FAILURE_COOLDOWN
@@ -72,11 +82,11 @@ class Witnesses:
         return ordered[:count]
 
     def usual_seconds(self, method: str) -> float:
-        """How long a second node takes for this method; 0 if that is unknown."""
+        """The seconds that the last confirmation of this method's results took; 0 if there was none."""
         return self._seconds.get(method, 0.0)
 
     async def ask(self, cache: PoolCache, node: str, candidates: Sequence[Candidate]) -> list[Testimony]:
-        """What `node` says about each candidate. Several candidates go in one batch."""
+        """Repeat the candidates' calls on a node, in one batch if possible, and return how each result compares."""
         started = time.monotonic()
         takes_batches = self._batch_failed_at.get(node, -math.inf) < started - FAILURE_COOLDOWN
         testimonies = None
@@ -94,14 +104,15 @@ class Witnesses:
         return testimonies
 
     async def fetch(self, cache: PoolCache, node: str, query: Query) -> bytes | None:
-        """`Nodes.fetch`, within the node's limit."""
+        """Fetch a query's result from one node, within the node's concurrency limit. Return None on failure."""
         async with self._slots[node]:
             return await self._nodes.fetch(cache.name, cache.state, node, query, spare_bytes=MAX_VALUE_BYTES)
 
     async def _ask_in_batch(
         self, cache: PoolCache, node: str, candidates: Sequence[Candidate]
     ) -> list[Testimony] | None:
-        """None if the node does not respond to each call of the batch."""
+        """Repeat the candidates' calls on a node as one batch, and compare the results. Return None unless the node
+        responds to each call."""
         body = encode_batch((each.query.method, each.query.params) for each in candidates)
         values = [each.entry.value for each in candidates]
         max_bytes = 3 * sum(map(len, values)) + SPARE_BYTES
@@ -111,7 +122,8 @@ class Witnesses:
             )
         ids = list(map(str, range(len(candidates))))
         if content and content.rstrip() == join_batch(map(result_response, ids, values)):
-            return [Testimony.CONFIRMS] * len(candidates)  # the usual case needs no parsing
+            # The response is byte for byte the expected one, as it usually is, so it needs no parsing.
+            return [Testimony.CONFIRMS] * len(candidates)
         responses = parse_responses(content or b"", ids)
         if responses is None:
             self._batch_failed_at[node] = time.monotonic()
@@ -125,7 +137,8 @@ class Witnesses:
     async def _ask_alone(self, cache: PoolCache, node: str, candidate: Candidate) -> Testimony:
         query = candidate.query
         if evidence.may_be_truncated(candidate.log_count):
-            if candidate.log_query is None:  # one block by hash, which cannot be widened
+            # A call for one block by hash has no range that could be widened to rule out truncated logs.
+            if candidate.log_query is None:
                 return Testimony.NO_RESULT
             source = cache.state.sources[node]
             retained = Span(max(source.first_block, source.first_logs or 0), source.last_block)

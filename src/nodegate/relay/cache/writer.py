@@ -1,4 +1,4 @@
-"""Writes to the cache behind the responses, in groups: one transaction and one change of thread serve many entries."""
+"""The cache's write-behind queue. Entries are written in groups, which share one transaction and one thread switch."""
 
 from __future__ import annotations
 
@@ -21,47 +21,52 @@ from nodegate.relay.cache.compression import compress
 log = logging.getLogger("nodegate.cache")
 
 WRITE_INTERVAL = 0.1
-"""Seconds after a write for which new entries are collected, unless their group is full or a read needs one of them."""
+"""Seconds between two writes to the cache, in which new entries are collected. A full batch, or a read of a queued
+entry, ends the wait early."""
 
 MAX_GROUP_BYTES = 2**20
-"""A group is full from this size, so that it holds the write lock only briefly."""
+"""The size at which a batch of cache writes is full, so that writing it holds the lock only briefly."""
 
 MAX_PENDING_BYTES = 32 * 2**20
-"""Of all entries that wait to be written. One `put` may pass this bound; further ones are dropped."""
+"""The limit on the total size of the entries that wait to be written. One `put` may overshoot it; later ones are
+dropped."""
 
 ENTRY_BYTES = 1000
-"""What a waiting entry takes, besides its value and request."""
+"""The estimated memory for an entry in the write queue, besides its value and request."""
 
 MAX_INLINE_BYTES = 16_384
-"""A value up to this size is compressed at once. In the thread, the contention for Python's global lock would cost more."""
+"""The size up to which a value is compressed on the event loop. In the writer's thread, GIL contention would cost
+more."""
 
 WRITE_WAIT = 0.5
-"""Seconds for which a read waits for its entries to be written. The write continues afterwards."""
+"""Seconds that a read waits for entries that are still in the write queue. A timeout does not cancel their write."""
 
 RECORD_INTERVAL = 1.0
-"""Seconds between writes of the counters, and of which entries were used."""
+"""Seconds between writes of the cache's hit and miss counts, and of its entries' times of last use."""
 
 MAX_USED_KEYS = 200_000
-"""Per write of those. Further entries keep their place in the order of eviction."""
+"""The most entries that are marked as recently used per interval. Further ones keep their place in the eviction
+order."""
 
 _DELETION_MARKER = "last-deletion"
 
 
 def stamp(marker: Path, now: float) -> None:
-    """Create a marker file or update its time, but not by the file system's clock, which is coarser. Raises OSError."""
+    """Create a marker file if necessary, and set its modification time to `now`. The file system's own clock would be
+    too coarse. Raises OSError."""
     marker.touch()
     os.utime(marker, (now, now))
 
 
 def mark_deletion(directory: Path) -> None:
     """Announce that entries are about to be deleted, so that the relay drops those that it has yet to write."""
-    # Without a writable directory there is no state either, and the relay bypasses the cache.
+    # A failure is harmless: an unwritable directory has no current state file either, so the relay bypasses the cache.
     with suppress(OSError):
         stamp(directory / _DELETION_MARKER, time.time())
 
 
 def _last_deletion(directory: Path) -> float:
-    """The Unix time of the last `mark_deletion`. 0 if there is none, or if the clock has been set back since."""
+    """The Unix time at which a deletion of cache entries last began; 0 if none has, or the clock was set back since."""
     try:
         marked = (directory / _DELETION_MARKER).stat().st_mtime
     except OSError:
@@ -73,25 +78,30 @@ def _last_deletion(directory: Path) -> float:
 
 @dataclass(slots=True)
 class _Group:
-    """`entries` has the origin and the value by key. Those in `uncompressed` are not frames yet. `discarded` are keys to
-    delete first."""
+    """A batch of changes that are written to the cache together."""
 
     entries: dict[str, tuple[Origin, bytes]] = field(default_factory=dict)
+    """The metadata and value of each entry to write, by key."""
     uncompressed: set[str] = field(default_factory=set)
+    """The keys of the values that the writer's thread still has to compress."""
     discarded: list[str] = field(default_factory=list)
+    """The keys to delete before the batch's entries are written."""
     size: int = 0
     written: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Writer:
-    """The only writer of a process to `backend`. `directory` is the cache's. Failed writes are logged and dropped."""
+    """Queues all of a process's writes to a cache backend, and performs them in one thread.
+
+    Failed writes are logged and dropped. `directory` is the cache's directory, where deletions are announced."""
 
     def __init__(self, backend: Backend, directory: Path) -> None:
         self._backend = backend
         self._directory = directory
         self._thread = ThreadPoolExecutor(1)
         self._queue: deque[_Group] = deque()
-        self._pending: dict[str, _Group] = {}  # by key, also of the group that is being written
+        self._pending: dict[str, _Group] = {}
+        """The batch of each entry that is queued or is being written, by key."""
         self.pending_keys = self._pending.keys()
         self._pending_bytes = 0
         self._urgent = asyncio.Event()
@@ -103,7 +113,7 @@ class Writer:
         self._recording: asyncio.Task[None] | None = None
 
     async def close(self) -> None:
-        """Write what is pending."""
+        """Finish the queued writes, and stop the writer's thread."""
         self._is_closing = True
         self._urgent.set()
         while task := self._writing or self._recording:
@@ -111,7 +121,7 @@ class Writer:
         await asyncio.to_thread(self._thread.shutdown)
 
     async def wait_for_room(self) -> None:
-        """Until `put` accepts entries."""
+        """Wait until the write queue is below its size limit, so that `put` accepts entries."""
         while self._pending_bytes >= MAX_PENDING_BYTES:
             oldest = next(iter(self._pending.values()))
             await oldest.written.wait()
@@ -136,7 +146,8 @@ class Writer:
 
     def _queue_entry(self, key: str, origin: Origin, value: bytes) -> None:
         group = self._open_group()
-        # While the thread is behind, doing its work here slows the backfill down, which loses no entries.
+        # When the queue is half full, large values are compressed on the event loop too. That slows the clients down
+        # instead of losing entries.
         if len(value) <= MAX_INLINE_BYTES or self._pending_bytes >= MAX_PENDING_BYTES // 2:
             value = compress(key, value)
             group.uncompressed.discard(key)
@@ -151,8 +162,8 @@ class Writer:
             self._urgent.set()
 
     async def flush(self, keys: Iterable[str]) -> None:
-        """Write these pending entries now, and wait briefly for that. So a hit always comes from the backend, where
-        every process sees it and a purge finds it."""
+        """Write these queued entries now, and wait briefly until they are stored. Hits thus always come from the
+        backend, where every process sees them and a purge finds them."""
         groups = [self._pending[key] for key in keys]
         self._urgent.set()
         with suppress(TimeoutError):
@@ -184,14 +195,18 @@ class Writer:
                 if self._pending.get(key) is group:
                     del self._pending[key]
             group.written.set()
-            del group  # or its values would stay in memory during the wait
+            # The written batch's values would otherwise stay in memory during the wait.
+            del group
             with suppress(TimeoutError):
                 async with asyncio.timeout(WRITE_INTERVAL):
                     await self._urgent.wait()
         self._writing = None
 
     def _write(self, group: _Group) -> None:
-        """Runs in the thread. A deletion that began while an entry waited may be meant for it, and has missed it."""
+        """Write a batch to the backend, in the writer's thread.
+
+        Entries that were queued before the latest deletion began are dropped: the deletion may have been meant for
+        them, but could not find them."""
         if group.discarded:
             self._backend.remove(group.discarded)
         deleted = set(self._older_than_deletion(group))
@@ -219,7 +234,8 @@ class Writer:
         while self._hits or self._used:
             await asyncio.sleep(RECORD_INTERVAL)
             counts = {pool: Counts(self._hits[pool], self._misses[pool]) for pool in self._hits}
-            used = sorted(self._used)  # in the order of the index
+            # Sorted keys let the backend walk its index in order.
+            used = sorted(self._used)
             self._hits.clear()
             self._misses.clear()
             self._used.clear()
@@ -231,5 +247,6 @@ class Writer:
             await asyncio.get_running_loop().run_in_executor(self._thread, operation)
         except Unavailable as error:
             log.warning("the cache cannot be written: %s", error)
-        except Exception:  # the queue must keep moving
+        except Exception:
+            # An unexpected error must not stop the write queue.
             log.exception("the cache cannot be written")

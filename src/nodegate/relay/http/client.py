@@ -28,15 +28,16 @@ from nodegate.relay.http.messages import (
 MAX_IDLE_CONNECTIONS = 64
 
 STREAM_READ_BYTES = 16_384
-"""What a `StreamClient` reads at a time. Other connections read up to 256 kB."""
+"""The bytes that a `StreamClient` reads from its socket at a time. Other connections read up to 256 kB."""
 
 IDLE_CHECK_INTERVAL = 1.0
-"""Seconds. A connection is closed once it has been idle for a whole interval: long before HAProxy would close it, and
-soon enough for an old worker to exit after a reload."""
+"""Seconds between checks for idle connections. A connection is closed once it has been idle for a whole interval: long
+before HAProxy would close it, and soon enough for an old worker to exit after a reload."""
 
 
 class Reply:
-    """A response whose head has arrived. As a context manager, it abandons the rest of the body."""
+    """A response whose status and headers have arrived. As a context manager, it closes the connection on exit if the
+    body is still incomplete."""
 
     __slots__ = ("content", "headers", "status")
 
@@ -53,14 +54,15 @@ class Reply:
 
 
 class Client:
-    """For the frontend at `socket`. It has no timeouts: HAProxy enforces them."""
+    """An HTTP client with a connection pool, for one of HAProxy's UNIX sockets. It leaves all timeouts to HAProxy."""
 
     _OWN_HEADERS: Fields = ((POOLED, "1"),)
 
     def __init__(self, socket: Path) -> None:
         self._socket = str(socket)
         self._connections: set[_Connection] = set()
-        self._idle: list[_Connection] = []  # the most recently used last
+        self._idle: list[_Connection] = []
+        """The idle connections, with the most recently used one last."""
         self._timer: asyncio.TimerHandle | None = None
 
     def close(self) -> None:
@@ -72,10 +74,11 @@ class Client:
             connection.transport.abort()
 
     async def request(self, method: str, target: str, headers: Fields, body: bytes, *, reuse: bool) -> Reply:
-        """Send a request; `headers` must include Host, and none for framing. Raises OSError.
+        """Send a request, and return once the response's headers have arrived. Raises OSError.
 
-        With `reuse` it may take an idle connection. If that closes, the request fails and may or may not have reached
-        a node, so it is never sent again from here."""
+        - `headers`: must include Host, but neither Content-Length nor Transfer-Encoding.
+        - `reuse`: allows an idle connection. If that connection closes, the request fails without a retry, because it
+          may already have reached a node."""
         fields = [*headers, *self._OWN_HEADERS]
         if body or method not in {"GET", "HEAD"}:
             fields.append(("content-length", str(len(body))))
@@ -120,7 +123,8 @@ class Client:
 
 
 class StreamClient(Client):
-    """For thousands of responses whose readers may stall: each has a connection of its own, which buffers little."""
+    """An HTTP client for thousands of streams whose readers may stall. Each gets its own connection, with a small
+    buffer."""
 
     _OWN_HEADERS = ()
 
@@ -132,7 +136,8 @@ class StreamClient(Client):
 
 
 def _is_refused_by_old_worker(reply: Reply) -> bool:
-    """After a reload, the old worker refuses requests on kept-alive connections, before it counts or forwards them."""
+    """Whether this is the empty 503 with which an old HAProxy worker refuses a kept-alive connection after a reload.
+    The worker has neither counted nor forwarded the request, so a retry is safe."""
     return (
         reply.status == HTTPStatus.SERVICE_UNAVAILABLE
         and reply.headers.get("connection", "").lower() == "close"
@@ -142,19 +147,23 @@ def _is_refused_by_old_worker(reply: Reply) -> bool:
 
 
 class _Connection(asyncio.BaseProtocol):
-    """Carries one request at a time. The `on_` methods are the parser's callbacks."""
+    """A connection to HAProxy that carries one request at a time. The `on_` methods are the HTTP parser's callbacks."""
 
     transport: asyncio.Transport
 
     def __init__(self, client: Client) -> None:
-        self.was_used = False  # since the last idle check
+        self.was_used = False
+        """Whether the connection has completed a request since the last check for idle connections."""
         self._client = client
         self._loop = asyncio.get_running_loop()
         self._parser: httptools.HttpResponseParser | None = httptools.HttpResponseParser(self)
         self._expects_body = True
-        self._received = b""  # of a response whose head is incomplete
-        self._waiter: asyncio.Future[Reply | None] | None = None  # until the head has arrived
-        self._reply: Reply | None = None  # until the body has arrived
+        self._received = b""
+        """The bytes of the response so far, kept until its headers are complete."""
+        self._waiter: asyncio.Future[Reply | None] | None = None
+        """The future that receives the response when its headers arrive; None while no request waits for headers."""
+        self._reply: Reply | None = None
+        """The response whose body is still arriving, if any."""
 
     async def exchange(self, head: bytes, body: bytes) -> Reply:
         if self.transport.is_closing():
@@ -166,7 +175,8 @@ class _Connection(asyncio.BaseProtocol):
         try:
             reply = await waiter
         except asyncio.CancelledError:
-            # HAProxy then cancels the request to the node. After a whole response, another request may have this connection.
+            # Closing the connection makes HAProxy cancel the request to the node. But after a complete response the
+            # connection must stay open, because another request may already be using it.
             if waiter.cancelled():
                 self.transport.abort()
             elif (reply := waiter.result()) is not None:
@@ -183,12 +193,14 @@ class _Connection(asyncio.BaseProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._client._connections.discard(self)
         if exc is not None and self._waiter is not None:
-            # HAProxy may refuse a request and close before it has read the body. The write fails, but the refusal is there.
+            # HAProxy may refuse a request and close the connection before it has read the body. The write then fails,
+            # but the refusal can still be read from the socket.
             with suppress(OSError, ValueError):
                 self.data_received(os.read(self.transport.get_extra_info("socket").fileno(), MAX_HEAD_BYTES))
-        self._parser = None  # it refers back to this object
+        # Dropping the parser breaks its reference cycle with this connection.
+        self._parser = None
         if self._waiter is not None and not self._waiter.done():
-            # An exception would keep the request in memory, in a reference cycle.
+            # None signals the failure, because an exception would keep the request in memory in a reference cycle.
             self._waiter.set_result(None)
         if self._reply is not None:
             self._reply.content.fail("the response was cut off")
@@ -224,15 +236,18 @@ class _Connection(asyncio.BaseProtocol):
         assert self._parser is not None
         assert self._waiter is not None
         status = self._parser.get_status_code()
-        if status < HTTPStatus.OK:  # informational
+        # An informational (1xx) response is skipped, because the final one follows.
+        if status < HTTPStatus.OK:
             self._received = self._received.partition(b"\r\n\r\n")[2]
             return
         reply = Reply(self.transport, status, parse_headers(self._received))
         self._received = b""
-        self._waiter.set_result(reply)  # raises if the request was cancelled, which closes the connection
+        # If the request was cancelled, this call raises, and the resulting parser error closes the connection.
+        self._waiter.set_result(reply)
         self._reply = reply
         self._waiter = None
-        if not self._expects_body:  # the parser would wait for one
+        # A response to HEAD has no body, but the parser would wait for one, so the connection cannot be reused.
+        if not self._expects_body:
             reply.content.finish()
             self.transport.close()
 
@@ -254,9 +269,11 @@ class _Connection(asyncio.BaseProtocol):
 
 
 class _StreamConnection(_Connection, asyncio.BufferedProtocol):
-    """uvloop reads into a protocol's buffer only if that is no `asyncio.Protocol`."""
+    """A connection that reads in small pieces, through a fixed buffer. uvloop uses that buffer only as long as the
+    class does not derive from `asyncio.Protocol`."""
 
-    _BUFFER = memoryview(bytearray(STREAM_READ_BYTES))  # shared, because each read is copied at once
+    _BUFFER = memoryview(bytearray(STREAM_READ_BYTES))
+    """The read buffer. All streaming connections can share it, because each read is copied out at once."""
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._BUFFER

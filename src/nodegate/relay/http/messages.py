@@ -1,4 +1,4 @@
-"""What requests and responses share: heads, and bodies that are read with backpressure."""
+"""The code that the HTTP client and server share: headers, and bodies that are read with backpressure."""
 
 from __future__ import annotations
 
@@ -16,25 +16,29 @@ Fields = Collection[tuple[str, str]]
 """Headers or trailers, as pairs of name and value."""
 
 MAX_HEAD_BYTES = 1_048_576
-"""Generous, because HAProxy enforces the limits for clients."""
+"""The size limit for a message's first line and headers. It is generous, because HAProxy enforces the clients'
+limits."""
 
 MAX_UNREAD_BYTES = 32_768
-"""A connection is not read while a body has more than this in its buffer, which is outside the memory budget."""
+"""The unread bytes of a body above which its connection is paused. These bytes are outside the memory budget."""
 
 _MAX_JOINED_BYTES = 16_384
 """Up to this size, joining a message's parts is cheaper than a vectored write."""
 
 
 def parse_headers(message: bytes) -> CIMultiDict[str]:
-    """The headers of a message whose head httptools has accepted. Its callback for each header would cost several times
-    as much. Raises ValueError unless a space follows each name's colon, as HAProxy and the daemon write it."""
+    """Parse the headers of a message that httptools has already validated. This is several times cheaper than
+    httptools' callback for each header.
+
+    Raises ValueError unless a space follows each name's colon, as HAProxy and the daemon write it."""
     lines = decode(message[: message.index(b"\r\n\r\n")]).split("\r\n")
     pairs: Iterable[Any] = map(str.split, lines[1:], repeat(": "), repeat(1))
     return CIMultiDict(list(pairs))
 
 
 def encode_head(first_line: str, fields: Fields) -> bytes:
-    """Raises ValueError if a line break in one of the texts would inject a header."""
+    """Encode an HTTP message's first line and headers. Raises ValueError if a line break in them would inject a
+    header."""
     lines = [first_line, *map(": ".join, fields), "\r\n"]
     head = encode("\r\n".join(lines))
     if head.count(b"\n") != len(lines) or head.count(b"\r") != len(lines):
@@ -43,7 +47,7 @@ def encode_head(first_line: str, fields: Fields) -> bytes:
 
 
 def decode(text: bytes) -> str:
-    """A part of a head. `encode` restores the same bytes, even if they are not UTF-8."""
+    """Decode a request target or headers losslessly: `encode` restores the same bytes, even if they are not UTF-8."""
     return text.decode("utf-8", "surrogateescape")
 
 
@@ -52,7 +56,8 @@ def encode(text: str) -> bytes:
 
 
 def write_message(transport: asyncio.Transport, head: bytes, parts: Sequence[Buffer], length: int) -> None:
-    """Write `head` and `parts` of `length` bytes with one system call, so that HAProxy wakes up once."""
+    """Write a message's head and body with one system call, so that HAProxy wakes up once. `length` is the body's
+    size."""
     if length <= _MAX_JOINED_BYTES:
         transport.write(b"".join((head, *parts)))
     else:
@@ -60,14 +65,15 @@ def write_message(transport: asyncio.Transport, head: bytes, parts: Sequence[Buf
 
 
 class Content:
-    """A body as it arrives on `transport`, for one reader. `trailers` are complete once it has been read. Without a
-    transport, nothing pauses or aborts its source."""
+    """An HTTP body that one reader consumes as it arrives. If a transport is given, it is paused while too much is
+    unread, and aborted if the body is abandoned."""
 
     __slots__ = ("_chunks", "_error", "_is_complete", "_paused", "_size", "_transport", "_waiter", "trailers")
 
     def __init__(self, transport: asyncio.Transport | None = None) -> None:
         self._is_complete = False
         self.trailers: CIMultiDict[str] | None = None
+        """The message's trailers, if any. They are complete once the body has been read."""
         self._transport = transport
         self._chunks: list[bytes | memoryview] = []
         self._size = 0
@@ -88,14 +94,16 @@ class Content:
         return self._is_complete and not self._chunks
 
     async def read(self, max_bytes: int) -> bytes:
-        """Up to `max_bytes` of what has arrived, or nothing at the end. Raises ConnectionError where the body is cut off."""
+        """Wait for data, and return up to `max_bytes`; empty at the body's end. Raises ConnectionError if it is cut
+        off."""
         await self._wait()
         data = b"".join(self._take(max_bytes))
         self._limit_unread()
         return data
 
     async def read_into(self, buffer: bytearray, max_bytes: int) -> int:
-        """Like `read`, with one copy less: appends to `buffer`, and returns the number of bytes."""
+        """Append up to `max_bytes` of the body to a buffer, and return their number. This makes one copy less than
+        `read`."""
         await self._wait()
         before = len(buffer)
         for chunk in self._take(max_bytes):
@@ -104,20 +112,22 @@ class Content:
         return len(buffer) - before
 
     def read_if_complete(self, max_bytes: int) -> bytes | None:
-        """The rest of the body, if all of it has arrived and it has at most `max_bytes`. Most bodies are read this way."""
+        """Return the rest of the body without waiting, or None if it is incomplete or exceeds `max_bytes`. This is the
+        fast path for most bodies."""
         if self._is_complete and self._size <= max_bytes:
             return b"".join(self._take(max_bytes))
         return None
 
     async def readany(self) -> bytes:
-        """Like `read`, without a limit."""
+        """Wait for data, and return all that has arrived; empty at the body's end."""
         return await self.read(sys.maxsize)
 
     def feed(self, chunk: bytes) -> None:
         self._chunks.append(chunk)
         self._size += len(chunk)
         if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)  # the reader makes room before the connection is read again
+            # The connection need not be paused, because the woken reader runs before the socket is read again.
+            self._waiter.set_result(None)
         elif self._size > MAX_UNREAD_BYTES:
             self._limit_unread()
 
@@ -127,14 +137,14 @@ class Content:
         self.trailers.add(name, value)
 
     def finish(self) -> None:
-        """The whole body has arrived. The connection may go on to its next message."""
+        """Mark the body as complete, and let the connection go on to its next message."""
         self._is_complete = True
         if self._paused:
             self._limit_unread()
         self._wake()
 
     def fail(self, reason: str) -> None:
-        """No more will arrive. The reader gets an error after what is buffered, unless the body is complete."""
+        """Mark the body as cut off, unless it is complete. The reader gets the buffered data, and then an error."""
         self._error = reason
         self._wake()
 
@@ -144,7 +154,7 @@ class Content:
             self._transport.abort()
 
     async def _wait(self) -> None:
-        """Until there is something to read, or the body has ended."""
+        """Wait until there is something to read, or the body has ended."""
         while not self._chunks and not self._is_complete:
             if self._error:
                 raise ConnectionResetError(self._error)
@@ -163,7 +173,8 @@ class Content:
         return [data[:max_bytes]]
 
     def _limit_unread(self) -> None:
-        """Pause or resume the connection. After the end of this body, it belongs to the next message."""
+        """Pause the connection while too much of the body is unread, and resume it otherwise. A complete body never
+        pauses the connection, which is needed for the next message."""
         is_full = self._size > MAX_UNREAD_BYTES and not self._is_complete
         if is_full == self._paused or not self._transport or self._transport.is_closing():
             return

@@ -1,4 +1,4 @@
-"""A body that the relay makes from another one while it is read."""
+"""An HTTP body that the relay generates on demand, by transforming another body."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from nodegate.relay.http.messages import Content
 
 
 class Produced(Content):
-    """The bytes of `chunks`, which may raise ConnectionError. `close` releases their sources."""
+    """An HTTP body whose bytes are pulled from an iterator as they are read.
+
+    - `chunks`: yields the bytes, and may raise ConnectionError.
+    - `close`: releases the iterator's resources when the body ends or is abandoned."""
 
     __slots__ = ("_close", "_source")
 

@@ -27,10 +27,12 @@ from nodegate.relay.jsonrpc import Buffer
 log = logging.getLogger("nodegate.relay")
 
 MAX_REQUESTS_PER_CONNECTION = 200
-"""HAProxy then has to reconnect, which gives a new worker process its share of the load."""
+"""The number of requests after which the relay closes a connection. HAProxy has to reconnect, which gives a new worker
+process of the relay its share of the load."""
 
 LINGER_TIMEOUT = 10.0
-"""Seconds for which the rest of a request is discarded after an early response, so that HAProxy gets to read that."""
+"""Seconds for which the relay discards the rest of a request after responding early. Closing at once could keep HAProxy
+from reading the response."""
 
 _ORIGIN = re.compile(r"\A[a-z][a-z0-9+.-]*://[^/?#]*/?", re.IGNORECASE)
 
@@ -40,11 +42,10 @@ _BODILESS_STATUSES = frozenset({HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED})
 
 
 class Request:
-    """A request, and the way to respond to it: `respond`, or else `start`, `write` and `end`. These return once the
-    kernel has the data, and raise ConnectionError if the client has left. They set the headers for framing themselves.
+    """An incoming HTTP request, with the methods that send its response.
 
-    `raw_path` is the path and query as received. `before_write` is called whenever a client that has not left is sent
-    something."""
+    Call `respond` for a whole response, or `start`, `write` and `end` to stream one. They set the framing headers, and
+    raise ConnectionError if the client has left. The coroutines return once the kernel has the data."""
 
     __slots__ = (
         "_connection",
@@ -63,17 +64,19 @@ class Request:
     ) -> None:
         self.method = method
         self.raw_path = raw_path
+        """The request's path and query string, as received."""
         self.headers = headers
         self.content = content
         self.has_started = False
         self.has_ended = False
         self.before_write: Callable[[], None] | None = None
+        """A hook that runs before each write to the client, unless the client has disconnected."""
         self._connection = connection
         self._is_chunked = False
 
     @property
     def path(self) -> str:
-        """Without the query, and decoded."""
+        """The request's percent-decoded path, without the query string."""
         return unquote(self.raw_path.partition("?")[0])
 
     @property
@@ -83,7 +86,7 @@ class Request:
 
     @property
     def content_type(self) -> str:
-        """In lower case, and without parameters."""
+        """The request's media type, in lower case and without parameters."""
         return self.headers.get("content-type", "application/octet-stream").partition(";")[0].strip().lower()
 
     async def respond(self, status: int, headers: Mapping[str, str], *parts: Buffer) -> None:
@@ -107,7 +110,7 @@ class Request:
         await self._connection.drain()
 
     async def end(self, trailers: Mapping[str, str] | None = None) -> None:
-        """Complete the response. A handler that returns before has its connection cut."""
+        """Complete the response. If a handler returns without completing it, the server aborts the connection."""
         if self._is_chunked:
             self._transport().write(encode_head("0", (trailers or {}).items()))
         self.has_ended = True
@@ -146,7 +149,8 @@ class Request:
 Handler = Callable[[Request], Awaitable[None]]
 
 Takeover = Callable[[Request], asyncio.Protocol | None]
-"""Returns another protocol for a request that this server is not to handle. That gets the connection, from the request on."""
+"""A hook that may hand a connection to another protocol, such as a WebSocket server, starting with the given request.
+It returns that protocol, or None to let this server handle the request."""
 
 
 class HttpServer:
@@ -179,7 +183,8 @@ class HttpServer:
 
 
 class _Connection(asyncio.Protocol):
-    """Serves one request at a time: HAProxy does not pipeline. The `on_` methods are the parser's callbacks."""
+    """An incoming connection, which serves one request at a time because HAProxy does not pipeline. The `on_` methods
+    are the HTTP parser's callbacks."""
 
     transport: asyncio.Transport
 
@@ -190,9 +195,11 @@ class _Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._served = 0
-        self._received = b""  # of a request that no handler has yet
+        self._received = b""
+        """The raw bytes of the current request, kept until its handler starts or another protocol takes over."""
         self._target = b""
-        self._request: Request | None = None  # until its response has ended
+        self._request: Request | None = None
+        """The request that is being served; None once its response has ended."""
         self._task: asyncio.Task[None] | None = None
         self._successor: asyncio.Protocol | None = None
         self._drained: asyncio.Future[None] | None = None
@@ -200,15 +207,18 @@ class _Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
-        self.transport.set_write_buffer_limits(0)  # the memory budget does not cover that buffer
+        # Writers must wait until the transport's write buffer is empty, because it is outside the memory budget.
+        self.transport.set_write_buffer_limits(0)
         self._server.connections.add(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.connections.discard(self)
-        self._parser = None  # it refers back to this object
+        # Dropping the parser breaks its reference cycle with this connection.
+        self._parser = None
         if self._request is not None and self._task is not None:
             self._task.cancel()
-        # A cancelled task keeps its frames, which refer back to this object. Their buffers would wait for the garbage collector.
+        # A cancelled task's frames refer back to this connection. Breaking that cycle frees their buffers without
+        # waiting for the garbage collector.
         self._task = None
         self._request = None
         self.resume_writing()
@@ -258,7 +268,9 @@ class _Connection(asyncio.Protocol):
             self.transport.close()
 
     def close_when_idle(self) -> None:
-        """A new connection is not idle: its first request is on the way, and HAProxy might not retry it."""
+        """Close the connection now if it is idle, and otherwise after its response.
+
+        A new connection is not idle: its first request is on the way, and HAProxy might not retry it."""
         self.keep_alive = False
         if self._served and self._request is None and not self._received:
             self.transport.close()
@@ -276,7 +288,8 @@ class _Connection(asyncio.Protocol):
         target = decode(self._target)
         if not target.startswith("/"):
             target = _ORIGIN.sub("/", target)
-        headers = parse_headers(self._received)  # no trailers, which could forge HAProxy's headers
+        # Trailers are never read as headers, because a client could use them to forge HAProxy's headers.
+        headers = parse_headers(self._received)
         request = Request(self, parser.get_method().decode(), target, headers, Content(self.transport))
         self._request = request
         self._target = b""
@@ -302,12 +315,14 @@ class _Connection(asyncio.Protocol):
     async def _handle(self, request: Request) -> None:
         try:
             await self._server.handler(request)
-        except ConnectionError:  # the client has left, or a node has failed halfway
+        except ConnectionError:
+            # The client has left, or a node has failed in mid-response. Neither is an error of the relay.
             pass
         except Exception:
             log.exception("failed to handle a relayed request")
         finally:
-            # Without a response, HAProxy sends an error in the client's protocol. Half of one must not look whole.
+            # Aborting keeps a partial response from looking complete. If nothing was sent yet, HAProxy responds with an
+            # error in the client's protocol.
             if not request.has_ended:
                 self.transport.abort()
 

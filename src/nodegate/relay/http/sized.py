@@ -14,14 +14,18 @@ from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import Reservation
 
 SPOOL_BYTES = 2 * 2**30
-"""Disk space for all responses of a process. A client's share holds a hundred raw Bitcoin blocks."""
+"""The disk space in which one process may buffer responses to learn their length. One client's share of it holds a
+hundred raw Bitcoin blocks."""
 
 _READ_BYTES = 65_536
 
 
 class SizedRequest(Request):
-    """Stands in for `request`. A response of unknown length waits in an unnamed file in `directory`, whose size counts
-    against `space`. If that or the disk is full, it is sent in chunks after all. `resources` close the file."""
+    """Wraps a request so that its response gets a Content-Length, by buffering one of unknown length on disk.
+
+    - `directory`: where the temporary file is created.
+    - `space`: the reservation that the file counts against. If it or the disk is full, the response is sent chunked.
+    - `resources`: closes the file, and releases the reservation."""
 
     __slots__ = ("_directory", "_file", "_held", "_request", "_resources", "_size", "_space")
 
@@ -33,7 +37,8 @@ class SizedRequest(Request):
         self._directory = directory
         self._space = resources.enter_context(space)
         self._resources = resources
-        self._held: tuple[int, Mapping[str, str]] | None = None  # the status and headers, until they are sent
+        self._held: tuple[int, Mapping[str, str]] | None = None
+        """The response's status and headers, while they are held back until the body's length is known."""
         self._file: IO[bytes] | None = None
         self._size = 0
 
@@ -64,7 +69,7 @@ class SizedRequest(Request):
         await self._request.end(trailers)
 
     def _spool(self, data: Buffer) -> bool:
-        """False if there is no space."""
+        """Append data to the response's temporary file. Return False if there is no space."""
         if not self._space.try_grow(len(data)):
             return False
         try:
@@ -77,7 +82,8 @@ class SizedRequest(Request):
         if not is_whole:
             return False
         self._size += len(data)
-        if self._request.before_write is not None:  # the calls are billed as their responses arrive
+        # The write hook also runs for buffered data, so that calls are billed as their responses arrive.
+        if self._request.before_write is not None:
             self._request.before_write()
         return True
 

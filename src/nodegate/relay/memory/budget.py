@@ -10,23 +10,26 @@ from typing import Self
 TOTAL_BYTES = 160 * 2**20
 
 MEMORY_SHARE = 1 / 4
-"""The most that the budget takes of a small machine's memory."""
+"""The largest fraction of the machine's memory that the budget may take. It only matters on small machines."""
 
 TIERS = ((1 / 2048, 1.0), (1 / 320, 0.85), (1 / 20, 0.75), (2 / 5, 0.6))
-"""Pairs of fractions of the total: a client that holds at most the first (80 KiB, 512 KiB, 8 MiB, 64 MiB) may fill the budget up to the
-second. So clients that hold much cannot starve those that need little. The last tier is a client's share."""
+"""Limits that keep clients who hold much memory from starving the others, as pairs of fractions of the budget.
+
+A client that holds at most the first fraction (by default 80 KiB, 512 KiB, 8 MiB, 64 MiB) may reserve memory until the
+whole budget is filled to the second. No client may hold more than the last pair's first fraction."""
 
 SPARE_SHARE, SPARE_FILL = 1 / 20, 0.25
-"""The same for buffers that a request can do without, so that most memory stays free for those that it needs."""
+"""Limits for optional buffers, as fractions of the memory budget: how much the client may hold, and how full the budget
+may get. They keep most memory free for buffers that requests cannot do without."""
 
 SCARCE_FILL = 0.5
-"""The fraction of the total above which memory is scarce. It is below that of every tier."""
+"""The fraction of the budget in demand above which memory counts as scarce. It is below every fill limit in `TIERS`."""
 
 WAIT_TIMEOUT = 10.0
-"""Seconds to wait for memory."""
+"""Seconds that a request waits for memory from the budget before it fails."""
 
 MAX_WAITERS, MAX_WAITERS_PER_CLIENT = 96, 32
-"""Each one keeps the buffers of a socket, which the budget does not cover yet."""
+"""The most requests that may wait for memory, in total and per client. Each holds socket buffers outside the budget."""
 
 
 def total_for(memory: int) -> int:
@@ -46,12 +49,13 @@ class _Waiter:
 
 
 class MemoryBudget:
-    """`total` bytes for all clients together, of which `used` are reserved."""
+    """Accounts for the bytes that the relay holds for its clients, and limits them in total and per client."""
 
     def __init__(self, total: int = TOTAL_BYTES) -> None:
         self.total = total
         self.used = 0
-        self._held: dict[str, int] = {}  # by client
+        self._held: dict[str, int] = {}
+        """The bytes that each client has reserved."""
         self._waiters: list[_Waiter] = []
 
     def reserve(self, client: str) -> Reservation:
@@ -69,7 +73,8 @@ class MemoryBudget:
         """Whether one client may hold `held` bytes while all together hold `used`."""
         for share, fill in TIERS:
             if held <= self.total * share:
-                return used <= self.total * fill  # later tiers fill less
+                # The first matching tier decides, because later ones have stricter limits.
+                return used <= self.total * fill
         return False
 
     def _resize(self, reservation: Reservation, size: int) -> bool:
@@ -93,7 +98,7 @@ class MemoryBudget:
     async def _wait(self, reservation: Reservation, size: int, within: float) -> None:
         waiting = [each.reservation for each in self._waiters if not each.granted.is_set()]
         queued = sum(each.client == reservation.client for each in waiting)
-        # Waiters release nothing. If they alone hold too much for this one, waiting would be a deadlock.
+        # Waiting requests release no memory. If they alone leave too little for this request, waiting would deadlock.
         blocked = {reservation, *waiting}
         held = sum(each.size for each in blocked if each.client == reservation.client)
         hopeless = not self._allows(held + size, sum(each.size for each in blocked) + size)
@@ -106,7 +111,9 @@ class MemoryBudget:
                 async with asyncio.timeout(within):
                     await waiter.granted.wait()
         except asyncio.CancelledError:
-            if waiter.granted.is_set():  # perhaps after its owner had released the reservation
+            # Memory that was granted to a cancelled wait is returned here, because the reservation's owner may already
+            # have cleaned up.
+            if waiter.granted.is_set():
                 reservation.release(size)
             raise
         finally:
@@ -117,7 +124,7 @@ class MemoryBudget:
 
 @dataclass(eq=False, slots=True)
 class Reservation:
-    """`size` bytes of a budget. As a context manager it releases them at the end; other owners call `release`."""
+    """A resizable amount of the memory budget, held for one client. Use it as a context manager, or call `release`."""
 
     budget: MemoryBudget
     client: str
@@ -138,14 +145,17 @@ class Reservation:
         return self.budget._resize(self, self.size + size)
 
     def try_spare(self, size: int) -> bool:
-        """Like `try_grow`, but only while the client holds little and the budget is mostly free."""
+        """Reserve `size` more bytes for an optional buffer, if the client holds little and the budget is mostly
+        free."""
         budget = self.budget
         holds_little = budget._held.get(self.client, 0) + size <= budget.total * SPARE_SHARE
         return holds_little and budget.used + size <= budget.total * SPARE_FILL and self.try_grow(size)
 
     async def grow(self, size: int, within: float | None = None) -> None:
-        """Hold `size` more bytes as soon as they are available. Raises OverBudget unless that is `within` seconds (by default
-        `WAIT_TIMEOUT`), and at once where waiting cannot help."""
+        """Reserve `size` more bytes, waiting until they are available.
+
+        Raises OverBudget after `within` seconds (by default `WAIT_TIMEOUT`), and at once if waiting cannot help or too
+        many requests wait."""
         if not self.try_grow(size):
             await self.budget._wait(self, size, WAIT_TIMEOUT if within is None else within)
 

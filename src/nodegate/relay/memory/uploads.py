@@ -1,4 +1,4 @@
-"""Reads request bodies within the memory budget, from clients that keep sending."""
+"""Reads request bodies within the memory budget, and times out clients that send too slowly."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from typing import Protocol
 from nodegate.relay.memory.budget import WAIT_TIMEOUT, Reservation
 
 MAX_BODY_BYTES = 4_194_304
-"""The largest message on a client's WebSocket."""
+"""The size limit for a message on a client's WebSocket, and for the body of a subscription or filter call."""
 
 UPLOAD_TIMEOUT = 30.0
 """Seconds that an upload may fall behind `MIN_UPLOAD_RATE`."""
 
 MIN_UPLOAD_RATE = 64
-"""Bytes per second."""
+"""The bytes per second that a client must sustain while it sends a request's body."""
 
 SCARCE_UPLOAD_TIMEOUT = 10.0
 """Seconds that an upload may be behind `SCARCE_UPLOAD_RATE` while memory is scarce."""
 
 SCARCE_UPLOAD_RATE = 16_384
-"""Bytes per second."""
+"""The bytes per second that a client's upload must sustain while the relay is short of memory."""
 
 SCARCITY_INTERVAL = 1.0
 """Seconds after which a silent upload checks again whether memory is scarce."""
@@ -34,26 +34,27 @@ class Upload(Protocol):
     def at_eof(self) -> bool: ...
 
     def is_eof(self) -> bool:
-        """Whether all of it has arrived, read or not."""
+        """Whether the whole body has arrived, even if some of it is still unread."""
 
     async def readany(self) -> bytes: ...
 
 
 @dataclass(slots=True)
 class _Lag:
-    """The `seconds` by which an upload is behind `rate`."""
+    """Tracks how many seconds an upload has fallen behind a required rate in bytes per second."""
 
     rate: int
     seconds: float = 0.0
 
     def add(self, elapsed: float, size: int) -> None:
-        # Never negative, so that a fast start does not pay for a long stall.
+        # The lag never goes below zero, so that a fast start does not excuse a long stall.
         self.seconds = max(0.0, self.seconds + elapsed - size / self.rate)
 
 
 async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) -> bytes:
-    """The body, or over `max_bytes` of it, reserved as it arrives. Raises OverBudget, or TimeoutError if the upload
-    stalls, or is slow while memory is scarce."""
+    """Read a request's body, and reserve memory for it as it arrives. Stop early once it exceeds `max_bytes`.
+
+    Raises OverBudget, or TimeoutError if the upload stalls, or is slow while memory is scarce."""
     clock = asyncio.get_running_loop().time
     body = bytearray()
     lag = _Lag(MIN_UPLOAD_RATE)
@@ -61,7 +62,8 @@ async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) ->
     waited = 0.0
     try:
         while len(body) <= max_bytes and not upload.at_eof():
-            if upload.is_eof():  # as most bodies are, which saves a timer
+            # Most bodies have already arrived in full, and can be read without the cost of a timer.
+            if upload.is_eof():
                 chunk = await upload.readany()
             else:
                 is_slow = scarce_lag.seconds >= SCARCE_UPLOAD_TIMEOUT
@@ -72,7 +74,7 @@ async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) ->
                 chunk = await _read_within(upload, SCARCITY_INTERVAL)
                 for each in (lag, scarce_lag):
                     each.add(clock() - start, len(chunk))
-            # Waiting for memory is not the client's delay.
+            # Time spent waiting for memory does not count against the client's upload rate.
             if not reservation.try_grow(len(chunk)):
                 start = clock()
                 await reservation.grow(len(chunk), within=WAIT_TIMEOUT - waited)
@@ -80,7 +82,8 @@ async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) ->
             body += chunk
         return bytes(body)
     finally:
-        body.clear()  # an exception's traceback keeps this frame until the next garbage collection
+        # An exception's traceback would keep this buffer in memory until the next garbage collection.
+        body.clear()
 
 
 async def _read_within(upload: Upload, seconds: float) -> bytes:
