@@ -576,16 +576,49 @@ const Detour = struct {
 
 // ---- The response
 
-/// `is_home`: load balancing has chosen the node. `is_retried_lookup`: another node has not found what this one has.
-/// `is_after_pruned`: another node has pruned it. `body` may be truncated or compressed.
+/// A summary of a request's discarded attempts at nodes.
+const Attempts = struct {
+    /// Some node has not found what the request looks up.
+    has_miss: bool = false,
+    /// A node other than the responding one has not found what the request looks up.
+    has_miss_elsewhere: bool = false,
+    /// Some attempt was discarded for a reason other than `behind` and `older`.
+    has_fault: bool = false,
+    /// Some node has pruned the requested data.
+    has_pruned: bool = false,
+    /// How many responses were discarded as possibly older than what the client has seen.
+    older_count: usize = 0,
+
+    /// Summarise the words `SERVER=REASON` in `text` (contract/attempts.py), ignoring all other words.
+    fn parse(text: []const u8, responding_server: []const u8) Attempts {
+        var attempts: Attempts = .{};
+        var words = std.mem.tokenizeScalar(u8, text, ' ');
+        while (words.next()) |word| {
+            const server, const reason = std.mem.cutScalar(u8, word, '=') orelse continue;
+            if (eql(u8, reason, "behind")) {
+                attempts.has_miss = true;
+                if (!eql(u8, server, responding_server)) attempts.has_miss_elsewhere = true;
+            } else if (eql(u8, reason, "older")) {
+                attempts.older_count += 1;
+            } else {
+                attempts.has_fault = true;
+                if (eql(u8, reason, "pruned")) attempts.has_pruned = true;
+            }
+        }
+        return attempts;
+    }
+};
+
+/// A node's response, with the route by which its request got there.
 const Response = struct {
+    /// The node's server id, in decimal.
     node: []const u8,
+    /// The node's server name in HAProxy.
     server: []const u8,
+    /// Normal load balancing has chosen the node: the request was neither diverted nor retried.
     is_home: bool,
-    is_retried_lookup: bool,
-    is_after_pruned: bool,
-    /// See `checkInput`.
-    detour: []const u8,
+    attempts: Attempts,
+    /// The body, possibly truncated or compressed; or the headers, if the method's height is in a header.
     body: []const u8,
 };
 
@@ -646,14 +679,14 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const is_same_everywhere = options.checks_null_only and !is_null;
     const is_unconfirmed = options.accepts_pending and !is_null and shown == null;
     // The node that has failed may have the transaction in a block which the client has seen.
-    const may_be_mined = is_unconfirmed and followsOnlyFaults(response);
+    const may_be_mined = is_unconfirmed and response.attempts.has_fault and !response.attempts.has_miss_elsewhere;
     const is_pending = is_unconfirmed and !may_be_mined;
     // Where a call `may_be_pruned`, the least-pruned node's error is final even if that node is behind.
     const is_found = !is_null and (!is_error or options.may_be_pruned);
-    const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and is_found and !may_be_mined;
+    const is_found_elsewhere = options.is_lookup and response.attempts.has_miss and is_found and !may_be_mined;
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
     const has_found_hash = options.is_lookup and shown != null and shown.?.block.hash == 0;
-    const is_history = options.may_be_pruned and ((response.is_after_pruned and !is_error) or has_found_hash);
+    const is_history = options.may_be_pruned and ((response.attempts.has_pruned and !is_error) or has_found_hash);
     const is_waived = ticket.route == .old or (options.leaves_third_party and pool.trust.includes(id));
     const is_checked = options.is_checked and !is_waived;
     if (is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan and !is_history) {
@@ -676,7 +709,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
         const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
         // Only a lookup has a reason to leave the client's branch before its own node does.
-        const is_on_newer_branch = response.is_retried_lookup and floor.isPassedBy(pool, routed);
+        const is_on_newer_branch = response.attempts.has_miss and floor.isPassedBy(pool, routed);
         if (!is_found_beyond and !is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
     }
     if (is_null) return true;
@@ -687,24 +720,11 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     return true;
 }
 
-/// True if an earlier attempt has failed, and no other node has looked for the item without finding it.
-fn followsOnlyFaults(response: Response) bool {
-    var has_fault = false;
-    var attempts = std.mem.tokenizeScalar(u8, response.detour, ' ');
-    while (attempts.next()) |attempt| {
-        const server, const reason = std.mem.cutScalar(u8, attempt, '=') orelse continue;
-        if (eql(u8, reason, "behind")) {
-            if (!eql(u8, server, response.server)) return false;
-        } else if (!eql(u8, reason, "older")) has_fault = true;
-    }
-    return has_fault;
-}
-
 /// True for an error that says that a block is missing, and for a batch with a null result that does not show its
 /// newest named block. Either may have another reason, such as an index beyond a block's transactions. So it must not
 /// use up the request's attempts.
 fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, response: Response) bool {
-    if (std.mem.count(u8, response.detour, "=older") >= max_unsure_repeats) return false;
+    if (response.attempts.older_count >= max_unsure_repeats) return false;
     if (in_batch) |found| return found.has_null and found.height < ticket.named;
     const loaded = pools.policyOf(ticket.pool) orelse return false;
     return classify.read(loaded.policy.errors, ok_status, response.body).class == .missing;
@@ -772,9 +792,7 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
         .node = fields.node,
         .server = server,
         .is_home = fields.detour.len == 0,
-        .is_retried_lookup = classify.contains(fields.detour, "=behind"),
-        .is_after_pruned = classify.contains(fields.detour, "=pruned"),
-        .detour = fields.detour,
+        .attempts = .parse(fields.detour, server),
         .body = body,
     };
     if (!check(&ticket, response, now)) try out.writeAll("older");
