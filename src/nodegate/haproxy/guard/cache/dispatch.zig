@@ -110,6 +110,11 @@ fn executeInto(out: [*]u8, capacity: usize, now: i64, kind: @FieldType(Operation
     return operation.execute().len;
 }
 
+fn executeSilently(now: i64, kind: @FieldType(Operation, "kind")) void {
+    var none: [0]u8 = undefined;
+    _ = executeInto(&none, 0, now, kind);
+}
+
 /// `requester` has the fields of `Requester`, separated by `|`.
 export fn cache_lookup(
     loaded: *const guard.LoadedPolicy,
@@ -174,8 +179,7 @@ export fn cache_store(
     body: guard.String,
     now: i64,
 ) void {
-    var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .store_response = .{
+    executeSilently(now, .{ .store_response = .{
         .policy = &loaded.policy,
         .node = .{ .id = node.slice(), .server = server.slice() },
         .route = if (filled) .fill else .lane,
@@ -186,28 +190,24 @@ export fn cache_store(
 }
 
 export fn cache_end(miss_line: guard.String, disconnected: bool) void {
-    var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, 0, .{ .end = .{ .miss_line = miss_line.slice(), .disconnected = disconnected } });
+    executeSilently(0, .{ .end = .{ .miss_line = miss_line.slice(), .disconnected = disconnected } });
 }
 
 export fn cache_update_pool(pool: guard.String, state: *const storage.PoolState, now: i64) void {
-    var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .update_pool = .{ .pool = pool.slice(), .state = state.* } });
+    executeSilently(now, .{ .update_pool = .{ .pool = pool.slice(), .state = state.* } });
 }
 
 /// Record that subscribers receive block `height` from this node.
 export fn cache_announce(pool: guard.String, height: u64, node: guard.String, server: guard.String, now: i64) void {
-    var none: [0]u8 = undefined;
     const block: storage.Announcement = .{
         .height = height,
         .node = .{ .id = node.slice(), .server = server.slice() },
     };
-    _ = executeInto(&none, 0, now, .{ .announce = .{ .pool = pool.slice(), .block = block } });
+    executeSilently(now, .{ .announce = .{ .pool = pool.slice(), .block = block } });
 }
 
 export fn cache_set_trust(pool: guard.String, chain: u64, distrusted: guard.String, now: i64) void {
-    var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .set_trust = .{
+    executeSilently(now, .{ .set_trust = .{
         .pool = pool.slice(),
         .chain = chain,
         .distrusted = distrusted.slice(),

@@ -378,7 +378,7 @@ pub const Cache = struct {
                 .{ .text = validity.envelope.end() },
             });
         }
-        if (!self.showEntries(miss, request, buffers.served[0..request.calls.len])) return error.Missing;
+        if (!self.admitEntries(miss, request, buffers.served[0..request.calls.len])) return error.Missing;
         if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (request.calls.len > 0) "]" else "[]" });
         if (self.policy.sized) pieces.appendAssumeCapacity(.{ .text = "\n" });
         var size: usize = 0;
@@ -401,7 +401,7 @@ pub const Cache = struct {
     }
 
     /// Monotonic reads: record that the client gets these entries, unless one may be older than what it has seen.
-    fn showEntries(
+    fn admitEntries(
         self: *const Cache,
         miss: *const Miss,
         request: Request,
@@ -437,7 +437,7 @@ pub const Cache = struct {
     }
 
     /// Record that the client gets a node's response.
-    fn showResponse(
+    fn recordResponse(
         self: *const Cache,
         miss: *const Miss,
         call: *const keys.Call,
@@ -527,7 +527,7 @@ pub const Cache = struct {
             if (!store.learn(miss.pool, node, named, miss.started, self.now)) return;
         }
         const source: floors.Read = .{ .node = node.number(), .started = miss.started, .ended = ended };
-        self.showResponse(miss, call, source, shown);
+        self.recordResponse(miss, call, source, shown);
         const height = if (shown) |named| named.block.height else null;
         const blob = value orelse return;
         if (pool.distrusted.contains(node.number())) return;
@@ -588,7 +588,7 @@ pub const Cache = struct {
     /// True if the node is known to have had the head when the request arrived. A state read does not report its block,
     /// and a lagging node's result must not be served as the head's.
     fn hadHead(self: *const Cache, pool: *const storage.Pool, miss: *const Miss, node: storage.Node) bool {
-        const known = node_heights.of(miss.pool, node.number(), self.now) orelse
+        const known = node_heights.heightOf(miss.pool, node.number(), self.now) orelse
             return pool.state.in_sync and miss.head <= pool.state.height;
         return known.height > miss.head or (known.height == miss.head and known.since <= @as(i64, @bitCast(miss.at)));
     }

@@ -232,10 +232,10 @@ pub const Store = struct {
         self.large_shapes.put(self.allocator, shape, is_large) catch {};
     }
 
-    /// The entry for `key`, if it is of this generation and not older than the head `since`.
-    pub fn get(self: *Store, key: []const u8, generation: u64, since: u64) ?*Entry {
+    /// The entry for `key`, if it is of this generation and not older than the head `min_head`.
+    pub fn get(self: *Store, key: []const u8, generation: u64, min_head: u64) ?*Entry {
         const entry = self.entries.get(key) orelse return null;
-        if (entry.validity.generation != generation or entry.validity.head < since) return null;
+        if (entry.validity.generation != generation or entry.validity.head < min_head) return null;
         entry.partition.lru.remove(&entry.link);
         entry.partition.lru.append(&entry.link);
         return entry;

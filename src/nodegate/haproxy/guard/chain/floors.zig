@@ -164,7 +164,7 @@ pub const Floor = struct {
             self.advanceToHead(pool, closed, head.block, head.at);
             return true;
         }
-        if (!node.hasWithheldHeadSince(read.ended, now)) return false;
+        if (!node.hasFailedHeadCallSince(read.ended, now)) return false;
         self.advance(pool, .{ .block = node.history.top(), .node = read.node, .at = read.ended });
         const at = pool.stamp(now);
         for (pool.nodes()) |*other| {

@@ -175,7 +175,7 @@ pub const Node = struct {
 
     /// True if it has just been asked for its head in vain, after `at`. An earlier failure does not count: the node has
     /// responded since, perhaps from a new block.
-    pub fn hasWithheldHeadSince(self: *const Node, at: Stamp, now: i64) bool {
+    pub fn hasFailedHeadCallSince(self: *const Node, at: Stamp, now: i64) bool {
         const asked_at = self.no_head_until -| unreachable_ms;
         return now < self.no_head_until and at < block_history.stampAt(asked_at +| 1);
     }
@@ -673,7 +673,7 @@ pub fn report(
 }
 
 /// The newest known block of the node with this server id, and since when it is known.
-pub fn of(name: []const u8, id: u64, now: i64) ?struct { height: u64, since: i64 } {
+pub fn heightOf(name: []const u8, id: u64, now: i64) ?struct { height: u64, since: i64 } {
     defer unlock();
     const pool = lock(name) orelse return null;
     const node = pool.byId(id) orelse return null;

@@ -18,7 +18,7 @@ const max_hash_distance = 2048;
 /// The hashes of older blocks in a batch are not read.
 const max_hashed_depth = 80;
 /// The start of the `blockHash` that some nodes give a preconfirmed result, instead of null.
-const zero_hash = "\"0x00000000000000000000000000000000";
+pub const zero_hash = "\"0x00000000000000000000000000000000";
 
 /// What a method's height proves. `at_latest`: the call does not name another block.
 pub fn evidenceOf(method: *const Method, at_latest: bool) history.Evidence {

@@ -1,6 +1,5 @@
 //! The calls within a batch: finds those whose responses would not be accepted if they had come alone. Pure.
 
-const std = @import("std");
 const classify = @import("classify.zig");
 const compare = @import("../validation/compare.zig");
 const json = @import("../validation/json.zig");
@@ -8,13 +7,14 @@ const lookups = @import("lookups.zig");
 const policies = @import("../validation/policy.zig");
 const Document = @import("../cache/keys.zig").Document;
 const min_hash_bytes = @import("../validation/blocks.zig").min_hash_bytes;
+const zero_hash = @import("../chain/shown_block.zig").zero_hash;
 const Policy = policies.Policy;
 const Value = json.Value;
 
 /// False if no response in `text` is an error, or lacks anything. It is quick, and does not need the calls.
 pub fn mayLack(policy: *const Policy, text: []const u8) bool {
     if (classify.nextError(text) != null or classify.hasNullResult(text)) return true;
-    for ([_][]const u8{ "null", lookups.zero_hash }) |unconfirmed| {
+    for ([_][]const u8{ "null", zero_hash }) |unconfirmed| {
         if (classify.nextValue(text, "\"blockHash\"", 'H', unconfirmed) != null) return true;
     }
     for (policy.pruned_results orelse &.{}) |phrase| if (classify.contains(text, phrase)) return true;

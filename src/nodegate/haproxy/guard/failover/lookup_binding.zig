@@ -208,8 +208,8 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
 }
 
 fn isDiverted(sample: *Sample) bool {
-    const chosen = failover.variable(sample, contract.variables.ahead) orelse return false;
-    return fetches.server_name.of(sample) and !std.mem.eql(u8, chosen, sample.bytes());
+    const next_server = failover.variable(sample, contract.variables.ahead) orelse return false;
+    return fetches.server_name.of(sample) and !std.mem.eql(u8, next_server, sample.bytes());
 }
 
 // ---- Lua

@@ -90,7 +90,7 @@ pub const Context = struct {
         return if (item.method < self.policy.methods.len) &self.policy.methods[item.method] else null;
     }
 
-    fn isBatch(self: Context) bool {
+    pub fn isBatch(self: Context) bool {
         return json.eql(decisions.extract(self.decision, .id), "[");
     }
 
@@ -255,8 +255,6 @@ pub const Result = union(enum) {
     }
 };
 
-/// The block hash of a preconfirmed receipt, on most nodes.
-pub const zero_hash = "\"0x00000000000000000000000000000000";
 /// How much of a result is searched for its block.
 const block_search_bytes = 2048;
 
@@ -323,7 +321,7 @@ fn resultOfRpc(policy: *const policies.Policy, status: i64, response: []const u8
     const start = response[0..@min(response.len, block_search_bytes)];
     const result = shown_block.valueAt(start, "result") orelse return .found;
     const hash = shown_block.valueAt(result, "blockHash") orelse return .found;
-    if (std.mem.startsWith(u8, hash, zero_hash)) return .no_block;
+    if (std.mem.startsWith(u8, hash, shown_block.zero_hash)) return .no_block;
     if (!std.mem.startsWith(u8, result, "{")) return .found;
     if (std.mem.startsWith(u8, hash, "null")) return .pending;
     if (shown_block.valueAt(result, "cumulativeGasUsed") == null) return .found;

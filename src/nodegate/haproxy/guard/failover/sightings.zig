@@ -161,17 +161,17 @@ pub const Response = struct {
             // A node that is not behind has no excuse for a fault, which the failover then counts and retries.
             if (result == .not_found and self.isUsable(sighting.found_on)) appendNew(&ids, sighting.found_on);
         }
-        const floor = absent_at orelse return ids.items;
+        const absent_to = absent_at orelse return ids.items;
         const own = self.ownNode() orelse return ids.items;
         var ahead: [max_alternatives]*const Node = undefined;
-        for (self.bestAhead(own, floor, &ahead)) |node| appendNew(&ids, node.id);
+        for (self.bestAhead(own, absent_to, &ahead)) |node| appendNew(&ids, node.id);
         // A node that has missed the last reorg may only return an orphan, so it comes last.
         std.sort.insertion(u64, ids.items[writers..], self, isOnNewerBranch);
         return ids.items;
     }
 
-    /// The nodes that may have what `own` lacks, and what is absent up to the height `floor`. The best come first.
-    fn bestAhead(self: Response, own: *const Node, floor: u64, out: *[max_alternatives]*const Node) []*const Node {
+    /// The nodes that may have what `own` lacks, and what is absent up to the height `absent_to`. The best come first.
+    fn bestAhead(self: Response, own: *const Node, absent_to: u64, out: *[max_alternatives]*const Node) []*const Node {
         const nodes = self.pool.nodes();
         const is_large = nodes.len > few_nodes;
         var best: std.ArrayList(*const Node) = .initBuffer(if (is_large) out[0..max_ahead_in_large_pool] else out);
@@ -180,7 +180,7 @@ pub const Response = struct {
         const start = if (is_large) own.id % nodes.len else 0;
         for ([_][]Node{ nodes[start..], nodes[0..start] }) |part| for (part) |*node| {
             if (node == own) continue;
-            const is_untried = was_on_old_branch or node.mayHave(self.now) > floor;
+            const is_untried = was_on_old_branch or node.mayHave(self.now) > absent_to;
             const may_have_more = is_untried and (self.isAhead(node, own) or self.mayLeadBackend(node, own));
             if (!may_have_more and !self.mayHaveOtherBranch(node, own)) continue;
             if (!self.pool.trust.includes(node.id)) continue;
@@ -215,7 +215,7 @@ pub const Response = struct {
         if (server == 0 or server == self.server) return false;
         if (self.request.shape == .single) return true;
         const own = self.ownNode() orelse return true;
-        const other = self.nodeWithId(server) orelse return true;
+        const other = self.pool.byId(server) orelse return true;
         return !self.isAhead(own, other);
     }
 
@@ -250,8 +250,8 @@ pub const Response = struct {
     }
 
     fn isOnNewerBranch(self: Response, id: u64, other_id: u64) bool {
-        const node = self.nodeWithId(id) orelse return false;
-        const other = self.nodeWithId(other_id) orelse return false;
+        const node = self.pool.byId(id) orelse return false;
+        const other = self.pool.byId(other_id) orelse return false;
         return self.mayBeOnNewestBranch(node) and !self.mayBeOnNewestBranch(other);
     }
 
@@ -275,11 +275,7 @@ pub const Response = struct {
     }
 
     fn ownNode(self: Response) ?*const Node {
-        return self.nodeWithId(self.server);
-    }
-
-    fn nodeWithId(self: Response, id: u64) ?*const Node {
-        return self.pool.byId(id);
+        return self.pool.byId(self.server);
     }
 };
 

@@ -2,8 +2,6 @@
 
 const std = @import("std");
 const api = @import("../lua.zig");
-const decisions = @import("../decision.zig");
-const find = @import("../validation/headers.zig").find;
 const guard = @import("../guard.zig");
 const hashes = @import("transaction_hashes.zig");
 const lookups = @import("lookups.zig");
@@ -62,11 +60,10 @@ export fn guard_transaction(
 
 /// The reader for a request that is a single call; its body is still empty.
 fn readerOf(pool: []const u8, decision: []const u8) ?Reader {
-    if (std.mem.eql(u8, decisions.extract(decision, .id), "[")) return null;
     const policy = &(pools.policyOf(pool) orelse return null).policy;
-    const key = decisions.extract(decision, .key);
-    const slash = find(key, 0, '/') orelse return null;
-    return .{ .policy = policy, .method = policy.by_name.get(key[slash + 1 ..]) orelse return null, .body = "" };
+    const context: lookups.Context = .{ .pool = pool, .policy = policy, .decision = decision };
+    if (context.isBatch()) return null;
+    return .{ .policy = policy, .method = context.method() orelse return null, .body = "" };
 }
 
 /// transaction(POOL, DECISION, BODY): see `Reader.read`.

@@ -37,14 +37,14 @@ const Request = struct {
 };
 
 /// The server of a node that has the needed block, or `undecided`; empty if all nodes have it or none is known to.
-fn serverWith(request: Request, at: i64) []const u8 {
+fn serverWith(request: Request, now: i64) []const u8 {
     if (request.newest == blocks.pending) return "";
     const is_required = request.newest >= blocks.required;
     // Without stickiness, the affinity is a random number.
     const is_sticky = std.mem.findNone(u8, request.affinity, "0123456789") != null;
     const is_named = request.newest != 0 and request.newest != decisions.any_block;
     // A writer stays with its own node, which knows its transactions before they are in a block.
-    const is_writer = !is_named and writes.isWriter(request.pool, request.client, at);
+    const is_writer = !is_named and writes.isWriter(request.pool, request.client, now);
     if (is_writer and request.newest == 0) return "";
     // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
     const has_batched_lookups = request.is_batch and request.newest != 0;
@@ -65,37 +65,37 @@ fn serverWith(request: Request, at: i64) []const u8 {
     // Most third parties of such a pool are not tracked, so all their clients would go to the few trusted nodes.
     if (pool.trust.has_third_parties and !pool.is_complete and !is_named) return "";
     // No lookup is retried on a third party, so its writer would not find its way back.
-    if (is_writer and pool.trust.has_third_parties and !pool.trust.includes(ownServer(pool, request, at))) return "";
+    if (is_writer and pool.trust.has_third_parties and !pool.trust.includes(ownServer(pool, request, now))) return "";
     if (needs_newest) {
-        height = @max(atMostReached(pool, pool.height orelse 0, at), pool.greatestClaimedHeight(at));
+        height = @max(atMostReached(pool, pool.height orelse 0, now), pool.greatestClaimedHeight(now));
     } else if (has_rewound and !is_named) {
         // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
-        height = atMostReached(pool, height, at);
-    } else if (is_named and has_batched_lookups and !pool.hasReached(height, at)) {
+        height = atMostReached(pool, height, now);
+    } else if (is_named and has_batched_lookups and !pool.hasReached(height, now)) {
         // No node has that block, but the batch's other lookups still need the newest one.
-        height = @min(height, @max(pool.greatestHeight(at), pool.greatestClaimedHeight(at)));
+        height = @min(height, @max(pool.greatestHeight(now), pool.greatestClaimedHeight(now)));
     }
     // A claim may be a preconfirmed block, so it counts only if no node has proved that height.
-    const trusts_claim = has_batched_lookups and !pool.hasReached(height, at);
+    const trusts_claim = has_batched_lookups and !pool.hasReached(height, now);
     if (height == 0 or (height <= pool.level and !has_rewound)) return "";
     const need: Need = .{
         .pool = pool,
         .height = height,
         .trusts_claim = trusts_claim,
         .trusts_probe = is_named or needs_newest,
-        .at = at,
+        .now = now,
     };
-    const own_id = ownServer(pool, request, at);
+    const own_id = ownServer(pool, request, now);
     if (if (is_sticky) pool.byId(own_id) else null) |own| {
         // Only load balancing knows whether a third party still is the client's own node.
         if (need.isMetBy(own, true)) return if (pool.trust.includes(own.id)) copy(own.name()) else "";
     }
-    const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(at), request.affinity);
+    const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(now), request.affinity);
     return copy((pool.table.choose(hash, need) orelse return "").name());
 }
 
-fn atMostReached(pool: *node_heights.Pool, height: u64, at: i64) u64 {
-    return if (pool.hasReached(height, at)) height else pool.greatestHeight(at);
+fn atMostReached(pool: *node_heights.Pool, height: u64, now: i64) u64 {
+    return if (pool.hasReached(height, now)) height else pool.greatestHeight(now);
 }
 
 /// The block that a request needs, and what counts as evidence that a node has it.
@@ -105,10 +105,10 @@ const Need = struct {
     trusts_claim: bool,
     /// A probe alone diverts only calls that need the block: the client's own node may just not be probed yet.
     trusts_probe: bool,
-    at: i64,
+    now: i64,
 
     fn isMetBy(self: Need, node: *const node_heights.Node, counts_probe: bool) bool {
-        const reported = if (self.trusts_claim) node.claimedHeight(self.at) else node.recent(self.at);
+        const reported = if (self.trusts_claim) node.claimedHeight(self.now) else node.recent(self.now);
         return reported >= self.height or (counts_probe and node.probedHeight() >= self.height);
     }
 
@@ -120,15 +120,15 @@ const Need = struct {
 
 /// An API key's account does not tell: its last server may be that of another address, or in another pool. Nor does
 /// that of a third party's client, after a detour.
-fn ownServer(pool: *node_heights.Pool, request: Request, at: i64) u64 {
+fn ownServer(pool: *node_heights.Pool, request: Request, now: i64) u64 {
     const is_known = request.last_server != 0 and !pool.trust.has_third_parties;
     if (is_known and !accounts.hasKey(request.decision)) return request.last_server;
-    return homeOf(pool, request.pool, request.client, at);
+    return homeOf(pool, request.pool, request.client, now);
 }
 
 /// The id of the server that load balancing last chose for a client, trusted ones included; 0 if unknown.
-fn homeOf(pool: *node_heights.Pool, name: []const u8, session: []const u8, at: i64) u64 {
-    return node_heights.client(pool, floors.keyOf(name, session), at).home;
+fn homeOf(pool: *node_heights.Pool, name: []const u8, session: []const u8, now: i64) u64 {
+    return node_heights.client(pool, floors.keyOf(name, session), now).home;
 }
 
 /// The newest block that the client may have seen.
@@ -224,7 +224,7 @@ fn luaHomeOf(lua: *Lua) callconv(.c) c_int {
     return api.pushInteger(lua, @intCast(home));
 }
 
-fn toHeight(lua: *Lua, index: c_int) u64 {
+fn toUnsigned(lua: *Lua, index: c_int) u64 {
     return @intCast(@max(0, api.toInteger(lua, index)));
 }
 
@@ -232,14 +232,14 @@ fn toHeight(lua: *Lua, index: c_int) u64 {
 const ByBlock = struct {
     pool: *const node_heights.Pool,
     block: u64,
-    at: i64,
+    now: i64,
 
     pub fn isUsable(self: ByBlock, node: *const node_heights.Node) bool {
         return node.listed or !self.pool.is_complete;
     }
 
     pub fn suffices(self: ByBlock, node: *const node_heights.Node) bool {
-        return node.height(self.at) >= self.block;
+        return node.height(self.now) >= self.block;
     }
 };
 
@@ -247,21 +247,21 @@ const ByBlock = struct {
 /// the block is plausible. Nil if it needs a `shortlist.Query`.
 fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
-    const block = toHeight(lua, 2);
+    const block = toUnsigned(lua, 2);
     const query = shortlist.Query.read(lua, 3);
-    const at = clock.monotonic();
+    const now = clock.monotonic();
     var lines: std.Io.Writer = .fixed(&output);
     var is_plausible = false;
     {
         defer node_heights.unlock(); // before Lua allocates, which may raise an error
         if (node_heights.lock(name)) |pool| {
             if (query == null and shortlist.needsQuery(pool)) return 0;
-            is_plausible = pool.isPlausible(block, at);
-            const judge: ByBlock = .{ .pool = pool, .block = block, .at = at };
-            for (shortlist.select(pool, query, &.{}, judge)) |node| {
-                if (!judge.isUsable(node)) continue;
+            is_plausible = pool.isPlausible(block, now);
+            const filter: ByBlock = .{ .pool = pool, .block = block, .now = now };
+            for (shortlist.select(pool, query, &.{}, filter)) |node| {
+                if (!filter.isUsable(node)) continue;
                 const is_preferred = @intFromBool(node.preferred);
-                const has_block = @intFromBool(judge.suffices(node));
+                const has_block = @intFromBool(filter.suffices(node));
                 lines.print("{d} {d} {d} {s}\n", .{ node.id, is_preferred, has_block, node.name() }) catch break;
             }
         }
@@ -270,18 +270,18 @@ fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
 }
 
 /// True if this server is known to have the block. Without a `server`, if any is.
-fn hasBlock(name: []const u8, block: u64, server: []const u8, at: i64) bool {
+fn hasBlock(name: []const u8, block: u64, server: []const u8, now: i64) bool {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return false;
-    const judge: ByBlock = .{ .pool = pool, .block = block, .at = at };
+    const filter: ByBlock = .{ .pool = pool, .block = block, .now = now };
     const nodes = if (server.len == 0) pool.nodes() else (pool.find(server) orelse return false)[0..1];
-    for (nodes) |*node| if (judge.isUsable(node) and judge.suffices(node)) return true;
+    for (nodes) |*node| if (filter.isUsable(node) and filter.suffices(node)) return true;
     return false;
 }
 
 /// has_block(POOL, BLOCK, SERVER): see `hasBlock`.
 fn luaHasBlock(lua: *Lua) callconv(.c) c_int {
-    const is_known = hasBlock(api.toString(lua, 1), toHeight(lua, 2), api.toString(lua, 3), clock.monotonic());
+    const is_known = hasBlock(api.toString(lua, 1), toUnsigned(lua, 2), api.toString(lua, 3), clock.monotonic());
     return api.pushBoolean(lua, is_known);
 }
 
@@ -300,8 +300,7 @@ fn luaSetTrusted(lua: *Lua) callconv(.c) c_int {
 
 /// is_trusted(POOL, SERVER_ID): see `node_heights.isTrusted`.
 fn luaIsTrusted(lua: *Lua) callconv(.c) c_int {
-    const id: u64 = @intCast(@max(0, api.toInteger(lua, 2)));
-    return api.pushBoolean(lua, node_heights.isTrusted(api.toString(lua, 1), id));
+    return api.pushBoolean(lua, node_heights.isTrusted(api.toString(lua, 1), toUnsigned(lua, 2)));
 }
 
 pub const functions = .{
@@ -314,14 +313,14 @@ pub const functions = .{
 
 // ---- C API, for tests
 
-export fn routing_update(pool: guard.String, text: guard.String, at: i64) bool {
-    node_heights.update(pool.slice(), text.slice(), at) catch return false;
+export fn routing_update(pool: guard.String, text: guard.String, now: i64) bool {
+    node_heights.update(pool.slice(), text.slice(), now) catch return false;
     return true;
 }
 
-export fn routing_report(pool: guard.String, id: guard.String, server: guard.String, height: u64, at: i64) bool {
+export fn routing_report(pool: guard.String, id: guard.String, server: guard.String, height: u64, now: i64) bool {
     const shown: floors.Shown = .{ .block = .{ .height = height }, .evidence = .present };
-    return node_heights.report(pool.slice(), id.slice(), server.slice(), shown, null, at);
+    return node_heights.report(pool.slice(), id.slice(), server.slice(), shown, null, now);
 }
 
 /// `out` must hold 255 bytes.
@@ -330,7 +329,7 @@ export fn routing_server_with(
     newest: u64,
     client: guard.String,
     last_server: u64,
-    at: i64,
+    now: i64,
     out: [*]u8,
 ) usize {
     const request: Request = .{
@@ -340,7 +339,7 @@ export fn routing_server_with(
         .affinity = client.slice(),
         .last_server = last_server,
     };
-    const found = serverWith(request, at);
+    const found = serverWith(request, now);
     @memcpy(out[0..found.len], found);
     return found.len;
 }

@@ -811,19 +811,21 @@ pub fn register() !void {
     };
     try haproxy.addConverter("lua.nodegate_floor_route", routeConverter, 0);
     try haproxy.addConverter("nodegate_floor_check", checkConverter, 0);
-    try haproxy.addConverter("lua.nodegate_floor_for_relay", handOverConverter, 0);
+    try haproxy.addConverter("lua.nodegate_floor_for_relay", floorForRelayConverter, 0);
 }
 
-fn handOverConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const found = protect(handOver, .{sample.bytes()});
+/// Make `found` a converter's result. An empty text yields no sample.
+fn setFound(sample: *haproxy.Sample, found: []const u8) c_int {
     haproxy.setString(sample, found);
     return @intFromBool(found.len > 0);
+}
+
+fn floorForRelayConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    return setFound(sample, protect(writeFloorForRelay, .{sample.bytes()}));
 }
 
 fn routeConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const found = protect(route, .{sample.bytes()});
-    haproxy.setString(sample, found);
-    return @intFromBool(found.len > 0);
+    return setFound(sample, protect(route, .{sample.bytes()}));
 }
 
 fn checkConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
@@ -834,9 +836,7 @@ fn checkConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque)
     const source = if (names_header) fetches.headers else fetches.body;
     const body = if (source.of(sample)) sample.bytes() else "";
     const server = if (fetches.server.of(sample)) sample.bytes() else "";
-    const found = protect(checkInput, .{ @as([]const u8, input_copy[0..length]), server, body });
-    haproxy.setString(sample, found);
-    return @intFromBool(found.len > 0);
+    return setFound(sample, protect(checkInput, .{ @as([]const u8, input_copy[0..length]), server, body }));
 }
 
 // ---- Lua
@@ -903,15 +903,15 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;
     var required: [floors.max_open_reads + 1]u64 = @splat(home_id);
     for (client.open, required[1..]) |read, *id| id.* = read.node;
-    const judge: ByFloor = .{ .ticket = &ticket, .pool = pool, .closes_reads = keeps_floor, .now = now };
-    for (shortlist.select(pool, query, &required, judge)) |node| {
+    const filter: ByFloor = .{ .ticket = &ticket, .pool = pool, .closes_reads = keeps_floor, .now = now };
+    for (shortlist.select(pool, query, &required, filter)) |node| {
         const is_open = for (client.open) |read| {
             if (read.node == node.id) break ticket.options().follows_open_reads;
         } else false;
-        const has_floor = judge.suffices(node);
+        const has_floor = filter.suffices(node);
         try out.print("{d} ", .{node.id});
         const is_home = is_sticky and node.id == home_id;
-        const is_usable = judge.isUsable(node);
+        const is_usable = filter.isUsable(node);
         const is_newest = pool.isOnNewestBranch(node, ticket.routed);
         for ([_]bool{ node.preferred, has_floor, is_open, is_home, is_usable, is_newest }) |flag| {
             try out.writeAll(if (flag) "1 " else "0 ");
@@ -927,7 +927,7 @@ fn luaState(lua: *Lua) callconv(.c) c_int {
 }
 
 /// Write the newest block that the client is known to have seen. `input` is POOL|DECISION.
-fn handOver(input: []const u8, now: i64, out: *Writer) !void {
+fn writeFloorForRelay(input: []const u8, now: i64, out: *Writer) !void {
     const Input = struct { pool: []const u8, decision: []const u8 };
     const request = lines.parseFields(Input, input) orelse return;
     const session = sessions.of(request.decision);
@@ -949,9 +949,9 @@ fn handOver(input: []const u8, now: i64, out: *Writer) !void {
     try out.print("{d}", .{height});
 }
 
-/// floor_for_relay(INPUT): for a request that the relay is about to get; see `handOver`.
-fn luaHandOver(lua: *Lua) callconv(.c) c_int {
-    return pushFound(lua, protect(handOver, .{api.toString(lua, 1)}));
+/// floor_for_relay(INPUT): for a request that the relay is about to get; see `writeFloorForRelay`.
+fn luaFloorForRelay(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(writeFloorForRelay, .{api.toString(lua, 1)}));
 }
 
 fn writeStamp(name: []const u8, now: i64, out: *Writer) !void {
@@ -1046,7 +1046,7 @@ pub const functions = .{
     .{ "floor_route", luaRoute },
     .{ "floor_check", luaCheck },
     .{ "floor_state", luaState },
-    .{ "floor_for_relay", luaHandOver },
+    .{ "floor_for_relay", luaFloorForRelay },
     .{ "stamp", luaStamp },
     .{ "learn_block", luaLearnBlock },
     .{ "head_requests", luaHeadRequests },

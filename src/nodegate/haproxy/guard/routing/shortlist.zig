@@ -13,8 +13,8 @@ const Pool = node_heights.Pool;
 pub const max_nodes = 64;
 /// Of the preferred nodes and of the others: how many with what the request needs, and how many without. Several,
 /// because Lua rules out those that are down or have failed the request.
-const per_sort = 8;
-const max_named = max_nodes - 4 * per_sort;
+const per_group = 8;
+const max_named = max_nodes - 4 * per_group;
 
 comptime {
     std.debug.assert(few_nodes <= max_nodes);
@@ -49,8 +49,8 @@ pub fn needsQuery(pool: *Pool) bool {
 var buffer: [max_nodes]*Node = undefined;
 
 /// The list, valid until the next call. The nodes with the `required` ids are on it. Of the rest, it takes only trusted
-/// ones for which `judge.isUsable(node)`, and sorts them by `judge.suffices(node)`.
-pub fn select(pool: *Pool, query: ?Query, required: []const u64, judge: anytype) []const *Node {
+/// ones for which `filter.isUsable(node)`, and sorts them by `filter.suffices(node)`.
+pub fn select(pool: *Pool, query: ?Query, required: []const u64, filter: anytype) []const *Node {
     var list: std.ArrayList(*Node) = .initBuffer(&buffer);
     if (!needsQuery(pool)) {
         for (pool.nodes()) |*node| list.appendAssumeCapacity(node);
@@ -66,11 +66,11 @@ pub fn select(pool: *Pool, query: ?Query, required: []const u64, judge: anytype)
     var counts: [2][2]usize = @splat(@splat(0));
     for (0..ids.len) |offset| {
         const node = pool.byId(ids[(start % ids.len + offset) % ids.len]) orelse continue;
-        const sorts = &counts[@intFromBool(node.preferred)];
-        if (sorts[0] == per_sort and sorts[1] == per_sort) continue;
-        if (!judge.isUsable(node) or !pool.trust.includes(node.id)) continue;
-        const count = &sorts[@intFromBool(judge.suffices(node))];
-        if (count.* == per_sort or contains(named, node)) continue;
+        const groups = &counts[@intFromBool(node.preferred)];
+        if (groups[0] == per_group and groups[1] == per_group) continue;
+        if (!filter.isUsable(node) or !pool.trust.includes(node.id)) continue;
+        const count = &groups[@intFromBool(filter.suffices(node))];
+        if (count.* == per_group or contains(named, node)) continue;
         count.* += 1;
         list.appendAssumeCapacity(node);
     }
