@@ -13,6 +13,7 @@ from nodegate.core.api_keys import KeyRecord, KeySettings, Limits, State
 from nodegate.core.views.formats import iso
 
 
+# This repeats `models.View`, so that the commands for API keys need not load that large module.
 class _View(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -70,7 +71,7 @@ class KeyRow(KeySettings):
 
     @property
     def quota_used(self) -> float | None:
-        """The used share of the quota that is closest to its end; None without any."""
+        """The highest used share among the key's quotas; None if it has no quota."""
         return max((quota.share for quota in self.quotas), default=None)
 
     @property
@@ -96,7 +97,8 @@ class IssuedKey(_View):
 
 def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
     in_grace = record.revoked_at is None and record.previous_expires_at > now
-    return KeyRow.model_construct(  # validating 10,000 keys again would take a third of a second
+    # Validation is skipped, because repeating it for 10,000 keys would take a third of a second.
+    return KeyRow.model_construct(
         **dict(record.settings),
         name=record.name,
         state=record.state(now),

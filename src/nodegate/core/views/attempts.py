@@ -1,7 +1,8 @@
-"""A request's attempts at nodes, from the access log. Pure.
+"""Reconstructs a request's attempts at nodes from the access log. Pure.
 
-HAProxy's own retries share one line. Each attempt of the relay has a line, with the same id as the other calls of its
-batch or WebSocket. Nothing marks a discarded attempt's line, so it is found from the `tried` field of a later one."""
+HAProxy's own retries share one log line. Each attempt of the relay has its own line, with the same id as the other
+calls of its batch or WebSocket. Nothing marks a discarded attempt's line, so it is found from the `tried` field of a
+later line."""
 
 from __future__ import annotations
 
@@ -15,13 +16,13 @@ from nodegate.core.access_line import AccessLine
 from nodegate.core.views.models import View
 
 Attempts = tuple[tuple[str, str], ...]
-"""Nodes and reasons, in order."""
+"""A request's discarded attempts in order, each as (node, reason for discarding it)."""
 
 MAX_PAUSE = 5.0
-"""Seconds between the end of an attempt and the start of a later one."""
+"""The longest pause, in seconds, between two log lines that can still be attempts of the same call."""
 
 MAX_CANDIDATES = 100
-"""Lines that are examined for one attempt. A WebSocket may have thousands of similar ones."""
+"""The most log lines that are searched for a discarded attempt. A WebSocket may have thousands of similar lines."""
 
 REASONS: Mapping[str, str] = {
     RetryReason.FAILED: "gave no response, or status 502 or 503",
@@ -47,8 +48,10 @@ class Attempt(View):
 
 
 def earlier_attempts(line: AccessLine) -> Attempts:
-    """The node and reason of the attempts before the line's own. A line also lists its own attempt if HAProxy has
-    rejected the response, but could not retry. A node that was behind may really have had two attempts."""
+    """Return (node, reason) for each attempt that came before the one that a log line records.
+
+    A line also lists its own attempt if HAProxy rejected the response but could not retry. That entry is left out,
+    unless the node was behind: such a node may really have been tried twice."""
     tried = line.discarded
     if tried and tried[-1][1] in {RetryReason.BEHIND, RetryReason.OLDER}:
         return tried
@@ -56,7 +59,9 @@ def earlier_attempts(line: AccessLine) -> Attempts:
 
 
 def attempts_of(line: AccessLine, outcome: str) -> tuple[Attempt, ...]:
-    """The discarded attempts and the line's own, which `outcome` describes. Empty if none was discarded."""
+    """Return all attempts of a logged request, in order; none unless an attempt was discarded.
+
+    - `outcome`: the description of the last attempt."""
     discarded = [
         Attempt(node=node, reason=reason, text=f"{node} {REASONS.get(reason, 'was tried')} ({reason})")
         for node, reason in earlier_attempts(line)
@@ -65,12 +70,14 @@ def attempts_of(line: AccessLine, outcome: str) -> tuple[Attempt, ...]:
 
 
 def superseded(lines: Sequence[AccessLine]) -> set[int]:
-    """The positions of the lines whose attempt another line has repeated. Their order does not matter."""
+    """Return the indexes of the log lines whose attempt was discarded and retried in another line. The lines may be in
+    any order."""
     earlier = defaultdict[tuple[object, ...], deque[int]](lambda: deque(maxlen=MAX_CANDIDATES))
     found = set[int]()
     for position, line in sorted(enumerate(lines), key=lambda each: (each[1].at, len(_before_node(each[1])))):
         tried = earlier_attempts(line)
-        # The last attempts in `tried` may be HAProxy's retries within this line.
+        # The latest discarded attempts may be HAProxy's own retries, which have no log line. So the search goes
+        # backwards until an attempt has one.
         for number in reversed(range(len(tried))):
             similar = earlier[line.id, line.method, tried[:number], tried[number][0]]
             candidates = [
@@ -87,17 +94,21 @@ def superseded(lines: Sequence[AccessLine]) -> set[int]:
 
 
 def _before_node(line: AccessLine) -> Attempts:
-    """The line's discarded attempts, without the last one if that was at its own node."""
+    """Return a log line's discarded attempts, without the last one if it went to the node that the line itself
+    names."""
     tried = line.discarded
     return tried[:-1] if tried and tried[-1][0] == line.node else tried
 
 
 def _may_be_attempt(earlier: AccessLine, line: AccessLine, tried: Attempts) -> bool:
-    """Whether `earlier` fits the first of `tried`, which are the last attempts before `line`."""
+    """Return whether an earlier log line could record a discarded attempt of a later line.
+
+    - `tried`: the later line's discarded attempts, beginning with the one in question."""
     if line.at - earlier.at - (earlier.total_ms or 0) / 1000 > MAX_PAUSE:
         return False
     is_failure = tried[0][1] in {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID}
-    if len(tried) <= (line.retries or 0):  # probably HAProxy's retry, which has no line
+    # If HAProxy's retry count covers the attempt, it probably has no log line, so only a clear failure matches.
+    if len(tried) <= (line.retries or 0):
         return is_failure and _has_failed(earlier)
     return is_failure or earlier.verdict == "served"
 

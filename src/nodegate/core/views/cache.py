@@ -17,21 +17,25 @@ from nodegate.core.views.models import View
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PersistentFigures:
-    """The persistent cache. `sizes` are (entries, bytes) by pool and method, `counts` (hits, misses) by pool, and
-    `finalized` the pools' highest cacheable blocks. `limit` is in bytes; `fault` is empty while the cache works.
-    `mismatches` counts the failed rechecks by pool."""
+    """The raw statistics of the persistent cache."""
 
     shared: bool = False
     fault: str = ""
+    """Why the cache is bypassed; empty while it works."""
     limit: int = 0
+    """The cache's size limit in bytes."""
     sizes: Mapping[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
+    """The cache's (entries, bytes), by pool and method."""
     counts: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    """The cache's (hits, misses), by pool."""
     finalized: Mapping[str, int | None] = field(default_factory=dict)
+    """The highest cacheable block of each pool; None while its nodes do not agree on one."""
     mismatches: Mapping[str, int] = field(default_factory=dict)
+    """How often a recheck has found an entry that differs from a node's result, by pool."""
 
 
 class PoolCacheRow(View):
-    """One cache of one pool."""
+    """One pool's statistics for either the head cache or the persistent cache."""
 
     pool: str
     cache: Literal["head", "persistent"]
@@ -73,7 +77,7 @@ class PersistentCacheView(View):
 
 
 class CacheSummary(View):
-    """The head cache and the persistent cache."""
+    """Statistics of the head cache and the persistent cache, by pool."""
 
     pools: tuple[PoolCacheRow, ...] = ()
     persistent: PersistentCacheView | None = Field(None, description="null: it is disabled")
@@ -96,7 +100,7 @@ class CacheSummary(View):
 
 
 class CacheRow(View):
-    """Statistics of both caches for one method."""
+    """One method's statistics, summed over the head cache and the persistent cache."""
 
     kind: str
     method: str
@@ -107,7 +111,7 @@ class CacheRow(View):
 
 
 class CacheDocument(CacheSummary):
-    """Both caches, also by method."""
+    """Statistics of the head cache and the persistent cache, by pool and by method."""
 
     answers: int = Field(description="entries of both")
     bytes: int
@@ -129,7 +133,9 @@ def format_size(size: int) -> str:
 def summary(
     head: Mapping[str, tuple[int, int, int, int]], persistent: PersistentFigures | None, snapshot: Snapshot
 ) -> CacheSummary:
-    """`head` has the head cache's hits, misses, entries and bytes by pool."""
+    """Build the statistics of the head cache and the persistent cache for each pool.
+
+    - `head`: the head cache's (hits, misses, entries, bytes), by pool."""
     figures: dict[tuple[str, Literal["head", "persistent"]], tuple[int, ...]]
     figures = {(pool, "head"): numbers for pool, numbers in head.items()}
     if persistent is not None:
@@ -169,7 +175,10 @@ def _persistent_view(figures: PersistentFigures | None) -> PersistentCacheView |
 def method_rows(
     sizes: Iterable[tuple[str, str, int, int]], counts: Mapping[tuple[str, str], tuple[int, int]]
 ) -> tuple[CacheRow, ...]:
-    """`sizes` are (kind, method, entries, bytes), and add up. `counts` are (requests, hits) by kind and method."""
+    """Build the cache statistics for each method, the one with the most hits first.
+
+    - `sizes`: (kind, method, entries, bytes). Several items for one method are added up.
+    - `counts`: (requests, hits), by kind and method."""
     totals: defaultdict[tuple[str, str], tuple[int, int]] = defaultdict(lambda: (0, 0))
     for kind, method, entries, size in sizes:
         totals[kind, method] = totals[kind, method][0] + entries, totals[kind, method][1] + size

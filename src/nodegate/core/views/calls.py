@@ -1,4 +1,5 @@
-"""A node's error rates by method, rescued calls, and the errors that the error table lacks, as documents."""
+"""API documents about calls: a node's error rates by method, successful retries, and errors that the error table
+lacks."""
 
 from __future__ import annotations
 
@@ -27,7 +28,7 @@ class UnmatchedErrorRow(View):
 
 
 class UnmatchedErrorsDocument(View):
-    """The unmatched errors of this gateway's nodes, most frequent first."""
+    """The errors of this gateway's nodes that have no entry in the error table, most frequent first."""
 
     errors: tuple[UnmatchedErrorRow, ...]
 
@@ -49,7 +50,9 @@ def unmatched_errors_document(errors: UnmatchedErrors, node_ids: Collection[str]
 
 
 def failed_attempts(traffic: Mapping[tuple[str, str], ServerTraffic], *, limit: int = 3) -> FailedAttempts:
-    """Sum each node's errors over its lanes. HAProxy runs no rule for a refused connection, so the guard cannot count those."""
+    """Sum HAProxy's error counters for each node over all lanes, and name the nodes with the most.
+
+    The guard's counts would lack refused connections, because HAProxy runs no rule for those."""
     counts = Counter[str]()
     for (_, node_id), counters in traffic.items():
         if counters.errors:
@@ -63,7 +66,7 @@ def rescues_view(counts: Mapping[RetryReason, int]) -> RescuesView:
 
 
 def method_errors(methods: Mapping[str, MethodStats]) -> tuple[MethodErrors, ...]:
-    """The methods with the most errors first."""
+    """Build a node's error statistics for each recently called method, the worst method first."""
     rows = (_row(name, stats) for name, stats in methods.items() if stats.recent_calls)
     return tuple(sorted(rows, key=lambda row: (-row.faults, -row.errors, -row.calls, row.method)))
 

@@ -9,13 +9,14 @@ from pydantic import Field
 from nodegate.core.views.models import View
 
 WARNING_HEADER = "Nodegate-Warning"
-"""Header of a successful change that the cluster may still lose, or that other gateways have not confirmed."""
+"""The admin API's response header for a warning despite success: for example, that the cluster may still lose a change,
+or that other gateways have not confirmed it."""
 SCALED_AWAY = "its address was removed from DNS"
-"""The `why` of a gateway that was stopped on purpose."""
+"""The reason shown for a gateway that is not alive because it was stopped on purpose."""
 
 
 class GatewayRow(View):
-    """One gateway, as seen by this one."""
+    """One gateway of the cluster, as the responding gateway sees it."""
 
     name: str
     this: bool = Field(description="it is the responding gateway")

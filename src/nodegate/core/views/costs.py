@@ -15,17 +15,17 @@ from nodegate.core.views.formats import iso
 from nodegate.core.views.models import CallsView, UsageView, View
 
 OTHER = "other"
-"""Probes, and calls whose method is unknown."""
+"""The method name under which probes, and calls whose method is unknown, are reported."""
 
 
 class MethodCosts(CallsView):
-    """The calls of one method."""
+    """The number and cost of one method's calls to a provider."""
 
     method: str = Field(description="other: probes, and calls whose method is not known")
 
 
 class NodeCosts(UsageView):
-    """One node behind a provider."""
+    """The usage and cost of one node behind a provider, in total and by method."""
 
     id: str
     pool: str
@@ -33,7 +33,7 @@ class NodeCosts(UsageView):
 
 
 class CostsDocument(View):
-    """All nodes behind providers, in order of id."""
+    """The usage and cost of all nodes behind providers, in order of id."""
 
     nodes: tuple[NodeCosts, ...]
 
@@ -56,7 +56,7 @@ def costs_document(snapshot: Snapshot) -> CostsDocument:
 
 
 def usage_fields(node: Node, snapshot: Snapshot) -> dict[str, Any] | None:
-    """The fields of a `UsageView`; None for a node without a provider."""
+    """Return a node's calls, costs and quotas as the fields of a `UsageView`; None for a node without a provider."""
     provider = node.provider
     if provider is None:
         return None
@@ -99,7 +99,7 @@ def _methods(node: Node, snapshot: Snapshot, by_method: Mapping[str, Usage]) -> 
 
 
 def _projection(node_id: str, provider: Provider, snapshot: Snapshot) -> dict[str, Any] | None:
-    """The calls at the end of the month, if they go on at their recent rate."""
+    """Project a node's calls and cost for the whole month from their recent rate; None while the rate is unknown."""
     if node_id not in snapshot.usage_rates:
         return None
 

@@ -14,7 +14,7 @@ SeverityWord = Literal["info", "warning", "critical"]
 
 
 class EventRow(View):
-    """One event."""
+    """One entry of the gateway's event log."""
 
     id: int = Field(description="increasing; pass it as `after` to get later events")
     at: str

@@ -11,7 +11,8 @@ if TYPE_CHECKING:
 
 
 def iso(instant: Instant | None) -> str | None:
-    """ISO 8601 in UTC with milliseconds. None for None or an out-of-range time: a node may report any timestamp."""
+    """Format a time as ISO 8601 in UTC with milliseconds. Return None if it is missing or out of range, as a node's may
+    be."""
     if instant is None:
         return None
     try:
@@ -22,7 +23,7 @@ def iso(instant: Instant | None) -> str | None:
 
 
 def plural(count: int, noun: str) -> str:
-    """`1 node`, `1,000 nodes`."""
+    """Format a count with its noun: `1 node`, `1,000 nodes`."""
     if count == 1:
         return f"1 {noun}"
     return f"{count:,} {noun}s"
@@ -93,11 +94,13 @@ RETRY_CAUSES = {
     "older": "a possibly stale response",
     "elsewhere": "a status in retry_statuses",
 }
-"""By `RetryReason`."""
+"""A short phrase for each value of `RetryReason`, worded to follow "after"."""
 
 
 def retry_cause(reason: str) -> str:
-    """Words that follow "after". A bare reason, as in "4 missing", would seem to describe the calls."""
+    """Describe a retry's reason in words that follow "after", as in "4 after a node lacked data".
+
+    The bare reason, as in "4 missing", would seem to describe the calls."""
     return RETRY_CAUSES.get(reason, reason)
 
 

@@ -14,7 +14,7 @@ _EFFECT = "filters and monotonic reads do not follow a client to"
 def guarantee_notes(
     snapshot: Snapshot, settings: Settings, cluster: GatewaysDocument | None
 ) -> Iterator[str]:
-    """Those of the pools, and those between live gateways."""
+    """Yield a note for each consistency guarantee that is off, within a pool or between live gateways."""
     yield from snapshot.missing_guarantees
     others = [row for row in cluster.gateways if row.alive and not row.this] if cluster else []
     if not others:

@@ -28,7 +28,7 @@ class RequestCounts(View):
 
 
 class ActivityStep(RequestCounts):
-    """The requests that arrived in one step of the period."""
+    """An API key's requests in one time step of the reported period."""
 
     at: str = Field(description="the step's start")
 

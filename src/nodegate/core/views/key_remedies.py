@@ -9,7 +9,7 @@ from nodegate.core.views.api_keys import KeyRow
 
 
 class KeyRemedy(NamedTuple):
-    """The restriction with its current value, and the command that changes it."""
+    """An API key's restriction that refused a request, with its current value, and the command that changes it."""
 
     limit: str
     advice: str
@@ -20,7 +20,7 @@ _LISTS = {
     "key-pool": ("pools", "--pool"),
     "key-origin": ("origins", "--origin"),
 }
-"""By rule: the key's allowlist, and its option."""
+"""For each rule that enforces an API key's allowlist: (the key's setting, the command-line option that changes it)."""
 
 _RATE_LIMITS = {
     "budget-10s": ("per_10s", "units in 10 s"),
@@ -28,7 +28,7 @@ _RATE_LIMITS = {
     "address-10s": ("address_per_10s", "units in 10 s for each address"),
     "address-1m": ("address_per_1m", "units in 1 min for each address"),
 }
-"""By rule: the key's setting, and what it counts."""
+"""For each rule that enforces a rate limit: (the API key's setting, a description of its unit)."""
 
 _QUOTA_PERIODS = {
     "key-quota-day": ("day",),
@@ -38,7 +38,7 @@ _QUOTA_PERIODS = {
 
 
 def key_remedy(line: AccessLine, key: KeyRow) -> KeyRemedy | None:
-    """What refused this request with the stored `key`; None if it is none of the key's settings."""
+    """Explain which setting of an API key refused a request, and how to change it. Return None if none of them did."""
     rule = line.rule
     if rule in _LISTS:
         return _allowlist(key, *_LISTS[rule])
@@ -78,7 +78,7 @@ def _rate_limit(key: KeyRow, setting: str, measure: str) -> KeyRemedy:
 
 
 def _smallest_rate_limit(key: KeyRow) -> KeyRemedy:
-    """The rate limit that a large request exceeds first."""
+    """Explain the refusal of a request that costs more than a whole rate limit, by naming the key's smallest one."""
     limits = [each for each in _RATE_LIMITS.values() if getattr(key, each[0])]
     smallest = min(limits, key=lambda each: getattr(key, each[0]), default=_RATE_LIMITS["budget-10s"])
     limit, advice = _rate_limit(key, *smallest)
@@ -86,7 +86,10 @@ def _smallest_rate_limit(key: KeyRow) -> KeyRemedy:
 
 
 def _quota(key: KeyRow, periods: tuple[str, ...], *, is_exhausted: bool) -> KeyRemedy | None:
-    """The quota of these periods that is nearest to its end, or the smallest one if none `is_exhausted`."""
+    """Explain a refusal by one of a key's quotas for these periods; None if it has no such quota.
+
+    - `is_exhausted`: name the quota with the highest used share. Otherwise the request was too large, and the smallest
+      quota is named."""
     quotas = [quota for quota in key.quotas if quota.period in periods]
     if not quotas:
         return None
@@ -133,7 +136,8 @@ def _option(setting: str) -> str:
 
 
 def _commands(key: KeyRow, setting: str, option: str, effect: str) -> str:
-    """The command for this key, and the one for its plan if the setting comes from there."""
+    """Name the command that changes a key's setting, and also the command for its plan if the key inherits the
+    setting."""
     advice = f"`nodegate keys set {key.name} {option}` {effect}"
     if key.plan is None or setting in key.overrides:
         return advice

@@ -19,15 +19,16 @@ from nodegate.core.api_keys import first_retained_day
 Dimension = Literal["day", "key", "pool", "method"]
 ALL_DIMENSIONS: tuple[Dimension, ...] = ("day", "key", "pool", "method")
 DIMENSIONS: tuple[Dimension, ...] = ("day", "key", "method")
-"""The default grouping."""
+"""The columns by which a usage report is grouped by default."""
 BILL_DIMENSIONS: tuple[Dimension, ...] = ("key", "pool", "method")
-"""The default grouping for a month."""
+"""The columns by which the usage report for a calendar month is grouped by default."""
 
 LAST_MONTH = "last"
 
 _MONTH = re.compile(r"[1-9][0-9]{3}-(0[1-9]|1[0-2])")
 
 
+# This repeats `models.View`, so that the commands for API keys need not load that large module.
 class _View(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -72,8 +73,10 @@ def month_period(text: str, today: date) -> tuple[date, date]:
 
 
 def usage_csv(usage: UsageDocument, *, notifications: bool = False) -> str:
-    """The usage as CSV, with a last column for `notifications` if wanted or if it is grouped by pool. Names cannot start a
-    formula; those that a spreadsheet would convert, as it does `007`, `TRUE` or `mar-1`, get a leading apostrophe."""
+    """Format a usage report as CSV. It has a column for notifications on request, or if it is grouped by pool.
+
+    Names that a spreadsheet would convert, such as `007`, `TRUE` or `mar-1`, get a leading apostrophe. No name can
+    start a formula."""
     columns = [*usage.by, "calls", "units"]
     rows = usage.rows
     if notifications or "pool" in usage.by:

@@ -40,7 +40,8 @@ class CallsView(View):
 
     @property
     def texts(self) -> tuple[str, str, str, str]:
-        """Formatted calls and costs; the costs are empty without a price."""
+        """The formatted (calls today, calls this month, cost today, cost this month). The costs are empty without a
+        price."""
         today = money(self.cost_today, self.currency)
         this_month = money(self.cost_this_month, self.currency)
         return f"{self.today:,}", f"{self.this_month:,}", today, this_month
@@ -60,7 +61,8 @@ class QuotaView(View):
 
 
 class ProjectionView(View):
-    """The whole month's calls, if they go on as in the last 24 hours, or since the daemon's start."""
+    """A provider's projected calls for the whole month, at the rate of the last 24 hours or since the daemon's
+    start."""
 
     calls: int
     own_calls: int = Field(description="the gateway's own among them")
@@ -210,7 +212,7 @@ class ObservationView(View):
 
 
 class MethodErrors(View):
-    """A node's JSON-RPC requests of one method, or `batch`, since nodegate started."""
+    """A node's counts of JSON-RPC requests and errors for one method, or for `batch`, since nodegate started."""
 
     method: str
     calls: int
@@ -235,7 +237,9 @@ class RescuesView(View):
 
     @property
     def text(self) -> str | None:
-        """None without any, because "none" would be false after a refused connection."""
+        """A summary of the successful retries, or None if none was counted.
+
+        Saying "none" could be false, because retries after a refused connection are not counted."""
         if not self.total:
             return None
         causes = ", ".join(f"{count:,} after {retry_cause(reason)}" for reason, count in self.reasons.items())
@@ -243,7 +247,8 @@ class RescuesView(View):
 
 
 class FailedAttempts(View):
-    """Attempts that failed at nodes, retried or not, from HAProxy's counters. Only these include refused connections."""
+    """Attempts that failed at nodes, retried or not, from HAProxy's counters. Unlike the counts by method and of
+    successful retries, they include refused connections."""
 
     total: int
     nodes: Mapping[str, int] = Field(description="the nodes with the most, in that order")
@@ -276,7 +281,7 @@ class SuspensionView(View):
 
     @property
     def evidence(self) -> dict[str, str]:
-        """By heading. The owner may see all of it."""
+        """The proof of the false result, as texts by their headings. The suspended owner may see all of it."""
         return {
             "suspended": f"{self.at}, for a false result from {self.node}",
             "request": self.request,
@@ -331,7 +336,7 @@ class PlanDocument(View):
 
 
 class RegistryView(View):
-    """The registry. If `ok` is false, the last good inventory stays in use and its age grows."""
+    """The state of the registry. If `ok` is false, the last good inventory stays in use and its age grows."""
 
     ok: bool
     text: str
@@ -344,7 +349,8 @@ class RegistryView(View):
 
 
 class SourceView(View):
-    """One of `[[sources]]`. If `ok` is false, its last good list stays in use and its age grows."""
+    """The state of one service discovery source in `[[sources]]`. If `ok` is false, its last good list stays in use and
+    its age grows."""
 
     url: str
     ok: bool
@@ -413,12 +419,12 @@ class OpenCounts(View):
 
     @property
     def total(self) -> int:
-        """The sum, for ranking clients."""
+        """The number of WebSockets, subscriptions and filters together, by which clients are ranked."""
         return self.websockets + sum(self.subscriptions.values()) + self.filters
 
     @property
     def text(self) -> str:
-        """A summary; empty if nothing is open."""
+        """The counts in one line, such as `WebSockets 2, newHeads 3`; empty if nothing is open."""
         numbers = {"WebSockets": self.websockets, **self.subscriptions, "filters": self.filters}
         return ", ".join(f"{name} {number:,}" for name, number in numbers.items() if number)
 
@@ -435,7 +441,7 @@ class OpenCounts(View):
 
 
 class PoolSubscriptions(OpenCounts):
-    """A pool's open counts, and its subscribers' position."""
+    """A pool's open WebSockets, subscriptions and filters, and the latest block published to its subscribers."""
 
     head: int | None = Field(None, description="the latest block published to subscribers")
     node: str | None = Field(None, description="the node that reported it")
@@ -451,7 +457,7 @@ class SubscriptionsView(View):
 
 
 class MembershipRow(View):
-    """Another gateway's pool that this one has joined."""
+    """A pool of another gateway, which this gateway has joined as a volunteer's node."""
 
     page: str = Field(description="URL of its registration page")
     pools: tuple[str, ...] = Field(description="this gateway's pools that it may use")
@@ -462,7 +468,7 @@ class MembershipRow(View):
 
 
 class AccessLogView(View):
-    """How far back the access log reaches, and so `nodegate why`."""
+    """How far back the access log reaches, which limits the requests that `nodegate why` can explain."""
 
     since: str | None = Field(description="time of its oldest line")
     reach_seconds: float = Field(description="age of that line")

@@ -1,4 +1,4 @@
-"""Nodes, the plan and import results as documents."""
+"""Builds the API's documents for nodes, for HAProxy's pending changes, and for the import of a node list."""
 
 from __future__ import annotations
 
@@ -174,7 +174,7 @@ def describe_change(change: Change) -> str:
 
 
 def plan_document(snapshot: Snapshot) -> PlanDocument:
-    """The latest plan, its changes in order."""
+    """Build the document that lists the latest reconciliation's routing changes, in order."""
     plan = snapshot.plan
     return PlanDocument(
         at=iso(snapshot.at),
@@ -221,7 +221,8 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
     known = snapshot.running is not None
     entry = by_node[node.id]
     standby = is_on_standby(snapshot, node.id)
-    is_gone = health.latency is None and not health.status.is_healthy  # its last lag is outdated
+    # An unhealthy node that no longer responds shows no lag, because its last value is outdated.
+    is_gone = health.latency is None and not health.status.is_healthy
     reading = _reading(snapshot.observations.get(node.id))
     consensus = snapshot.health.pools.get(node.pool, PoolView(pool=node.pool)).consensus
     if consensus.ignores_block(node.id):
@@ -270,14 +271,14 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
 
 _EMPTY_ROW = dict.fromkeys(NodeRow.model_fields)
 _RECORD_FIELDS = _EMPTY_ROW.keys() & {each.name for each in fields(Node)} - {"address", "provider"}
-"""The row's fields that come from the node's record."""
+"""The fields of `NodeRow` that are copied unchanged from the `Node`."""
 
 
 def gets_requests(servers: Collection[Server], status: Status) -> bool:
-    """True if HAProxy sends new requests to at least one of a node's servers, or would if it were not on standby.
+    """Return whether HAProxy sends new requests to any of a node's servers, or would if the node were not on standby.
 
-    A node has one server per lane. In a lane with little traffic, HAProxy may take minutes to notice refused connections.
-    """
+    A node has one server per lane. In a lane with little traffic, HAProxy may take minutes to notice refused
+    connections. So for a node that is down, one server that is marked down counts for all."""
     if status is Status.DOWN and any(server.marked_down for server in servers):
         return False
     return any(server.is_up and server.weight > 0 for server in servers)
@@ -315,14 +316,15 @@ _EMPTY_READING = Reading()
 
 
 def _reading(observation: Observation | None) -> Reading:
-    """The reading of the node's latest probe; empty if that failed."""
+    """Return the values that a node reported in its latest probe; all are empty if the probe failed."""
     if observation is not None and observation.reading is not None:
         return observation.reading
     return _EMPTY_READING
 
 
 def _without_archive(reading: Reading) -> Reading:
-    """The reading of a node whose old state is really its latest."""
+    """Remove the claim to be an archive from a probe's result, for a node that returns its latest state for any
+    block."""
     features = reading.features and tuple(each for each in reading.features if each != ARCHIVE_FEATURE)
     return replace(reading, features=features, pruned=reading.pruned or None)
 
@@ -334,7 +336,7 @@ def _features(reading: Reading) -> tuple[str, ...] | None:
 
 
 class ImportRow(View):
-    """One node of the submitted list."""
+    """The outcome of an import for one node of the submitted list."""
 
     id: str
     url: str
@@ -345,6 +347,6 @@ class ImportRow(View):
 
 
 class ImportDocument(View):
-    """The nodes in the order in which they were submitted."""
+    """The outcome of an import for each node, in the order in which the nodes were submitted."""
 
     nodes: tuple[ImportRow, ...]

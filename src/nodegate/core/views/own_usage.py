@@ -26,7 +26,7 @@ class OwnQuota(BaseModel):
 
 
 class OwnUsage(BaseModel):
-    """`limits` has only those that are set."""
+    """An API key's usage, quotas and limits, as its holder may see them. Limits that are not set are left out."""
 
     key: str
     status: str

@@ -49,14 +49,14 @@ class PolicyDetail(PolicyRow):
 
 
 class PolicyHistory(View):
-    """The retained revisions of a kind's document, oldest first."""
+    """The retained revisions of the operator's policy document for one kind, oldest first."""
 
     kind: str
     active: int | None = Field(description="the active revision; null: nodegate.toml names the active file")
     revisions: tuple[PolicyRevision, ...]
 
     def find(self, revision: int | None) -> PolicyRevision:
-        """That revision, or with None the one before the active one. Raises NotFound."""
+        """Return the revision with this number, or for None the revision before the active one. Raises NotFound."""
         if revision is None:
             found = [each for each in self.revisions if each.revision < (self.active or 0)]
             wanted = "earlier revision"
@@ -101,7 +101,10 @@ class PolicyPreview(View):
 
 
 def refused(counted: int, recent: RecentUse | None) -> int:
-    """A client's refusals by any rule in the last minute. `counted` is HAProxy's count of those that lead to a ban."""
+    """Return the number of a client's requests that any rule has refused in the last minute.
+
+    - `counted`: HAProxy's count, which has only the refusals that lead to a ban.
+    - `recent`: the client's summary from the access log, which may cover less than a minute."""
     if recent is None:
         return counted
     return max(counted, recent.refused)
@@ -133,7 +136,7 @@ class ClientRow(View):
 
 
 class BanRow(View):
-    """One ban."""
+    """An active ban of one client."""
 
     client: str
     until: str = Field(description="when it expires")

@@ -57,7 +57,7 @@ def without_owners(document: RegistrationsDocument) -> RegistrationsDocument:
 
 
 def page_elsewhere(cluster: GatewaysDocument) -> str:
-    """Names the other gateways that have a registration page; "" if none is known."""
+    """Return a message that names the other gateways with a registration page; "" if none is known."""
     places = [
         f"{row.name} ({row.address}{'' if row.alive else ', down'})"
         for row in cluster.gateways

@@ -17,13 +17,14 @@ class Release:
     """The software that a node reports."""
 
     app: str
-    """Empty for a kind whose nodes report only a version."""
+    """The software's name, such as `Geth`; empty for a kind whose nodes report only a version."""
     text: str
     version: Version
 
     @property
     def rank(self) -> tuple[bool, Version]:
-        """Orders the candidates for a pool's current release. A node that tries a pre-release outdates no other."""
+        """The sort key for choosing a pool's current release. Stable releases rank above all pre-releases, so that a
+        node that tries a pre-release does not make the others outdated."""
         _, stage = self.version
         return stage == 0, self.version
 
@@ -32,10 +33,10 @@ class Release:
 
 
 def outdated_nodes(snapshot: Snapshot) -> dict[str, Release]:
-    """For each outdated node's id, the newest release of its software on a healthy trusted node of its pool.
+    """Return the release to which each outdated node should be upgraded, by node id.
 
-    Third parties set no standard, because one could report any version. Nor does a node that is down, which may be on
-    another chain."""
+    That is the newest release of the same software on a healthy trusted node of its pool. Third parties do not count,
+    because they could report any version. Nor does a node that is down, which may be on another chain."""
     nodes = (node for node in snapshot.nodes if node.intent is not Intent.REMOVE)
     outdated: dict[str, Release] = {}
     for group in _by_software(nodes, snapshot).values():
@@ -61,7 +62,7 @@ class OutdatedNodesCache:
 
 
 def release_notes(outdated: Mapping[str, Release]) -> Iterator[str]:
-    """One note for `status` per release that nodes should be upgraded to."""
+    """Yield a note for `nodegate status` about each release to which some nodes should be upgraded."""
     by_release = defaultdict(list)
     for node_id, current in outdated.items():
         by_release[str(current)].append(node_id)

@@ -59,7 +59,8 @@ class RecentUse(View):
 
 
 Account = tuple[str, str]
-"""Kind of node, and client as HAProxy counts it: an address, the first one of an IPv6 /64, or `key:NAME`."""
+"""A pair of node kind and client. The client is as HAProxy counts it: an address, the first address of an IPv6 /64, or
+`key:NAME`."""
 
 
 def account_of(line: AccessLine) -> str:
@@ -82,12 +83,14 @@ def request_row(line: AccessLine) -> RequestRow:
 
 
 def method_or_path(line: AccessLine) -> str:
-    """The API method, else the HTTP method and path."""
+    """Return the API method of a logged request, or else its HTTP method and path."""
     return line.method or " ".join(filter(None, (line.http, line.path))) or "something unreadable"
 
 
 def request_filter(subject: str) -> tuple[str, Callable[[AccessLine], bool]]:
-    """A log filter for a client, key, node, method, rule or trace: a substring to preselect lines, and the exact predicate."""
+    """Build a filter for the log lines about a client, key, node, method, rule or trace.
+
+    Returns a substring that preselects raw lines, and the exact predicate for parsed ones."""
     if subject.startswith(KEY_PREFIX):
         return json.dumps(subject.removeprefix(KEY_PREFIX)), lambda line: account_of(line) == subject
     account = normalise_client(subject)

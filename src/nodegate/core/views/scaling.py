@@ -21,7 +21,7 @@ class OwnNode(View):
 
 
 class NextRequest(View):
-    """The command that would be called now if there were nothing to wait for."""
+    """The scaling command that would run now if there were nothing to wait for."""
 
     after: str | None = Field(description="what must happen before the call; null: nothing")
     command: tuple[str, ...]
@@ -30,7 +30,7 @@ class NextRequest(View):
 
 
 class ScalingRow(View):
-    """One pool that is scaled."""
+    """The state of one autoscaled pool."""
 
     pool: str
     size: int

@@ -23,11 +23,13 @@ SNAPSHOT_ADVICE: Final = (
     _REMEDY,
     "Without node.snapshot, a new node syncs from genesis. `nodegate check URL` tests a running one.",
 )
-"""The lines for somebody who provisions nodes from a snapshot."""
+"""The warning for an operator who provisions IOTA Rebased nodes from a snapshot, which leaves their state index
+incomplete."""
 
 
 def state_index_advice(has_state_index: bool | None, features: Collection[str] | None) -> tuple[str, ...]:
-    """Lines that say what a node lacks, what that means and what to do; none unless it has failed the test."""
+    """Return lines that explain a node's incomplete state index and its remedy; none unless the index is known to be
+    incomplete."""
     if has_state_index is not False:
         return ()
     if features is not None and INDEXES_FEATURE not in features:

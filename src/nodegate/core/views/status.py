@@ -40,8 +40,10 @@ def status_document(
     panic_threshold: float | None = None,
     notes: tuple[str, ...] = (),
 ) -> StatusDocument:
-    """The status at `now`; `state` and `faults` come from `monitoring.alerting.condition`. Ages are counted up to `now`,
-    not to the latest reconciliation, so that they grow if it hangs."""
+    """Build the document behind `nodegate status`.
+
+    - `now`: the time up to which ages are counted. It is not the snapshot's, so that ages grow if reconciliation hangs.
+    - `state`, `faults`: the daemon's condition, from `monitoring.alerting.condition`."""
     return StatusDocument(
         version=version,
         state=state,
@@ -68,7 +70,8 @@ def status_document(
 
 
 def access_log_view(oldest: Instant, now: Instant) -> AccessLogView:
-    """The reach of an access log whose first line is from `oldest`. Both times are the system's."""
+    """Describe how far back the access log reaches, given the time of its oldest line. Both times are from the system
+    clock."""
     reach = age(oldest, now)
     return AccessLogView(since=iso(oldest), reach_seconds=reach, text=f"reaches back {span(reach)}")
 
@@ -102,7 +105,7 @@ def cluster_view(document: GatewaysDocument | None) -> ClusterView | None:
 
 
 def pool_rows(snapshot: Snapshot, *, now: Instant) -> tuple[PoolRow, ...]:
-    """All pools that have nodes or a view, by name."""
+    """Build a row for each pool that has nodes or health results, sorted by name."""
     by_node = servers_by_node(snapshot)
     members = {**dict.fromkeys(snapshot.health.pools, ()), **by_pool(snapshot.nodes)}
     return tuple(_pool_row(name, members[name], snapshot, by_node, now) for name in sorted(members))
@@ -187,7 +190,7 @@ def _haproxy_view(snapshot: Snapshot) -> HaproxyView:
 
 
 class PointRow(View):
-    """The mean of one step."""
+    """One point of a time series: the mean over one time step."""
 
     at: str = Field(description="when the step begins")
     value: float

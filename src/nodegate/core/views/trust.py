@@ -1,4 +1,5 @@
-"""Notes on trust that is only implied, and that the operator should state."""
+"""Notes for `nodegate status` about trust settings, such as a node's ownership, that the operator should state
+explicitly."""
 
 from __future__ import annotations
 
@@ -43,6 +44,8 @@ def _is_third_party_by_labels(node: Node) -> bool:
 
 
 def _is_third_party_by_address(node: Node) -> bool:
-    """The registration page pins addresses too, but it labels its nodes with their owners."""
+    """Return whether only its pinned address makes a node count as a third party.
+
+    Nodes from the registration page have pinned addresses too, but they also have their owner's label."""
     is_implied = node.ownership is None and not node.has_third_party_labels
     return node.is_third_party and is_implied and node.intent is not Intent.REMOVE

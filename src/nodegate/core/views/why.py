@@ -35,7 +35,7 @@ ENDED_BY: Mapping[str, str] = {
     "c": "the client timed out",
     "s": "the node timed out",
 }
-"""First letter of the code."""
+"""Who or what ended a request, by the first letter of HAProxy's termination code."""
 
 STAGE: Mapping[str, str] = {
     "-": "at the end",
@@ -47,7 +47,7 @@ STAGE: Mapping[str, str] = {
     "L": "while the end of the response was being sent to the client",
     "T": "while the client was held in the tarpit",
 }
-"""Second letter of the code."""
+"""The stage at which a request ended, by the second letter of HAProxy's termination code."""
 
 COMBINED: Mapping[str, str] = {
     "--": "ended normally",
@@ -67,7 +67,7 @@ COMBINED: Mapping[str, str] = {
     "CD": "the client disconnected before the response was complete",
     "cD": "the client did not read the response in time",
 }
-"""Codes with a clearer description than their two letters give separately."""
+"""Descriptions of whole termination codes, where they are clearer than those of the two letters."""
 
 
 class Termination(View):
@@ -113,7 +113,7 @@ class Explanation(View):
 
 
 class Outage(NamedTuple):
-    """A node was found to be down. `text` is that of the event."""
+    """An event in which a node was found to be down, with the event's time and text."""
 
     node: str
     pool: str
@@ -137,8 +137,9 @@ def termination(code: str) -> Termination:
 
 
 def main_line(lines: tuple[AccessLine, ...]) -> tuple[AccessLine, tuple[AccessLine, ...]]:
-    """Split the lines of a batch or trace (newest first) into the one to explain and the others, oldest first. The one to explain
-    is the first refused, else the first failed, else the newest. Attempts that were repeated are left out."""
+    """Split the log lines of a batch or trace (newest first) into the one to explain and the others (oldest first).
+
+    The line to explain is the first refused, else the first failed, else the newest. Retried attempts are left out."""
     repeated = superseded(lines)
     return _split(tuple(line for index, line in enumerate(lines) if index not in repeated))
 
@@ -157,13 +158,17 @@ def explain(
     remedy: str | None = None,
     others: tuple[AccessLine, ...] = (),
 ) -> Explanation:
-    """Explain a line. `limit` describes the rule that ended the request, `remedy` is what an operator could do about
-    it, and `others` are the other lines of its batch or trace."""
+    """Build the explanation of one line of the access log.
+
+    - `limit`: a description of the rule that ended the request.
+    - `remedy`: what an operator could do about that rule.
+    - `others`: the other lines of the request's batch or trace."""
     batch = tuple(other for other in others if other.id == line.id)
     values = {
         "asked": describe_request(line),
         "outcome": _outcome(line),
-        "limit": None if limit == line.reason else limit,  # do not repeat the reason
+        # The limit is left out if it would only repeat the reason.
+        "limit": None if limit == line.reason else limit,
         "attempts": attempts_of(line, _outcome(line)),
         "times": _times(line),
         "termination": None if line.termination is None else termination(line.termination),
@@ -177,12 +182,14 @@ def explain(
 
 
 def has_unlisted_retries(line: AccessLine) -> bool:
-    """The log does not name the node of a refused connection or of a hedged attempt."""
+    """Return whether a request had retries whose nodes the log does not name: refused connections or hedged
+    attempts."""
     return (line.retries or 0) > len(line.discarded)
 
 
 def outage_notes(line: AccessLine, outages: Iterable[Outage]) -> tuple[str, ...]:
-    """Name the nodes that probably caused the unlisted retries: those of the pool that went down at about that time."""
+    """Name the nodes that probably caused retries for which the log names no node: those of the pool that went down
+    during the request or soon after it."""
     end = line.at + (line.total_ms or 0) / 1000 + OUTAGE_MARGIN
     named = {line.node, *(node for node, _ in line.discarded)}
     suspects = {
@@ -198,7 +205,8 @@ def outage_notes(line: AccessLine, outages: Iterable[Outage]) -> tuple[str, ...]
 
 
 def _batch_outcomes(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
-    """The outcome of each call. A WebSocket may have thousands, so equal ones are grouped."""
+    """Describe the outcome of each call of a batch or WebSocket. A WebSocket may have thousands, so its equal ones are
+    grouped."""
     calls = [line for line in lines if line.status != UPGRADED]
     outcomes = [f"{line.method or 'a call'}: {_summary(line)}" for line in calls]
     if not any(line.websocket for line in calls):
@@ -261,7 +269,8 @@ def _times(line: AccessLine) -> tuple[Stretch, ...]:
     known = (("queue", line.queue_ms), ("connect", line.connect_ms), ("node", line.response_ms))
     times = [Stretch(name=name, ms=value) for name, value in known if value is not None]
     rest = (line.total_ms or 0) - sum(stretch.ms for stretch in times)
-    silent = line.connect_ms is not None and line.response_ms is None  # the node never began to respond
+    # If the node never began to respond, the remaining time was spent waiting for it.
+    silent = line.connect_ms is not None and line.response_ms is None
     if times and rest > 0:
         return (*times, Stretch(name="node" if silent else "rest", ms=rest))
     return tuple(times)
@@ -298,7 +307,7 @@ OUTAGE_MARGIN = Seconds(30.0)
 """How long after a request the probes may take to find that its node is down."""
 
 SLOW_MS = 1000
-"""A phase that takes this long gets advice."""
+"""Milliseconds from which a phase of a request counts as slow, so that its explanation includes advice."""
 
 _SLOW: Mapping[str, str] = {
     "queue": "it waited in the queue: add nodes, or raise their concurrency",
@@ -320,10 +329,10 @@ _ADVICE: Mapping[str, str] = {
     "R?": "raise the limits of the gateway's process (ulimit -n), or gateway.maxconn",
     "I?": "HAProxy's own log has more; please report it",
 }
-"""By both letters of the termination code; `X?` is any second letter."""
+"""Advice for the operator, by HAProxy's two-letter termination code. A `?` matches any second letter."""
 
 _WITHOUT_POLICY: Mapping[str, str] = {
     "sQ": "all nodes were at capacity: add nodes, or raise pools.NAME.maxconn or pools.NAME.queue_timeout",
     "sH": "the node did not respond within pools.NAME.server_timeout: check the node, or raise the timeout",
 }
-"""Overrides for pools without a policy, where the pool's settings apply."""
+"""Advice by termination code for pools without a policy, where the pool's settings apply. It overrides `_ADVICE`."""

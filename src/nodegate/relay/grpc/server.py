@@ -49,7 +49,8 @@ CALL_BYTES = 65_536
 """Memory that each call is charged besides its messages: its objects, and one chunk in each direction."""
 
 MAX_BASE64_PADDING = 2000
-"""Padding characters in a request. Each padded part is decoded by itself, and clients send one or two."""
+"""The most padding characters in a base64 request. This bounds the work, because each padded part is decoded
+separately. Real clients send one or two parts."""
 
 _CHUNK_BYTES = 16_384
 
@@ -77,13 +78,13 @@ _DROPPED_RESPONSE_HEADERS = frozenset(
 
 
 class Upstream:
-    """One call through a `client` of HAProxy, as a context manager. `reservation` covers the response,
-    and `bill` gets its receipt.
+    """One gRPC call that the relay sends to a node through HAProxy, as a context manager.
 
-    `part` is the current message with its prefix, empty after the last one; `trailers` are valid from then on. Messages are
-    buffered until they are complete, so that a status can follow whenever the node fails. One that is too large for that,
-    or for the memory budget, comes in several parts: `remaining` is the number of its bytes after `part`.
-    """
+    Response messages are buffered until they are complete, so that a status can follow whenever the node fails. A
+    message that is too large for that, or for the memory budget, is read in several parts.
+
+    - `reservation`: the memory for the response.
+    - `bill`: gets HAProxy's receipt for the call."""
 
     def __init__(self, client: StreamClient, reservation: Reservation, bill: Bill) -> None:
         self.client = client
@@ -93,13 +94,16 @@ class Upstream:
         self._buffer = bytearray()
         self._has_messages = False
         self.part = bytearray()
+        """The current message with its length prefix, or a piece of a large one; empty after the last message."""
         self.remaining = 0
+        """Bytes of the current message that are still to come after the current piece."""
         self.headers: Pairs = ()
         self.account = b""
-        """The account that is charged; empty for trusted clients."""
+        """The account that is charged; empty for exempt clients."""
         self.max_streams = 0
         """The account's limit on concurrent streams."""
         self.trailers: Pairs = NODE_LOST
+        """The call's gRPC status and other trailers. They are valid once the last message has been read."""
         self.kept_from: int | None = None
         """The first checkpoint that the node is sure to have; None if it has all that its pool has."""
 
@@ -112,7 +116,8 @@ class Upstream:
         self._reservation.release()
 
     async def start(self, path: str, headers: Pairs, body: bytes) -> None:
-        """Send the request, and read the response up to its first `part`. Failures show in `trailers`."""
+        """Send the request, and read the response up to its first message. A failure is reported in `trailers`, not
+        raised."""
         fields = [(decode(name), decode(value)) for name, value in headers]
         try:
             self._reply = await self.client.request("POST", path, fields, body, reuse=False)
@@ -130,6 +135,7 @@ class Upstream:
         return dict(self.trailers).get(b"grpc-status", b"2")
 
     async def advance(self) -> None:
+        """Read the next message, or the next piece of a large one, into `part`."""
         self.part = bytearray()
         self._reservation.release()
         size = GRPC_PREFIX_BYTES
@@ -144,7 +150,8 @@ class Upstream:
             self.part, self._buffer = self._buffer, self._buffer[size:]
             del self.part[size:]
         elif (self._buffer or self.remaining) and dict(self.trailers).get(b"grpc-status") == b"0":
-            self.trailers = NODE_LOST  # a truncated message is no success
+            # The last message is truncated, so the node's status OK must not reach the client.
+            self.trailers = NODE_LOST
 
     async def _fill(self, size: int) -> bool:
         """Buffer at least `size` bytes. Returns False if the response ends before."""
@@ -179,7 +186,8 @@ class Upstream:
             self.headers += status
 
     def _read_trailers(self, trailers: Pairs) -> None:
-        # A third party's trailers are not screened, and become headers in a response without messages.
+        # HAProxy filters a third party's headers, but not its trailers. Those become headers in a response without
+        # messages, so only the status is kept.
         is_screened = NO_SNIFFING in self.headers
         self.trailers = [pair for pair in trailers if not is_screened or pair[0] in _STATUS_TRAILERS]
 
@@ -194,7 +202,7 @@ MISSING = frozenset({5, 9})
 """The gRPC status codes for pruned data: NOT_FOUND, and FAILED_PRECONDITION if a transaction's objects are gone."""
 
 _READS = re.compile(r"/(?!.*\.TransactionExecutionService/)")
-"""The paths of calls that may go to a second node."""
+"""Matches the paths of calls that may be repeated at a second node: all but the transaction execution service's."""
 
 INVALID = (b"grpc-status", b"3")
 TOO_MANY_STREAMS = (
@@ -258,8 +266,9 @@ class GrpcProxy:
         return self._budget.reserve(compat.value_of(request.headers, CLIENT_NETWORK))
 
     async def _call(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream | None:
-        """Send the call, and again to a node with more history if the first one lacks something. None if no node with
-        the data responds. Raises as `_message`."""
+        """Send a call, and repeat it at a node with more history if the first node lacks some of the data.
+
+        Returns None if no node with the data responds. Raises Malformed, OverBudget and TimeoutError."""
         suffix = request.content_type.partition("+")[2] or "proto"
         own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
         headers = [
@@ -335,9 +344,10 @@ def decode_base64(text: bytes) -> bytes:
 
 
 def count_not_found(message: bytes) -> int:
-    """Count the items of a list of objects or transactions that have a `MISSING` status (field 2), or are empty.
+    """Count the objects or transactions in a response's list that the node lacks.
 
-    A pruned transaction is empty if the call asks only for its checkpoint and time."""
+    Such an item has a `MISSING` status in field 2, or is empty. A pruned transaction is empty if the call asks only for
+    its checkpoint and time."""
     try:
         parts = [fields(part) for part in repeated(message, 1) if isinstance(part, bytes)]
         statuses = (part.get(2) for part in parts)
@@ -358,7 +368,8 @@ def check_call(body: bytes) -> None:
 
 
 async def _message(request: web.BaseRequest, reservation: Reservation) -> bytes:
-    """The call's one message with its prefix. Raises Malformed, OverBudget, and TimeoutError for an upload that stalls."""
+    """Read a request's single gRPC message, with its length prefix. Raises Malformed, OverBudget, and TimeoutError if
+    the upload stalls."""
     text = request.content_type.startswith(TEXT)
     max_bytes = (MAX_MESSAGE_BYTES + GRPC_PREFIX_BYTES) * (4 if text else 3) // 3 + 4
     body = await read_body(request.content, reservation, max_bytes)
@@ -374,7 +385,7 @@ class _GrpcResponse(web.StreamResponse):
 
     _has_ended = False
     count_message: Callable[[], bool] | None = None
-    """Counts a message of a stream as a notification. False if the stream has to end instead."""
+    """Bills one streamed message to the API key as a notification. Returns False if the key's quota is exhausted."""
 
     def refuse(self, status: Pairs) -> web.StreamResponse:
         self._add(status)
@@ -390,7 +401,8 @@ class _GrpcResponse(web.StreamResponse):
             return self
         # Backpressure after each chunk: the memory budget does not cover the transport's buffer.
         transport.set_write_buffer_limits(0)
-        with suppress(ConnectionError):  # the client has left
+        # A ConnectionError only means that the client has disconnected.
+        with suppress(ConnectionError):
             self.enable_chunked_encoding()
             await self.prepare(request)
             starts_message = True
@@ -430,7 +442,8 @@ class _GrpcWebResponse(_GrpcResponse):
         await self.write(base64.b64encode(data) if self.content_type.startswith(TEXT) else data)
 
     async def _end(self, transport: asyncio.Transport, upstream: Upstream) -> None:
-        if upstream.remaining:  # the client would read the trailers as the rest of the message
+        # In the middle of a message, no trailers can be sent: the client would read them as the message's rest.
+        if upstream.remaining:
             transport.close()
         else:
             await self._send(trailer_frame(upstream.trailers))

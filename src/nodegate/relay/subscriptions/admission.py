@@ -21,12 +21,13 @@ from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.contract.paths import Paths
 
 CHECK_INTERVAL = 1.0
-"""Seconds."""
+"""Seconds between checks for new bans, policy changes and reloads of HAProxy."""
 
 UNCONFIRMED_GRACE_SECONDS = 480.0
+"""Seconds after a reload for which a connection stays open although the new HAProxy worker has not admitted it, for
+example because its pool is gone."""
 UNCONFIRMED_SPREAD_SECONDS = 60.0
-"""Seconds after a reload until connections are closed that the new worker has not admitted, for example because their pool
-is gone, and over which that is spread to avoid a thundering herd."""
+"""Seconds over which connections are closed once their grace period has ended, to avoid a thundering herd."""
 
 MAX_CONCURRENT_RECHECKS = 20
 
@@ -56,19 +57,24 @@ class Admitted(Protocol):
 
 
 class AdmissionState(NamedTuple):
-    """The inputs to HAProxy's decision on a connection: the worker, the policy's version, and whether a ban concerns it.
-    Trusted clients are served even then."""
+    """The inputs to HAProxy's decision to admit a connection. When they change, the connection is rechecked."""
 
     worker: str
+    """The process id of the HAProxy worker."""
     version: str
+    """The version of the connection's policy."""
     banned: bool
+    """Whether a ban matches the connection. HAProxy serves exempt clients even then."""
 
 
 class Bans(NamedTuple):
-    """The banned client ids, and the addresses among them that an operator has banned, which also applies to API keys."""
+    """The active bans in HAProxy's stick tables."""
 
     clients: frozenset[str]
+    """The ids of all banned clients."""
     by_operator: frozenset[str]
+    """The clients that an operator has banned. An operator's ban of an address also covers its requests with API
+    keys."""
 
     @classmethod
     def parse(cls, reply: str) -> Bans:
@@ -77,6 +83,7 @@ class Bans(NamedTuple):
         return cls(frozenset(client for client, _ in found), by_operator)
 
     def concern(self, connection: Admitted) -> bool:
+        """Return whether any ban matches the connection's client."""
         if connection.client_id in self.clients:
             return True
         return (
@@ -87,23 +94,28 @@ class Bans(NamedTuple):
 
 
 def count_to_drop(connections: int, seconds_left: float) -> int:
-    """How many of `connections` to drop in this check, so that the last ones go in `seconds_left`."""
+    """Return how many connections to drop in this check, so that the drops are spread evenly over the time left."""
     return ceil(connections * min(1.0, CHECK_INTERVAL / max(CHECK_INTERVAL, seconds_left)))
 
 
 @dataclass(eq=False)
 class Admission:
-    """Watches `connections`. `recheck` repeats a connection's first request to HAProxy and returns the status, 204
-    if it is still allowed; it raises OSError. `policy_of` names a pool's current policy."""
+    """Periodically closes the open connections that HAProxy would no longer admit."""
 
     paths: Paths
     connections: Callable[[], Iterable[Admitted]]
     recheck: Callable[[Admitted], Awaitable[int]]
+    """Repeats a connection's first request to HAProxy, and returns the status: 204 if still allowed. Raises OSError."""
     policy_of: Callable[[str], str]
-    _worker: str = ""  # at the last check
-    _versions: dict[str, str] = field(default_factory=dict)  # by policy
-    _admitted: dict[Admitted, AdmissionState] = field(default_factory=dict)  # as of HAProxy's last approval
-    _replaced_at: dict[str, float] = field(default_factory=dict)  # by worker, on the loop's clock
+    """Returns the name of a pool's current policy."""
+    _worker: str = ""
+    """The process id of HAProxy's worker at the last check."""
+    _versions: dict[str, str] = field(default_factory=dict)
+    """Each policy's version at the last check, by the policy's name."""
+    _admitted: dict[Admitted, AdmissionState] = field(default_factory=dict)
+    """The state in which HAProxy last admitted each connection."""
+    _replaced_at: dict[str, float] = field(default_factory=dict)
+    """The event loop's time at which each old HAProxy worker was first seen to be replaced, by process id."""
 
     def __post_init__(self) -> None:
         connector = aiohttp.UnixConnector(str(self.paths.exporter_socket))
@@ -113,7 +125,7 @@ class Admission:
         while True:
             await asyncio.sleep(until_tick(CHECK_INTERVAL))
             if connections := [each for each in self.connections() if not each.dropped]:
-                # HAProxy may be reloading
+                # HAProxy may be unreachable during a reload. The next check tries again.
                 with suppress(OSError, aiohttp.ClientError, TimeoutError):
                     await self._check(connections)
 
@@ -128,7 +140,8 @@ class Admission:
             return
         is_reloading = self._worker not in {"", worker[1]}
         self._worker = worker[1]
-        if is_reloading:  # for a moment, the old worker could still take a recheck
+        # Just after a reload, a recheck could still reach the old worker, so this round is skipped.
+        if is_reloading:
             return
         changed = await self._changed(connections, worker[1], Bans.parse(reply))
         self._drop_unconfirmed(worker[1])
@@ -138,6 +151,8 @@ class Admission:
             )
 
     def _drop_unconfirmed(self, current: str) -> None:
+        """Gradually close the connections that only a replaced worker has admitted, once their grace period has
+        ended."""
         now = asyncio.get_running_loop().time()
         workers = {state.worker for state in self._admitted.values()} - {current}
         self._replaced_at = {worker: self._replaced_at.get(worker, now) for worker in workers}
@@ -164,13 +179,16 @@ class Admission:
         return [(each, state) for each, state in states.items() if state != self._admitted[each]]
 
     def _first_state(self, connection: Admitted, now: AdmissionState) -> AdmissionState:
-        """The state of a connection that was admitted since the last check, possibly just before a policy change."""
+        """Return the state in which HAProxy admitted a connection that is new since the last check.
+
+        The policy may have changed just afterwards, so its current version is only the last resort."""
         version = connection.policy_version or self._versions.get(connection.policy, now.version)
         return AdmissionState(connection.worker, version, banned=False)
 
     async def _version(self, policy: str) -> str:
         async with self._exporter.get(f"http://haproxy/policy/{policy}") as response:
-            if response.status != 200:  # a pool without nodes temporarily has no policy
+            # HAProxy temporarily has no policy for a pool without nodes.
+            if response.status != 200:
                 return self._versions.get(policy, "")
             return await response.text()
 
@@ -184,14 +202,16 @@ class Admission:
             return
         if status == HTTPStatus.NO_CONTENT:
             self._admitted[connection] = state
-        elif status == HTTPStatus.TOO_MANY_REQUESTS:  # a ban, or only a rate limit
+        elif status == HTTPStatus.TOO_MANY_REQUESTS:
+            # Status 429 may also come from a rate limit, which is no reason to close the connection.
             if state.banned:
                 connection.drop("this client is banned")
         elif status < HTTPStatus.INTERNAL_SERVER_ERROR:
             connection.drop("the policy has changed")
 
     def _follow_pool(self, connection: Admitted) -> bool:
-        """Adopt the policy that a reload has given the connection's pool. False if the pool is gone, or has another kind."""
+        """Switch the connection to its pool's policy after a reload. Return False if the pool is gone, or has another
+        kind."""
         policy = self.policy_of(connection.pool)
         if not is_same_kind(policy, connection.policy):
             return False
@@ -202,12 +222,14 @@ class Admission:
 
 
 def is_same_kind(policy: str, other: str) -> bool:
-    """A policy's name is `KIND` or `KIND:POOL`."""
+    """Return whether two policies are for the same kind of node. A policy's name is `KIND` or `KIND:POOL`."""
     return policy.partition(":")[0] == other.partition(":")[0]
 
 
 async def _run_commands(path: Path, commands: str) -> str:
-    """HAProxy's replies to runtime commands. `RuntimeSocket` would load the settings and pydantic into this small process."""
+    """Send commands to HAProxy's runtime socket, and return the replies.
+
+    The daemon's `RuntimeSocket` is not used, because it would load the settings and pydantic into the relay."""
     reader, writer = await asyncio.open_unix_connection(path)
     try:
         writer.write(f"{commands}\n".encode())

@@ -24,13 +24,15 @@ from nodegate.relay.subscriptions.topics import is_log
 log = logging.getLogger("nodegate.subscriptions")
 
 HEDGE_DELAY = 2.0
-"""Seconds before a hedged request for a block's logs, which can be expensive."""
+"""Seconds to wait for a block's logs before another node is asked too. It is long, because the call can be
+expensive."""
 
 MAX_INDEX_DELAY = 20.0
-"""Seconds. If a block's logs are then still incomplete on every node, the chain's evidence counts as unreliable."""
+"""Seconds that nodes get to index a block's logs. If the logs still look incomplete on every node after that time, the
+chain's blooms and receipts count as unreliable."""
 
 REVIEW_INTERVAL = 10.0
-"""Seconds between further checks of such a block."""
+"""Seconds between rechecks of a block whose logs have stayed incomplete on every node."""
 
 NO_RECEIPTS_TTL = 600.0
 """Seconds for which a node that does not offer eth_getBlockReceipts is not asked again."""
@@ -45,19 +47,27 @@ class IndexState(StrEnum):
     """Whether a node's eth_getLogs returns the logs of a block."""
 
     INDEXED = "indexed"
-    LATE = "late"  # the node has the block, but not all of its logs
-    ABSENT = "absent"  # the node lacks the block
-    SLOW = "slow"  # the node has not responded in time, or has failed
-    EMPTY = "empty"  # the block has no logs
-    UNKNOWN = "unknown"  # the block has no evidence, or the node refuses the call
+    LATE = "late"
+    """The node has the block, but has not indexed all of its logs."""
+    ABSENT = "absent"
+    """The node lacks the block."""
+    SLOW = "slow"
+    """The node has not responded in time, or has failed."""
+    EMPTY = "empty"
+    """The block has no logs."""
+    UNKNOWN = "unknown"
+    """The logs cannot be checked: the block has neither receipts nor a bloom, or the node refuses the call."""
 
 
 class BlockLogs:
-    """The logs of one pool. A node is a turn or a server name, as in `NodeClient.send`.
+    """Fetches the logs of one pool's blocks, and checks them against the evidence: the block's receipts or bloom.
 
     Some chains have blooms or receipts for logs that eth_getLogs never returns. So while one block stays incomplete on
-    all nodes, the evidence is ignored. `on_gap` is called when that begins, and when it ends because that block's logs
-    have arrived: in both cases subscribers may have missed logs. `guard_of` returns the guard with a pool's error table."""
+    all nodes, the evidence is ignored. Methods take a node as a server name or a turn (a round-robin index).
+
+    - `on_gap`: called when the evidence begins to be ignored, and again when the missing logs arrive. In both cases,
+      subscribers may have missed logs.
+    - `guard_of`: returns the guard that has a pool's error table."""
 
     def __init__(
         self, reads: Sources, on_gap: Callable[[], None], guard_of: Callable[[str], Guard | None]
@@ -68,11 +78,14 @@ class BlockLogs:
         self._on_gap = on_gap
         # The height of a block for which no node has returned all logs.
         self._incomplete_height: int | None = None
-        self._review_at = 0.0  # loop time
-        self._has_receipts = False  # any node has returned some
-        # By third party's node: the height at which it was last found late.
+        # The event loop's time at which the block with incomplete logs is checked again.
+        self._review_at = 0.0
+        # Whether the pool is known to serve eth_getBlockReceipts. A single third party's response does not count.
+        self._has_receipts = False
+        # The last height at which each third party's logs were found incomplete, by node id.
         self._late_at: dict[str, int] = {}
-        self._no_receipts_until: dict[str, float] = {}  # by server
+        # The event loop's time until which each server is not asked for receipts, because it lacks the method.
+        self._no_receipts_until: dict[str, float] = {}
 
     async def complete(self, block: Block) -> list[Log]:
         """All logs of a block, from the first node that has them. Raises Unavailable."""
@@ -83,6 +96,7 @@ class BlockLogs:
         return logs
 
     async def _complete_at(self, block: Block, node: int) -> list[Log] | None:
+        """Fetch a block's logs from one node. Return None if the node fails, or if its logs are incomplete."""
         fetching = self._logs({"blockHash": block.hash}, node)
         if self._reads.spares_calls:
             indexed = await fetching
@@ -97,7 +111,7 @@ class BlockLogs:
         else:
             indexed, (has_receipts, in_receipts) = await asyncio.gather(fetching, self._receipts(block, node))
         if in_receipts is not None:
-            # Some chains have logs outside of receipts, so those from eth_getLogs come first.
+            # Some chains have logs that are in no receipt, so the result of eth_getLogs wins unless it is shorter.
             return max(indexed or [], in_receipts, key=len)
         if indexed is None or not self.trusts_evidence:
             return indexed
@@ -108,14 +122,16 @@ class BlockLogs:
         return indexed
 
     async def index_state(self, block: Block, node: int | str) -> IndexState:
-        """Compare a block's logs at a node with the evidence. Only a range uses the node's index; a hash may not."""
+        """Check whether a node has indexed all logs of a block, by comparing them with the receipts or the bloom.
+
+        The logs are requested by range, because a request by block hash may bypass the node's index."""
         if block.transactions == 0:
             return IndexState.EMPTY
         span = {"fromBlock": hex(block.number), "toBlock": hex(block.number)}
         fetch_span = partial(self._reads.request, "eth_getLogs", [span], node)
         response = b""
         if (block.bloom or self._has_receipts) and self._reads.is_distant(node):
-            # Both calls will be needed, so they share a round trip.
+            # The receipts and the logs will both be needed, so a distant node is asked for them concurrently.
             (has_receipts, in_receipts), response = await asyncio.gather(
                 self._receipts(block, node), fetch_span()
             )
@@ -134,7 +150,8 @@ class BlockLogs:
             response = await self._reads.request("eth_getLogs", [{"blockHash": block.hash}], node)
             indexed = _logs_in(response)
         if indexed is None:
-            # Unlike a refusal, a failure may spare the client's call, which would then go unchecked.
+            # A node that refuses this check will refuse the client's call too. A node that has merely failed might
+            # serve the client unchecked logs, so it counts as slow.
             has_failed = self._outcome(response, "eth_getLogs") is CallOutcome.INTERNAL
             return IndexState.SLOW if has_failed else IndexState.UNKNOWN
         if in_receipts is not None:
@@ -145,7 +162,9 @@ class BlockLogs:
         return IndexState.INDEXED if is_complete else IndexState.LATE
 
     async def _is_orphan(self, block: Block, at_height: list[Log] | None, node: int | str) -> bool:
-        """Whether the node has another block at that height, or none. `at_height` are the logs that it returns there."""
+        """Return whether the node has another block, or none, at this block's height.
+
+        - `at_height`: the logs that the node has returned for the height."""
         if at_height:
             return bool(at_height[0].get("blockHash", block.hash) != block.hash)
         try:
@@ -155,7 +174,8 @@ class BlockLogs:
         return canonical is None or canonical.hash != block.hash
 
     async def header(self, name: str, node: int | str) -> Block | None:
-        """The block with this number, tag or hash at a node; None if it has none. Raises Unavailable if it fails."""
+        """Fetch a block from one node by number, tag or hash; None if the node lacks it. Raises Unavailable if the node
+        fails."""
         method = "eth_getBlockByHash" if len(name) == HASH_LENGTH else "eth_getBlockByNumber"
         response = await self._reads.request(method, [name, False], node)
         try:
@@ -175,7 +195,9 @@ class BlockLogs:
         return guard.classify(HTTPStatus.OK, response, method).outcome
 
     async def _receipts(self, block: Block, node: int | str) -> tuple[bool, list[Log] | None]:
-        """Whether a node offers the block's receipts, and their logs if it has all of them already."""
+        """Fetch a block's receipts, and return (whether the node offers receipts, the logs in them).
+
+        The logs are None unless the node already has the receipts of all transactions."""
         now = asyncio.get_running_loop().time()
         server = self._reads.server_at(node)
         if not block.transactions or now < self._no_receipts_until.get(server, 0.0):
@@ -187,7 +209,9 @@ class BlockLogs:
                 self._has_receipts = True
             return True, logs_in_receipts(block, result)
         if isinstance(node, int) and self._reads.needs_panel:
-            return False, None  # a liar may be one of only two owners that offer receipts
+            # Third parties that do not agree on receipts count as offering none. If only two owners offer them, one
+            # liar could otherwise block the logs.
+            return False, None
         outcome = self._outcome(response, "eth_getBlockReceipts")
         if outcome is CallOutcome.UNSUPPORTED:
             self._no_receipts_until = {
@@ -198,7 +222,7 @@ class BlockLogs:
         return outcome in _NOT_YET or (has_failed and self._has_receipts), None
 
     def _record_check(self, block: Block, node: int | str, *, is_complete: bool) -> None:
-        """Remember the first block that is found incomplete, until a node returns all of its logs."""
+        """Remember the first block whose logs are found incomplete, until a node returns all of them."""
         if not self.trusts_evidence:
             return
         if (name := self._reads.third_party_at(node)) is not None and (
@@ -212,21 +236,26 @@ class BlockLogs:
             self._review_at = asyncio.get_running_loop().time() + MAX_INDEX_DELAY
 
     def _confirms_late(self, name: str, block: Block) -> bool:
-        """One owner must not choose the block for the review: with one whose logs are pruned, that would end all checks."""
+        """Record that a third party lacks some logs of a block, and return whether enough owners lack them too.
+
+        One owner alone must not choose the block that `review` checks. By choosing one whose logs are pruned
+        everywhere, it could turn off all checks."""
         trust = self._reads.trust()
         self._late_at = {node: height for node, height in self._late_at.items() if node in trust.voters}
         self._late_at[name] = block.number
         return trust.confirms([node for node, height in self._late_at.items() if height == block.number])
 
     async def review(self) -> None:
-        """Check the block that was found incomplete again, if that is due, and update `trusts_evidence`."""
+        """Recheck the block with incomplete logs when due, and decide whether the chain's blooms and receipts are
+        reliable."""
         now = asyncio.get_running_loop().time()
         if (height := self._incomplete_height) is None or now < self._review_at:
             return
         self._review_at = now + REVIEW_INTERVAL
         is_complete = await self._is_complete_anywhere(height)
         if is_complete is None and not self.trusts_evidence:
-            return  # the block has been pruned, or the nodes are down
+            # No node returns the block's logs: they have been pruned, or the nodes are down.
+            return
         is_reliable = is_complete is not False
         self._incomplete_height = None if is_reliable else height
         if is_reliable != self.trusts_evidence:
@@ -236,7 +265,7 @@ class BlockLogs:
             self._on_gap()
 
     async def _is_complete_anywhere(self, height: int) -> bool | None:
-        """None if no node returns the block and its logs."""
+        """Return whether any node has all logs at this height; None if no node returns the block and its logs."""
         is_complete = None
         for node in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
             block = None
@@ -260,7 +289,7 @@ def _logs_in(response: bytes) -> list[Log] | None:
 
 
 def _result_of(response: bytes) -> Any:
-    """The result in a response; None after an error. A null result is an empty list, as on some chains."""
+    """Return a response's result, or None after an error. Null becomes an empty list, which it means on some chains."""
     document = json_object(response)
     if "result" not in document or document.get("error") is not None:
         return None

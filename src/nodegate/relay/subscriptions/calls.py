@@ -57,13 +57,14 @@ from nodegate.relay.subscriptions.topics import (
 log = logging.getLogger("nodegate.subscriptions")
 
 BUDGET_FRACTION = 0.4
-"""The share of the memory budget for all subscriptions and filters. They are long-lived, and must leave some for calls."""
+"""The share of the memory budget that all subscriptions and filters may use. They are long-lived, and must leave some
+memory for calls."""
 
 TAKEOVER_SECONDS = 5.0
 """Seconds within which a replaced relay has closed all its connections."""
 
 MAX_ID_CHARS = 64
-"""Of a poll's JSON-RPC id, this much is stored to recognise its repetition."""
+"""Characters of a filter poll's JSON-RPC id that are stored, to recognise the poll if HAProxy repeats it."""
 
 _FILTER_TOPICS = {
     "eth_newFilter": LOGS,
@@ -74,30 +75,38 @@ _FILTER_TOPICS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """The origin of a call. `client_id` is what the client's limits apply to, `client` its sessions. `connection` is its WebSocket, if that
-    is still open in this process. `call` calls another method on its behalf. `declared` has its policy's subscription methods.
-    `request` is the id of its HTTP request, which stays the same if HAProxy repeats that."""
+    """The client and the connection from which a subscription or filter call has come."""
 
     client_id: str
+    """The identity to which the client's limits apply."""
     client: str
+    """The identity to which the client's sticky sessions and monotonic reads apply."""
     pool: str
     max_subscriptions: int
     websocket: bool
+    """Whether the call came over a WebSocket."""
     connection: Connection | None
+    """The client's WebSocket, if it is still open in this process."""
     call: Callable[[str, list[Any]], Any]
+    """Calls another JSON-RPC method on the client's behalf."""
     declared: Mapping[str, Declaration] = field(default_factory=dict)
+    """The subscription methods that the pool's policy declares, by name."""
     request: str = ""
+    """The id of the call's HTTP request. It stays the same if HAProxy repeats the request."""
 
 
 _Handler = Callable[[Call, Caller], Awaitable[object]]
 
 
 class SubscriptionCalls:
-    """All subscriptions and filters. `follower` returns a pool's follower."""
+    """Serves the subscription and filter methods of all pools.
+
+    - `follower`: returns the `Follower` that tracks a pool's chain."""
 
     def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget, paths: Paths) -> None:
         self._follower = follower
-        self._count: Counter[str] = Counter()  # subscriptions and filters by client
+        # The number of subscriptions and filters that each client has.
+        self._count: Counter[str] = Counter()
         self._budgets = (MemoryBudget(int(budget.total * BUDGET_FRACTION)), budget)
         self.filters = Filters(FilterJournal(paths.filters), follower, self._new_charge, self._count)
         limits = Limits()
@@ -116,7 +125,8 @@ class SubscriptionCalls:
         }
 
     async def handle(self, call: Call, caller: Caller) -> Sequence[Buffer]:
-        """The response, in chunks. Raises ConnectionError if the next relay has to respond."""
+        """Serve a call, and return its response in chunks. Raises ConnectionError if this relay's successor has to
+        serve it."""
         try:
             return result(call, await self._handler(call.method, caller.declared)(call, caller))
         except CallFailed as failure:
@@ -132,7 +142,10 @@ class SubscriptionCalls:
             return error(call, error_object(INTERNAL_ERROR, "internal error"))
 
     def _handler(self, method: str, declared: Mapping[str, Declaration]) -> _Handler:
-        """A policy that pairs two methods overrides the meaning that their names have on EVM or CometBFT. Raises CallFailed."""
+        """Return the function that serves a method. Raises CallFailed if there is none.
+
+        If the policy declares a pair of methods to subscribe and unsubscribe, they override the built-in EVM or
+        CometBFT methods with the same names."""
         is_paired = any(
             each.unsubscribe and method in {name, each.unsubscribe} for name, each in declared.items()
         )
@@ -143,6 +156,7 @@ class SubscriptionCalls:
         raise CallFailed(error_object(NO_SUCH_METHOD, f"the method {method} is not available"))
 
     def forget(self, connection: Connection) -> None:
+        """End all subscriptions of a connection that has closed."""
         connection.dropped = True
         self._queries.forget(connection)
         self._declared.forget(connection)
@@ -154,7 +168,7 @@ class SubscriptionCalls:
         await self._queries.close()
         await self._declared.close()
 
-    # Subscriptions
+    # EVM subscriptions
 
     async def _subscribe(self, call: Call, caller: Caller) -> str:
         connection = await _connection(caller)
@@ -191,7 +205,7 @@ class SubscriptionCalls:
             del self._count[connection.client_id]
         return True
 
-    # Subscriptions to queries
+    # CometBFT's subscriptions to event queries
 
     async def _subscribe_query(self, call: Call, caller: Caller) -> object:
         await self._queries.subscribe(await _connection(caller), call, caller.max_subscriptions)
@@ -211,7 +225,7 @@ class SubscriptionCalls:
         connection = await _connection(caller)
         return await self._declared.call(connection, call, caller.declared, caller.max_subscriptions)
 
-    # Filters
+    # EVM filters
 
     async def _new_filter(self, call: Call, caller: Caller) -> str:
         await self.filters.ready()
@@ -223,7 +237,8 @@ class SubscriptionCalls:
                 raise CallFailed(OVER_BUDGET)
             follower = await self._ready(caller)
             position = Position(await follower.position(kind))
-            self._require_slot(caller)  # others may have been added meanwhile
+            # The client may have added other subscriptions or filters while this call waited.
+            self._require_slot(caller)
             new = Filter(
                 pool=caller.pool,
                 client_id=caller.client_id,
@@ -242,7 +257,7 @@ class SubscriptionCalls:
         if caller.websocket and caller.connection is None:
             # The caller's WebSocket is about to close with the previous relay, so any changes would be lost.
             return RawJson([b"[]"])
-        # The calls of a WebSocket share the id of its first request, and none is repeated.
+        # Only HTTP polls get a poll id. All calls of a WebSocket share one request id, and HAProxy never repeats them.
         is_repeatable = caller.request and not caller.websocket
         changes = await self.filters.poll(
             str(_first_param(call)),
@@ -265,10 +280,11 @@ class SubscriptionCalls:
         await self.filters.ready()
         return self.filters.uninstall(str(_first_param(call)), caller.pool)
 
-    # Both
+    # Helpers for both subscriptions and filters
 
     async def _ready(self, caller: Caller) -> Follower:
-        """The pool's follower, once it knows the head. Raises CallFailed if the client is at its limit."""
+        """Wait until the pool's head is known, and return its follower. Raises CallFailed if the client has too many
+        subscriptions."""
         follower = self._follower(caller.pool)
         await follower.ready()
         self._require_slot(caller)
@@ -284,7 +300,9 @@ class SubscriptionCalls:
 
     @contextmanager
     def _charged_topic(self, caller: Caller, params: object) -> Iterator[tuple[Topic, Charge]]:
-        """Parse a topic, and reserve its memory until `_forget` or until the block fails. Raises CallFailed, Malformed."""
+        """Parse a subscription's topic, and reserve memory for it. Raises CallFailed and Malformed.
+
+        The memory is released if the `with` block fails, and otherwise when the subscription or filter is removed."""
         charge = self._new_charge(caller.client_id)
         if not charge.try_resize(memory_of(params)):
             raise CallFailed(OVER_BUDGET)
@@ -297,11 +315,14 @@ class SubscriptionCalls:
     async def _add(
         self, caller: Caller, follower: Follower, new: Subscriber, undo: Callable[[], object]
     ) -> None:
+        """Add a subscription or filter to the pool's feed. If no node offers its topic, call `undo` and raise
+        CallFailed."""
         self._count[caller.client_id] += 1
         is_notified = caller.client in follower.feed.notified_clients
         follower.feed.add(new)
         if new.topic.shows_blocks and not is_notified:
-            # The subscription begins after the head, so a backfill up to `latest` must reach that.
+            # Notifications begin after the current head. If the client backfills up to `latest`, its node must
+            # therefore have that head, or the client would miss blocks.
             await follower.announce_to(caller.client)
         if not await follower.offers(new.topic):
             undo()
@@ -311,10 +332,13 @@ class SubscriptionCalls:
 
 
 async def _connection(caller: Caller) -> Connection:
+    """Return the caller's WebSocket. Raises CallFailed if the caller has none in this process."""
     if caller.connection is not None:
         return caller.connection
-    if caller.websocket:  # it is open in the relay that this one has just replaced
-        # Libraries reconnect after a close, but give up if a subscription is refused.
+    # The caller's WebSocket may still be open in the relay that this one has just replaced.
+    if caller.websocket:
+        # Wait until the old relay has closed the WebSocket: client libraries reconnect after a close, but give up if a
+        # subscription is refused.
         await asyncio.sleep(TAKEOVER_SECONDS)
         raise CallFailed(error_object(SERVER_ERROR, "the connection is about to be closed, connect again"))
     raise CallFailed(error_object(NO_SUCH_METHOD, "notifications not supported"))
@@ -331,6 +355,7 @@ def _first_param(call: Call) -> Any:
 def count_open(
     connections: Iterable[Connection], filters: Iterable[Filter], *by: str
 ) -> dict[Any, dict[str, Any]]:
+    """Count the open WebSockets, subscriptions and filters, grouped by the given attributes, such as "pool"."""
     key = attrgetter(*by)
     groups: defaultdict[Any, dict[str, Any]] = defaultdict(
         lambda: {"websockets": 0, "subscriptions": Counter(), "filters": 0}

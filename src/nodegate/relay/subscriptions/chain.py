@@ -11,13 +11,14 @@ from nodegate.nodes.kinds.fields import optional_quantity, quantity
 from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 
 MAX_BLOCKS = 256
-"""Blocks to remember. A longer reorg or gap starts a new chain."""
+"""The number of recent blocks to remember. After a longer reorg or gap, tracking starts again from the new blocks."""
 
 MAX_HASHES = 800
-"""Per block: HAProxy is given no more."""
+"""The most hashes (the block's and its transactions') that the relay announces to HAProxy for one block."""
 
 MAX_HEADER_BYTES = 65_536
-"""As JSON; Ethereum's headers have 2 kB. From a larger one, fields of more than half this size are dropped."""
+"""The size limit for a block header as JSON; Ethereum's have 2 kB. A larger header loses the fields that exceed half of
+the limit."""
 
 _BODY_FIELDS = frozenset({"transactions", "uncles", "withdrawals", "size", "totalDifficulty"})
 """Fields of a block that are not in its header."""
@@ -25,29 +26,35 @@ _BODY_FIELDS = frozenset({"transactions", "uncles", "withdrawals", "size", "tota
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Block:
-    """`header` is the JSON that `newHeads` subscribers get. `hashes` concatenates the `hash_prefix` of the
-    block's hash and of its known transactions' hashes. `transactions` is their number, and like `bloom` None if unknown.
-    An unknown `timestamp` is 0. A header alone shows by `used_gas` whether there are any transactions."""
+    """The parts of an EVM block that subscriptions need."""
 
     hash: str
     parent: str
     number: int
     header: bytes
+    """The header's JSON, as `newHeads` subscribers get it."""
     hashes: str = ""
+    """The concatenated prefixes (`hash_prefix`) of the block's hash and of its known transactions' hashes."""
     transactions: int | None = None
+    """The number of transactions in the block; None if unknown."""
     bloom: int | None = None
+    """The block's logs bloom; None if unknown."""
     timestamp: int = 0
+    """The block's Unix time; 0 if unknown."""
     used_gas: bool = False
+    """False if the block's `gasUsed` is zero, which shows from the header alone that it has no transactions."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """Blocks that a reorg removed, newest first, and added blocks, oldest first. `has_gap`: the added blocks could not
-    be linked to the known ones, so others may lie between them."""
+    """The blocks that a new head adds to the chain, and removes from it."""
 
     removed: tuple[Block, ...] = ()
+    """The blocks that a reorg has removed, newest first."""
     added: tuple[Block, ...] = ()
+    """The new blocks, oldest first."""
     has_gap: bool = False
+    """True if the added blocks could not be linked to the known ones, so that blocks may be missing between them."""
 
 
 NO_CHANGE = Change()
@@ -87,11 +94,14 @@ def parse_block(document: object) -> Block:
 
 
 class Chain:
-    """Blocks up to the head, linked by their hashes: some chains skip heights. Offer it every head that nodes report, in any order: each addition and each
-    removal of a block appears in exactly one `Change`."""
+    """A pool's recent blocks up to its head. They are linked by hash, because some chains skip heights.
+
+    Pass every head that nodes report to `offer`, in any order. Each addition and each removal of a block appears in
+    exactly one `Change`."""
 
     def __init__(self) -> None:
-        self._blocks: dict[str, Block] = {}  # by hash, oldest first
+        # The canonical blocks by hash, oldest first.
+        self._blocks: dict[str, Block] = {}
         self._fetched: dict[str, Block] = {}
         self._unconfirmed = ""
 
@@ -101,7 +111,7 @@ class Chain:
         return next(reversed(self._blocks.values()), None)
 
     def timestamps(self, count: int) -> list[int]:
-        """Those of the newest blocks."""
+        """Return the timestamps of the newest `count` blocks, newest first."""
         return [block.timestamp for block in islice(reversed(self._blocks.values()), count)]
 
     def __contains__(self, block: Block) -> bool:
@@ -111,12 +121,14 @@ class Chain:
         return self._blocks.get(block_hash)
 
     def hashes(self) -> list[str]:
-        """Oldest first."""
+        """Return the hashes of the known blocks, oldest first."""
         return list(self._blocks)
 
     def is_jump(self, head: Block) -> bool:
-        """True if this head cannot be linked to the known blocks: it is older than all of them, or too far ahead.
-        Offer such a head only once it is confirmed: a healthy node may lag behind a chain that has just started."""
+        """Return whether a head cannot be linked to the known blocks: it is older than all of them, or too far ahead.
+
+        The caller must confirm such a head before it calls `offer`. While only a few blocks are known, even a healthy
+        node may lag behind all of them."""
         if self.head is None:
             return False
         oldest = next(iter(self._blocks.values()))
@@ -130,11 +142,11 @@ class Chain:
         return next((block for block in self._blocks.values() if block.number >= number), None)
 
     def ancestor(self, block_hash: str) -> Block | None:
-        """A block that was supplied since the last change."""
+        """Return a block that `add_ancestor` has stored since the chain last changed, or None."""
         return self._fetched.get(block_hash)
 
     def add_ancestor(self, block: Block) -> None:
-        """Supply the block that `offer` requested."""
+        """Store a fetched block, which `offer` needs to link a new head to the known blocks."""
         self._fetched[block.hash] = block
 
     def offer(self, head: Block) -> Change | str:
@@ -155,20 +167,23 @@ class Chain:
         added = [head]
         while (parent := added[-1].parent) not in self._blocks:
             if len(added) == MAX_BLOCKS or added[-1].number <= next(iter(self._blocks.values())).number:
-                break  # the gap cannot be filled
+                # The new head cannot be linked to the known blocks, so the change may have a gap.
+                break
             if parent not in self._fetched:
                 return parent
             added.append(self._fetched[parent])
         return self._replace(tuple(reversed(added)))
 
     def _replace(self, added: tuple[Block, ...]) -> Change:
-        """Append `added` after its parent, or start a new chain if the parent is unknown."""
+        """Replace all blocks after the new blocks' parent with the new blocks. If the parent is unknown, replace
+        all."""
         oldest = next(iter(self._blocks.values()))
         has_gap = not self.has_parent_of(added[0]) and added[0].parent != oldest.parent
         removed = []
         while self._blocks and next(reversed(self._blocks)) != added[0].parent:
             _, block = self._blocks.popitem()
-            if not has_gap or block.number >= added[0].number:  # else it is older than the gap
+            # Blocks from before a gap are forgotten, but not reported as removed: they may still be canonical.
+            if not has_gap or block.number >= added[0].number:
                 removed.append(block)
         self._blocks.update({block.hash: block for block in added})
         for old in list(self._blocks)[:-MAX_BLOCKS]:

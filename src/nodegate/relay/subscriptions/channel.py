@@ -17,28 +17,31 @@ from nodegate.relay.memory.budget import MemoryBudget, OverBudget
 from nodegate.relay.requests.messages.bodies import CHUNK_BYTES
 
 SOCKET_BUFFER_BYTES = 16_384
-"""A connection may buffer this much in each direction outside the budget."""
+"""Bytes that a connection may buffer in each direction without being charged to the memory budget."""
 
 MAX_FRAME_HEADER_BYTES = 14
 
 MAX_READ_AHEAD_BYTES = 2**20
-"""More than aiohttp reads ahead of the message that is being handled."""
+"""An upper bound on the bytes that aiohttp reads beyond the message that is being handled."""
 
 MAX_BACKLOG_BYTES = 2**20
 """Limit for queued notifications. A client beyond it is dropped as a slow consumer."""
 
 MAX_BURST_BYTES = 32 * 2**20
-"""The same for subscriptions that a node serves: it sends all events of a block at once."""
+"""Limit for a client's queued notifications if it has CometBFT or kind-file subscriptions. It is high, because their
+node sends all events of a block at once."""
 
 SEND_TIMEOUT = 60.0
-"""Seconds for which a client's write buffer may stay full."""
+"""Seconds for which a client's write buffer may stay full before the client is dropped."""
 
 SLOW_CONSUMER = "notifications are not read fast enough"
 NO_MEMORY = "the memory budget for this client is exhausted"
 
 
 class Channel(asyncio.Protocol):
-    """Takes over `transport`. `drop` is called with a reason and a close code to disconnect the client."""
+    """Flow control for one client's WebSocket. It inserts itself between the transport and aiohttp's parser.
+
+    - `drop`: disconnects the client, given a reason and a close code."""
 
     def __init__(
         self,
@@ -51,12 +54,14 @@ class Channel(asyncio.Protocol):
         self._parser = cast(asyncio.Protocol, transport.get_protocol())
         self._drop = drop
         self._closed = False
-        self._unhandled = 0  # bytes that aiohttp has, as messages or as the beginning of one
+        # Received bytes that aiohttp still buffers, as whole messages or as the beginning of one.
+        self._unhandled = 0
         self._inbound = budget.reserve(client)
         self._outbound = budget.reserve(client)
         self._throttle: asyncio.Task[None] | None = None
         self._backlog: deque[bytes] = deque()
-        self._sending = asyncio.Lock()  # nothing may come between the fragments of a message
+        # This lock keeps other messages from coming between the fragments of one message.
+        self._sending = asyncio.Lock()
         self._writable = asyncio.Event()
         self._writable.set()
         self._send_timer: asyncio.TimerHandle | None = None
@@ -81,7 +86,7 @@ class Channel(asyncio.Protocol):
             self._send_timer.cancel()
         self._parser.connection_lost(exc)
 
-    # From the client
+    # Receiving from the client
 
     def data_received(self, data: bytes) -> None:
         self._unhandled += len(data)
@@ -95,7 +100,9 @@ class Channel(asyncio.Protocol):
         return self._parser.eof_received()
 
     def handled(self, size: int) -> None:
-        """A message of `size` bytes has left aiohttp's buffers. The sizes of its frames' headers are not known, hence the limits."""
+        """Release the memory of a received message of `size` bytes, which has left aiohttp's buffers.
+
+        The size of its frame headers is unknown, so the count of buffered bytes is an estimate, and is clamped."""
         self._unhandled = min(max(0, self._unhandled - size - MAX_FRAME_HEADER_BYTES), MAX_READ_AHEAD_BYTES)
         self._reserve_inbound()
 
@@ -114,7 +121,7 @@ class Channel(asyncio.Protocol):
         finally:
             self._throttle = None
 
-    # To the client
+    # Sending to the client
 
     def pause_writing(self) -> None:
         self._parser.pause_writing()
@@ -148,8 +155,10 @@ class Channel(asyncio.Protocol):
             self._backlog.append(frame)
 
     async def send(self, chunks: AsyncIterator[bytes]) -> None:
-        """Send one text message, unless it is empty; a long one in fragments, as fast as the client reads."""
-        decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")  # clients hang up on invalid UTF-8
+        """Send the chunks as one text message, unless it is empty. A long message goes in fragments, as fast as the
+        client reads."""
+        # Invalid UTF-8 is replaced, because clients close the connection when they receive it.
+        decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
         unsent = bytearray()
         is_first = True
         async with AsyncExitStack() as stack:

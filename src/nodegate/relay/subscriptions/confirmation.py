@@ -1,4 +1,4 @@
-"""When third parties have returned the same, so that all subscribers may get it. Pure."""
+"""Decides when enough third parties agree on a result or notification for subscribers to get it. Pure."""
 
 from __future__ import annotations
 
@@ -12,21 +12,23 @@ from nodegate.common.model.trust import Trust
 from nodegate.nodes.kinds.evm.proofs import HEADER_FIELDS
 
 MAX_REMEMBERED = 4096
-"""Notifications per node that wait for other nodes."""
+"""The most notifications that are remembered per node, to be matched with those of other nodes."""
 
 _STANDARD_FIELDS = frozenset(
     {*HEADER_FIELDS, "hash", "transactions", "logs"}
     | {"address", "topics", "data", "blockHash", "blockNumber", "transactionHash", "transactionIndex"}
     | {"logIndex", "removed"}
 )
-"""What subscriptions need of blocks, receipts and logs. All node software returns these alike."""
+"""The fields of blocks, receipts and logs that subscriptions need. All node software returns these alike."""
 
 
 class Ballot(NamedTuple):
-    """A result as canonical JSON: `whole`, and with only its `standard` fields."""
+    """One node's result, in the two forms in which it is compared with other nodes' results."""
 
     whole: str
+    """The complete result, as canonical JSON."""
     standard: str
+    """The result as canonical JSON, with only the fields that all node software returns alike."""
 
 
 def canonical(value: object) -> str:
@@ -34,7 +36,9 @@ def canonical(value: object) -> str:
 
 
 def ballot_of(response: bytes, *, is_list: bool) -> Ballot | None:
-    """None without a result. `is_list`: the result is a list, for which some chains return `null` if it is empty."""
+    """Convert a node's response for comparison with other nodes'. Return None if it has no result.
+
+    - `is_list`: the method returns a list, so `null` counts as an empty one, as on some chains."""
     try:
         document = json.loads(response)
         result = document["result"]
@@ -60,14 +64,17 @@ def _standard(value: Any) -> Any:
 
 
 def elect(trust: Trust, ballots: Mapping[str, Ballot]) -> str | None:
-    """The result that prevails among the nodes' ballots. It keeps its further fields only if these are confirmed too."""
+    """Return the result on which enough nodes agree, or None. It keeps non-standard fields only if they agree on those
+    too."""
     standard = trust.elect({node: each.standard for node, each in ballots.items()})
     whole = trust.elect({node: each.whole for node, each in ballots.items() if each.standard == standard})
     return whole or standard
 
 
 class Tally:
-    """Counts the notifications of several nodes. Each node has its own memory, so that its flood evicts nobody else's."""
+    """Counts which nodes have sent each notification, so that it is published only once enough owners agree.
+
+    Each node has its own bounded history, so that a flood from one node evicts no other node's notifications."""
 
     def __init__(self, trust: Trust) -> None:
         self._trust = trust
@@ -75,7 +82,9 @@ class Tally:
         self._published: OrderedDict[bytes, int] = OrderedDict()
 
     def confirms(self, node: str, notification: str) -> bool:
-        """Count a notification, and say whether to publish it now. That happens as often as enough owners have sent it."""
+        """Record a node's notification, and return whether enough owners have now sent it for it to be published.
+
+        An identical notification is published again if enough owners send it again."""
         digest = blake2b(notification.encode(), digest_size=16).digest()
         _count(self._sent[node], digest)
         published = self._published.get(digest, 0)

@@ -29,23 +29,24 @@ from nodegate.relay.subscriptions.channel import MAX_BURST_BYTES, NO_MEMORY, Cha
 from nodegate.relay.subscriptions.feed import Subscription
 
 MAX_CALLS_IN_FLIGHT = 100
-"""Per connection; further calls wait in the client's socket."""
+"""The most concurrent calls of one WebSocket. Further calls wait in the client's socket."""
 
 MAX_IN_FLIGHT_BYTES = 8 * 2**20
-"""Reserved for the requests of one connection; further ones wait, too. A large request needs memory again on its way through HAProxy,
-so a connection must not take all of its client's share."""
+"""Bytes that one WebSocket's calls in flight may reserve before further calls wait. A large request needs memory again
+on its way through HAProxy, so one connection must not take its client's whole share of the budget."""
 
 BYTES_PER_ID = 256
-"""Reserved for matching a response to its call."""
+"""Bytes reserved for each JSON-RPC id in a message, to match the responses to their calls."""
 
 MAX_HELD_NOTIFICATIONS = 1000
-"""Notifications held back until the response to their subscription has been sent."""
+"""The most notifications that may wait until the response to their subscribe call is sent. Beyond that, the client is
+dropped."""
 
 IDLE_TIMEOUT = 600.0
 """Seconds without a message after which a connection without subscriptions is closed."""
 
 CLOSE_TIMEOUT = 4.0
-"""Seconds for a dropped client to read the reason."""
+"""Seconds that a dropped client gets to read the close frame before its connection is aborted."""
 
 IDLE_GRACE = 5.0
 """Seconds for which a connection that has to close waits for its calls in flight."""
@@ -53,42 +54,53 @@ IDLE_GRACE = 5.0
 EXHAUSTED = "the quota of this API key is exhausted"
 
 _CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
-"""Calls that later ones must not overtake. CometBFT's clients send the next one without waiting for a response."""
+"""Matches CometBFT's calls to subscribe and unsubscribe. They must finish before the next call starts, because
+CometBFT's clients send that without waiting for a response."""
 
 _POLL = b"eth_getFilterChanges"
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Connection:
-    """`client_id` is what the client's limits apply to, `worker` the HAProxy process that carries the connection.
-    Its calls have the path `target`, and `headers`: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
-    id; `queries` are those of `queries.py`. `declared` has the method of each of `declared.py`, by the response that confirms it.
-    `held` has the notifications that wait until a response with their key has been
-    sent. `socket` must have `autoping` off. `policy_version` admitted it; an HAProxy of an earlier release names none."""
+    """One client's WebSocket, with its subscriptions and its calls in flight."""
 
     socket: web.WebSocketResponse
+    """The WebSocket. It must have `autoping` off, because this class answers pings and accounts for their bytes."""
     transport: asyncio.Transport
     budget: MemoryBudget
     client_id: str
+    """The identity to which the client's limits apply."""
     pool: str
     policy: str
     worker: str
+    """The process id of the HAProxy worker that carries the connection."""
     target: str
+    """The path and query with which the connection's calls are sent to HAProxy."""
     headers: Mapping[str, str]
+    """The headers sent to HAProxy with each call: the client's identity, and the headers of its upgrade request."""
     guard: Callable[[], Guard | None]
     policy_version: str = ""
+    """The version of the policy that admitted the connection; empty if HAProxy is of a release that does not report
+    it."""
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
+    """The connection's EVM subscriptions, by id."""
     queries: set[str] = field(default_factory=set)
+    """The CometBFT event queries to which the connection has subscribed."""
     declared: dict[str, str] = field(default_factory=dict)
+    """The method that opened each kind-file subscription, keyed by the text of the response that confirms it."""
     held: dict[str, list[bytes]] = field(default_factory=dict)
+    """Notifications that wait until their subscription has been confirmed to the client. Each key is text that the
+    confirming response contains."""
     dropped: bool = False
     _drop_when_idle: Callable[[], None] | None = None
-    _api_key: str = ""  # its name, from the receipt of the first call
+    _api_key: str = ""
+    """The name of the client's API key, learned when its first call is billed; empty without a key."""
     _channel: Channel = field(init=False)
     _held_memory: Reservation = field(init=False)
     # Calls in flight, with the bytes reserved for their requests.
     _calls: dict[asyncio.Task[None], int] = field(default_factory=dict)
-    _polls: set[asyncio.Task[None]] = field(default_factory=set)  # those of them that poll filters
+    _polls: set[asyncio.Task[None]] = field(default_factory=set)
+    """The calls in flight that poll filters."""
     _large_response: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __post_init__(self) -> None:
@@ -97,10 +109,11 @@ class Connection:
 
     @property
     def network(self) -> str:
-        """The client's address as bans name it, also if it has an API key."""
+        """The client's IPv4 address or IPv6 /64 as HAProxy's ban tables write it, even if the client has an API key."""
         return limit_key_of(self.headers[CLIENT]).removesuffix("/64")
 
     def notify(self, subscription: str, frame: bytes) -> None:
+        """Send a notification, or hold it back if its subscription has not been confirmed to the client yet."""
         if self.dropped or self._drop_when_idle:
             return
         if self.held and (waiting := self.held.get(subscription)) is not None:
@@ -142,7 +155,9 @@ class Connection:
         asyncio.get_running_loop().call_later(CLOSE_TIMEOUT, self.transport.abort)
 
     def drop_when_idle(self, reason: str, code: int) -> None:
-        """Like `drop`, for a client that is not at fault. Its notifications end at once, but its calls get their responses."""
+        """Close the connection once its calls in flight have their responses, or after `IDLE_GRACE`.
+
+        This is for a client that is not at fault. Its notifications end at once."""
         if self._drop_when_idle is None:
             self._drop_when_idle = partial(self.drop, reason, code)
             asyncio.get_running_loop().call_later(IDLE_GRACE, self._drop_when_idle)
@@ -150,7 +165,7 @@ class Connection:
             self._drop_when_idle()
 
     async def polls_answered(self) -> None:
-        """Returns once the polls of filters that are now in flight have their responses."""
+        """Wait until the filter polls that are now in flight have their responses."""
         if self._polls:
             await asyncio.wait(self._polls)
 
@@ -161,7 +176,8 @@ class Connection:
                 if not self.dropped:
                     await self._start(gateway, body)
                 self._channel.handled(len(body))
-                del body  # it may be megabytes, and the next message may take long
+                # The body may be megabytes, so it is freed before the wait for the next message.
+                del body
         finally:
             for task in self._calls:
                 task.cancel()
@@ -169,7 +185,7 @@ class Connection:
             self._held_memory.release()
 
     async def _receive(self) -> bytes | None:
-        """The next message, None at the end."""
+        """Wait for the client's next message. Return None once the connection has closed, or has been idle too long."""
         while True:
             try:
                 async with asyncio.timeout(IDLE_TIMEOUT):
@@ -191,7 +207,9 @@ class Connection:
             return bytes(message.data)
 
     async def _start(self, gateway: Client, body: bytes) -> None:
-        """Start a call once the client reads and there is memory for it, or refuse it. Meanwhile no further message is taken."""
+        """Start a task for a message's calls, or refuse them if the memory budget is exhausted.
+
+        For backpressure, this first waits for a free slot, and for the client to read earlier responses."""
         while len(self._calls) >= MAX_CALLS_IN_FLIGHT or sum(self._calls.values()) > MAX_IN_FLIGHT_BYTES:
             await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
         await self._channel.drain()
@@ -218,7 +236,7 @@ class Connection:
             self._drop_when_idle()
 
     async def _call(self, gateway: Client, body: bytes, ids: list[str], reservation: Reservation) -> None:
-        """Send a message through the gateway, and the response to the client."""
+        """Send a client's message to HAProxy as an HTTP request, bill it, and send the response to the client."""
         async with AsyncExitStack() as stack:
             bill = stack.enter_context(Bill(self.pool))
             try:
@@ -231,7 +249,8 @@ class Connection:
                 await stack.aclose()
                 response = failure(OVER_BUDGET)
             self._api_key = self._api_key or bill.key
-            if response.rest is not None:  # buffer one at a time; the others wait in their sockets
+            # A connection buffers only one large response at a time. The others wait in their sockets.
+            if response.rest is not None:
                 await stack.enter_async_context(self._large_response)
             bill.check(response.status, response.headers)
             stack.enter_context(bill.postponed(response.rest))
@@ -255,14 +274,16 @@ class Connection:
             self.drop("a node failed in the middle of a large response", WSCloseCode.INTERNAL_ERROR)
         for subscription in confirmed:
             self.release_held(subscription)
-        if not self.held:  # with the frames of subscriptions that ended before they were confirmed
+        # This frees the held notifications of subscriptions that ended before they were confirmed.
+        if not self.held:
             self._held_memory.release()
 
 
 async def _message(
     response: HttpResponse, ids: list[str], reservation: Reservation, *, is_batch: bool
 ) -> AsyncIterator[bytes]:
-    """The message with one response for each of these ids, and with the errors for invalid calls. Raises BrokenResponse."""
+    """Yield the chunks of the reply to a client: one response per call id, and the errors for invalid calls. Raises
+    BrokenResponse."""
     responses = Responses(response, ids, reservation)
     has_array = is_array(response.body)
     as_array = is_batch and (bool(ids) or has_array)

@@ -1,8 +1,8 @@
-"""The subscriptions that a kind file declares: a call's result is an id, which its notifications repeat.
+"""Relays the subscriptions that a kind file declares. A subscribe call returns an id, which its notifications repeat.
 
-A node may send the current value first, or execute a transaction for the subscriber, so these cannot be shared. Each client's
-connection gets one WebSocket to a node, which carries only its validated calls for subscriptions.
-"""
+A node may send the current value first, or execute a transaction for the subscriber, so clients cannot share these
+subscriptions. Each client's connection gets one WebSocket to a node, which carries only its validated calls to
+subscribe and unsubscribe."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ from nodegate.relay.subscriptions.sources import Socket, Sources
 from nodegate.relay.tasks import BackgroundTasks
 
 CALL_TIMEOUT = 20.0
-"""Seconds for the node's response. After that it is unknown what the client has subscribed to, so its connection is closed."""
+"""Seconds to wait for a node's response to a subscribe or unsubscribe call. After a timeout, the client's subscriptions
+are unknown, so its connection is closed."""
 
 _ABSENT = Raw(b"")
 
@@ -68,29 +69,33 @@ _MESSAGE = msgspec.json.Decoder(_Message)
 
 @dataclass(frozen=True, slots=True)
 class _Subscription:
-    """`confirmation` is the response with its id, for which `Connection` holds notifications back."""
+    """A subscription that the node has accepted."""
 
     declaration: Declaration
     confirmation: str
+    """The response that gives the client its subscription id. Notifications are held back until it has been sent."""
 
 
 @dataclass(frozen=True, slots=True)
 class _PendingCall:
-    """`declaration` is None for a call that ends a subscription."""
+    """A subscribe or unsubscribe call that waits for the node's response."""
 
     call: Call
     declaration: Declaration | None
+    """The policy's declaration of the subscribe method; None for an unsubscribe call."""
     response: asyncio.Future[_Message]
 
 
 @dataclass(eq=False, slots=True)
 class _Upstream:
-    """A connection's WebSocket to a node. `socket` is None if no node has accepted it."""
+    """The WebSocket to a node that carries the subscriptions of one client connection."""
 
     connection: Connection
     charge: Charge
     socket: asyncio.Future[Socket | None]
-    counted: int = 0  # the subscriptions and pending calls that `Limits` knows of
+    """Resolves to the open WebSocket, or to None if no node has accepted one."""
+    counted: int = 0
+    """The number of subscriptions and pending calls that are now counted against the client's limit."""
     numbers: count[int] = field(default_factory=count)
     pending: dict[int, _PendingCall] = field(default_factory=dict)
     subscriptions: dict[_Id, _Subscription] = field(default_factory=dict)
@@ -98,8 +103,10 @@ class _Upstream:
 
 
 class DeclaredSubscriptions:
-    """All such subscriptions. They reach nodes through HAProxy's socket at `reads`. `new_charge` gives an empty charge
-    for a client."""
+    """Relays the kind-file subscriptions of all clients to nodes.
+
+    - `reads_socket`: HAProxy's socket for the relay's own calls to nodes.
+    - `new_charge`: returns an empty memory reservation for a client."""
 
     def __init__(self, reads_socket: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
         self._reads_socket = reads_socket
@@ -111,7 +118,7 @@ class DeclaredSubscriptions:
     async def call(
         self, connection: Connection, call: Call, declared: Mapping[str, Declaration], max_subscriptions: int
     ) -> object:
-        """The node's result of a call that starts or ends a subscription. Raises CallFailed."""
+        """Send a subscribe or unsubscribe call to the node, and return its result. Raises CallFailed."""
         upstream = self._upstreams.get(connection)
         is_unsubscribe = any(each.unsubscribe == call.method for each in declared.values())
         if is_unsubscribe and (upstream is None or not self._remove(upstream, call)):
@@ -141,7 +148,8 @@ class DeclaredSubscriptions:
         return upstream
 
     def _end(self, upstream: _Upstream) -> None:
-        """The node's WebSocket has ended, or was never opened."""
+        """Clean up after a node's WebSocket has ended or failed to open. If it was open, close the client's connection
+        too."""
         del self._upstreams[upstream.connection]
         self._limits.sockets -= 1
         if upstream.socket.done():
@@ -156,14 +164,16 @@ class DeclaredSubscriptions:
         upstream.charge.try_resize(0)
 
     def _recount(self, upstream: _Upstream) -> bool:
-        """Update the client's count and charge. False if the memory budget does not cover them."""
+        """Update the client's subscription count and reserved memory. Return False if the memory budget is
+        exhausted."""
         total = len(upstream.subscriptions) + len(upstream.pending)
         self._limits.count(upstream.connection, total - upstream.counted)
         upstream.counted = total
         return upstream.charge.try_resize(SOCKET_BYTES + SUBSCRIPTION_BYTES * total)
 
     async def _exchange(self, upstream: _Upstream, call: Call, declaration: Declaration | None) -> _Message:
-        """Send a call under an id of the relay's, because a client may repeat its own."""
+        """Send a call to the node, and wait for its response. The relay assigns the id, because a client may reuse its
+        ids."""
         number = next(upstream.numbers)
         pending = _PendingCall(call, declaration, asyncio.get_running_loop().create_future())
         upstream.pending[number] = pending
@@ -209,8 +219,10 @@ class DeclaredSubscriptions:
                         return
                     with suppress(msgspec.DecodeError):
                         self._handle(upstream, message.data.encode())
-                    del message  # it may be megabytes, and the next one may take long
-                    await asyncio.sleep(0)  # buffered messages are received without yielding
+                    # The message may be megabytes, so it is freed before the wait for the next one.
+                    del message
+                    # Let other tasks run: `receive` does not yield while messages are buffered.
+                    await asyncio.sleep(0)
 
     def _handle(self, upstream: _Upstream, text: bytes) -> None:
         message = _MESSAGE.decode(text)
@@ -230,7 +242,8 @@ class DeclaredSubscriptions:
 
 
 def _add(upstream: _Upstream, pending: _PendingCall, result: Raw) -> None:
-    """Record a subscription if the result is an id. Its first notification may be the node's next message."""
+    """Record a subscription if the node's result is an id. This cannot wait, because the node's next message may be its
+    first notification."""
     if pending.declaration is None:
         return
     try:
@@ -244,7 +257,7 @@ def _add(upstream: _Upstream, pending: _PendingCall, result: Raw) -> None:
 
 
 async def _connect(nodes: Sources, connection: Connection) -> Socket:
-    """A WebSocket to the client's own node, which its other calls go to as well; else to a trusted one. Raises
+    """Open a WebSocket to the node of the client's sticky session, or else to a trusted node. Raises
     aiohttp.ClientError and OSError."""
     attempts: list[Callable[[], Awaitable[Socket]]] = [
         partial(nodes.connect_as, connection.headers[CLIENT], MAX_EVENT_BYTES)

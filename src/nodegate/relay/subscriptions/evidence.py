@@ -26,8 +26,9 @@ def logs_in_receipts(block: Block, receipts: object) -> list[Log] | None:
 
 
 def contradicts_bloom(block: Block, logs: Sequence[Log]) -> bool:
-    """True if the block's bloom shows that it has further logs. A missing log whose address and topics all occur in
-    other logs cannot be detected."""
+    """Return whether the block's bloom shows that some of its logs are missing from the list.
+
+    A missing log whose address and topics all occur in other logs cannot be detected."""
     # On zkSync Era, a block without transactions may have a bloom.
     if not block.bloom or block.transactions == 0:
         return False

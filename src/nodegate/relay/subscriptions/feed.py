@@ -15,14 +15,14 @@ from nodegate.relay.subscriptions.chain import Block
 from nodegate.relay.subscriptions.topics import HEADS, UPSTREAM_TOPICS, IndexKey, Topic, index_keys_of
 
 MAX_FILTER_ITEMS = 10_000
-"""A filter that is not polled before it has collected this many is lost."""
+"""The most changes that a filter may collect between two polls. A filter that exceeds it is discarded."""
 
 ITEM_BYTES = 48
-"""Memory of a filter's item besides its JSON."""
+"""Bytes of overhead charged for each change that a filter stores, in addition to its JSON."""
 
 
 class Charge:
-    """The same number of bytes in several budgets."""
+    """A memory reservation that holds the same number of bytes in several budgets at once."""
 
     __slots__ = ("_reservations", "size")
 
@@ -40,49 +40,59 @@ class Charge:
         return False
 
     def close(self) -> None:
-        """Release everything. Later sizes are in no budget."""
+        """Release the memory, and detach from the budgets, so that later resizes reserve nothing."""
         self.try_resize(0)
         self._reservations = ()
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Subscription:
-    """Equal subscriptions share an `id`. `notify` is called with the id and a frame, and must neither block nor raise.
-    `close` ends the client's connection with a reason. `client` names it in announcements."""
+    """One client's eth_subscribe subscription."""
 
     id: str
+    """The subscription id. Equal subscriptions of different connections have the same id, so that they can share
+    frames."""
     topic: Topic
     notify: Callable[[str, bytes], None]
+    """Sends a notification to the client, given the subscription id and a frame. It must neither block nor raise."""
     client: str = ""
+    """The client's identity for monotonic reads, under which the relay tells HAProxy which blocks it has seen."""
     close: Callable[[str], None] = lambda _: None
+    """Closes the client's connection, given a reason."""
     charge: Charge = field(default_factory=Charge)
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """`block` is the hash of the last block whose changes the client has got. `poll` identifies the last poll that returned any,
-    and `before` is what `block` was until then."""
+    """How far a client has read a filter's changes."""
 
     block: str = ""
+    """The hash of the last block whose changes the client has received."""
     poll: str = ""
+    """The id of the last poll that returned changes, by which a repetition of that poll is recognised."""
     before: str = ""
+    """The hash of the block that the client had reached before its last non-empty poll. A repeated poll starts
+    there."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Filter:
-    """The changes that a client has not polled yet. `params` (as for eth_subscribe) and `items` are JSON. `used` is the time of the
-    last poll, in seconds of the loop's clock. A filter is `lost` once a change did not fit. While it `is_behind`, changes are missing
-    between its `position` and its items."""
+    """An installed filter, with the changes that its client has not polled yet."""
 
     pool: str
     client_id: str
     topic: Topic
     used: float
+    """The event loop's time at which the client last used the filter."""
     params: bytes = b""
+    """The filter's topic and criteria as JSON, in the form of eth_subscribe's parameters."""
     charge: Charge = field(default_factory=Charge)
     items: list[bytes] = field(default_factory=list)
+    """The changes that the client has not polled yet, each as JSON, oldest first."""
     position: Position = field(default_factory=Position)
     is_behind: bool = False
+    """True while changes from before the stored items still have to be fetched, as after a restart of the relay."""
     lost: bool = False
+    """True once the filter has missed a change for good, or was removed. Its next poll gets "filter not found"."""
 
     def append(self, item: bytes) -> None:
         if self.lost:
@@ -96,7 +106,8 @@ class Filter:
             self.take()
 
     def prepend(self, copy: Filter) -> None:
-        """Move the items of a copy with the same charge before its own."""
+        """Move the items of a copy of this filter in front of this filter's items. Both must share one memory
+        charge."""
         self.lost |= copy.lost
         self.items[:0] = copy.items
         copy.items = []
@@ -117,8 +128,10 @@ class Feed:
 
     def __init__(self) -> None:
         self._subscribers: dict[Topic, set[Subscriber]] = {}
-        self._logs: dict[IndexKey, set[Topic]] = {}  # index of the log topics
-        self._clients: Counter[str] = Counter()  # subscriptions to heads and logs, by client
+        # The log topics by the addresses or event topics that they match, so that a log is not tested against all.
+        self._logs: dict[IndexKey, set[Topic]] = {}
+        # The number of subscriptions to heads and logs that each client has.
+        self._clients: Counter[str] = Counter()
 
     @property
     def notified_clients(self) -> Collection[str]:
@@ -135,7 +148,8 @@ class Feed:
 
     @property
     def upstream_topics(self) -> frozenset[Topic]:
-        # Nodes send thousands of these a second, so do not iterate over all clients' topics.
+        """The subscribed topics that are passed on as a node sends them: pending transactions and the sync status."""
+        # This runs for each of thousands of notifications a second, so it must not iterate over all clients' topics.
         return frozenset(topic for topic in UPSTREAM_TOPICS if topic in self._subscribers)
 
     def has_topic(self, topic: Topic) -> bool:

@@ -1,7 +1,8 @@
-"""The file through which filters pass from one relay to the next: a line of JSON for each creation, poll and removal.
+"""The journal through which filters survive a restart of the relay: a JSON line for each creation, poll and removal.
 
-It has each filter's position, but none of its changes, which the next relay fetches again (`replay`). An outdated position would
-repeat logs, so the file is either current or absent. Writes do not wait for the disk, and a file from before a reboot is ignored."""
+It stores how far each filter has been read, but none of its changes, which the next relay fetches again (`replay`). An
+outdated position would repeat logs, so the file is either current or absent. Writes do not wait for the disk, and a
+file from before a reboot is ignored."""
 
 from __future__ import annotations
 
@@ -23,30 +24,34 @@ log = logging.getLogger("nodegate.subscriptions")
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 SLACK_BYTES = 2**20
-"""The file is rewritten once it has grown by this, or by its initial size if that is more."""
+"""Bytes by which the journal may grow before it is compacted. A journal that starts out larger may double."""
 
 MAX_FILE_BYTES = 256 * 2**20
-"""A larger file is not read. The memory budget for filters keeps it well below that."""
+"""The size of the largest journal that is read. The memory budget for filters keeps the file well below it."""
 
 HANDOVER_TIMEOUT = 5.0
+"""Seconds to wait for a replaced relay to release its lock on the journal."""
 HANDOVER_CHECK_INTERVAL = 0.02
-"""Seconds to wait for a replaced relay to release the file, and between attempts."""
+"""Seconds between attempts to lock the journal."""
 
 
 class Polled(msgspec.Struct, tag="polled", array_like=True):
-    """`used` is in seconds of the monotonic clock, which all processes share until a reboot."""
+    """The journal record of a filter's poll."""
 
     name: str
     used: float
+    """The time of the filter's last use, in seconds of the monotonic clock, which all processes share until a
+    reboot."""
     position: Position
 
 
 class Created(Polled, tag="created"):
-    """`params` are the JSON of the arguments for which eth_subscribe has the same topic."""
+    """The journal record of a new filter, with everything needed to restore it."""
 
     pool: str
     client_id: str
     params: str
+    """The filter's topic and criteria as JSON, in the form of eth_subscribe's parameters."""
 
 
 class Removed(msgspec.Struct, tag="removed", array_like=True):
@@ -59,8 +64,9 @@ _DECODER = msgspec.json.Decoder(Record)
 
 
 def parse_journal(text: bytes, boot: bytes) -> list[Created]:
-    """The filters that exist at the end of a file from this `boot`. Raises ValueError if it is damaged."""
-    # The rest after the last line break is from a relay that died while writing, and so before it responded.
+    """Return the filters that exist at the end of a journal, or none if it has another boot id. Raises ValueError if it
+    is damaged."""
+    # An unfinished last line is ignored: its relay died while writing it, and so never responded to the client.
     first, *lines = text.split(b"\n")[:-1]
     if first != boot:
         return []
@@ -77,17 +83,20 @@ def parse_journal(text: bytes, boot: bytes) -> list[Created]:
 
 
 class FilterJournal:
-    """One relay at a time has the file at `path`, from `open` to `close`. Failures are logged, and never reach a client."""
+    """The file that records the filters. One relay at a time locks it, from `open` to `close`.
+
+    Failures are logged, and never reach a client."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._lock: FileIO | None = None
         self._file: FileIO | None = None
-        self._rewrite_at = 0  # a size of the file
+        # The file size in bytes above which the journal is compacted.
+        self._rewrite_at = 0
 
     @property
     def is_current(self) -> bool:
-        """False after a failed write, until a `rewrite` succeeds."""
+        """Whether the file reflects all filters. It is False after a failed write, until a `rewrite` succeeds."""
         return self._file is not None
 
     @property
@@ -95,7 +104,9 @@ class FilterJournal:
         return self._file is not None and self._file.tell() > self._rewrite_at
 
     async def open(self) -> list[Created]:
-        """Wait until the previous relay has closed the file, and return its filters. Nothing is written before a `rewrite`."""
+        """Wait until the previous relay has closed the journal, and return the filters in it.
+
+        Nothing is written before the first `rewrite`."""
         try:
             await self._acquire()
             with self._path.open("rb") as file:
@@ -141,7 +152,9 @@ class FilterJournal:
             self._lock = None
 
     async def _acquire(self) -> None:
-        """Raises OSError."""
+        """Lock the journal, waiting for the previous relay to release it. Raises OSError.
+
+        After a timeout, this takes the lock by force, and raises TimeoutError so that the old filters are not used."""
         path = self._path.with_suffix(".lock")
         self._lock = _create(path)
         for _ in range(round(HANDOVER_TIMEOUT / HANDOVER_CHECK_INTERVAL)):
@@ -149,7 +162,7 @@ class FilterJournal:
                 fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 return
             await asyncio.sleep(HANDOVER_CHECK_INTERVAL)
-        # The previous relay hangs. It keeps its lock, on a file that no longer has a name.
+        # The previous relay hangs and keeps its lock, so the lock file is replaced with a new one.
         self.close()
         path.unlink()
         self._lock = _create(path)
@@ -157,9 +170,12 @@ class FilterJournal:
         raise TimeoutError("the previous relay still has them")
 
     def _discard(self, error: OSError) -> None:
+        """Delete the journal after a failed write, so that the next relay restores no outdated positions."""
         log.warning("filters will not outlast the relay: %s cannot be written: %s", self._path, error)
         self._close_file()
-        with suppress(OSError):  # on a read-only file system, the next relay cannot create its lock
+        # Deleting fails on a read-only file system. That is safe: the next relay cannot create its lock there, and so
+        # does not read the outdated journal.
+        with suppress(OSError):
             self._path.unlink()
 
     def _close_file(self) -> None:
@@ -178,7 +194,7 @@ def _create(path: Path) -> FileIO:
 
 
 def _write(file: FileIO, data: bytes) -> None:
-    """Raises OSError."""
+    """Write all of the data, continuing after partial writes. Raises OSError."""
     rest = memoryview(data)
     while rest:
         rest = rest[file.write(rest) :]

@@ -1,9 +1,11 @@
-"""Follows a pool's chain, and publishes new blocks and logs to its feed. Each second it polls the next node for its
-head, so that a stalled node is not trusted for long. A node with a WebSocket also pushes its heads at once. A reorg
-is followed only when most nodes have it.
+"""Follows a pool's chain, and publishes new blocks and logs to the pool's subscribers.
+
+Each second, the follower polls the next node for its head, so that a stalled node is not trusted for long. A node with
+a WebSocket also pushes its heads at once. A reorg is followed only when most nodes have it. Nodes are addressed by
+*turn*: a round-robin index into the nodes in service (see `sources`).
 
 Where only providers serve, a block should cost two calls at most. So a poll waits until a block is due (`polling`), a
-pushed head is taken as it is, and a head that extends the chain gets no second opinion."""
+pushed head is taken as it is, and a head that extends the chain is not compared with a second node's."""
 
 from __future__ import annotations
 
@@ -45,11 +47,12 @@ JUMP_CONFIRMATIONS = 5
 node that fakes its height has been detected, and one that lags a little is not the only source."""
 
 MAX_TRACED_DEPTH = 64
-"""How many blocks before the known ones the start of a reorg is searched for."""
+"""How many blocks before the oldest known one are searched for a reorg's common ancestor."""
 
 MAX_VOTERS = 5
+"""The most nodes that are asked which branch they have before a reorg is followed."""
 VOTE_TIMEOUT = 2.0
-"""The nodes that vote on a reorg, and the seconds to wait for the slowest."""
+"""Seconds to wait for the slowest of the nodes that vote on a reorg."""
 
 SECOND_OPINION_TIMEOUT = 0.1
 """Seconds for which a new head waits to see whether another node has a different block."""
@@ -61,11 +64,13 @@ LOGS_RETRY_DELAYS = (0.05, 0.1, 0.2, 0.3, 0.5, *[1.0] * 5, *[2.0] * 12)
 """Seconds between attempts to fetch a block's logs: nodes may index them late, or all may be briefly down."""
 
 MAX_RETAINED_BYTES = 8 * 2**20
-"""Limit for the compressed logs that a pool retains for reorgs."""
+"""Limit for the compressed logs that are kept per pool, to be sent again as removed after a reorg."""
 
 
 class Follower:
-    """Follows `pool`. `path` is HAProxy's UNIX socket for the relay's own calls."""
+    """Tracks one pool's chain, and publishes its new blocks and logs to the subscribers.
+
+    - `path`: HAProxy's UNIX socket for the relay's own calls to nodes."""
 
     def __init__(self, pool: str, path: Path, budget: MemoryBudget, guards: Guards) -> None:
         self.feed = Feed()
@@ -78,18 +83,25 @@ class Follower:
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._forwarder = Forwarder(self.reads, self.feed)
         self._path = path
-        self._turn = 0  # of the node that was polled last
-        self._jumps = 0  # consecutive heads that could not be linked to the chain
-        self._second_opinion_at = 0.0  # loop time
-        self._poll_due_at = 0.0  # loop time, where calls are spared
+        # The round-robin index of the node that was polled last.
+        self._turn = 0
+        # The number of consecutive polled heads that could not be linked to the known blocks.
+        self._jumps = 0
+        # The event loop's time from which a new head is compared with a second node's block again.
+        self._second_opinion_at = 0.0
+        # The event loop's time of the next poll for the head. It applies only while only providers serve the pool.
+        self._poll_due_at = 0.0
         self._offering = asyncio.Lock()
         self._first_poll = asyncio.Lock()
         # Blocks whose logs have yet to be published: (True if added and False if removed, block).
         self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * MAX_BLOCKS)
         self._logs_due = asyncio.Event()
-        self._publishing_logs = asyncio.Lock()  # those of one block
-        self._positions: dict[str, str] = {}  # see `position`
-        # Compressed logs by block hash, while a reorg is possible; None if they have to be fetched.
+        # This lock is held while one block's logs are published, so that no poll sees only a part of them.
+        self._publishing_logs = asyncio.Lock()
+        # The hash of the last block that has been published, by topic name.
+        self._positions: dict[str, str] = {}
+        # The compressed logs of recent blocks by hash, to be sent as removed after a reorg; None if they have to be
+        # fetched again.
         self._retained: dict[str, bytes | None] = {}
         self._reservation = budget.reserve(f"pool {pool}")
         runs = (self._watch, self._socket.run, self._poller.run, self._publish_due_logs, self._review_logs)
@@ -97,8 +109,10 @@ class Follower:
 
     async def ready(self) -> None:
         """Fetch the head, so that all later blocks are published. Raises Unavailable if no node reports it."""
-        async with self._first_poll:  # concurrent callers share one poll
-            if not self.feed.has_subscribers or self.chain.head is None:  # otherwise `_watch` is polling
+        # The lock lets concurrent callers share one poll.
+        async with self._first_poll:
+            # While there are subscribers, the polling loop already keeps a known head current.
+            if not self.feed.has_subscribers or self.chain.head is None:
                 await self._poll()
 
     async def offers(self, topic: Topic) -> bool:
@@ -112,20 +126,23 @@ class Follower:
         )
 
     async def position(self, name: str) -> str:
-        """The hash of the block up to which the topic with this `name` has been published; empty if it shows no blocks.
-        Until the caller yields, no block is partly published."""
+        """Return the hash of the last block published for a topic; empty for topics other than heads and logs.
+
+        Until the caller's next `await`, no block is partly published."""
         if name != LOGS:
             return self._positions.get(name, "")
         async with self._publishing_logs:
             return self._positions.get(name, "")
 
     def expect_removals(self) -> None:
-        """Some subscribers have the logs of blocks that were not published here, so a reorg has to remove those too."""
+        """Make a reorg report removed logs for all known blocks, even those whose logs this follower never published.
+
+        Restored filters need this, because they got those logs from the previous relay or from a replay."""
         known = [*self.chain.hashes(), *(block.hash for _, block in self._due)]
         self._retained = dict.fromkeys(known) | self._retained
 
     async def announce_to(self, client: str) -> None:
-        """Keep the reads of this client from being older than the blocks published so far."""
+        """Tell HAProxy that a client has seen the newest published block, so that its later reads are no older."""
         if (head := self.chain.head) is not None:
             hashes = hash_prefix(head.hash)
             await announce_block(
@@ -146,7 +163,8 @@ class Follower:
                 with suppress(Unavailable):
                     await self._poll()
             elif not self._first_poll.locked() and not self._offering.locked():
-                self.chain = Chain()  # no subscriber needs the blocks in between
+                # Without subscribers, the known blocks are dropped, so that the next poll need not fetch the gap.
+                self.chain = Chain()
 
     async def _until_poll_is_due(self) -> None:
         await asyncio.sleep(POLL_INTERVAL)
@@ -175,15 +193,17 @@ class Follower:
         except Malformed as error:
             raise Unavailable(f"pool {self.reads.pool}: {error}") from error
         self._socket.missed += is_new
-        # A head that is not on the chain yet needs further polls.
+        # Polling slows down only if the node's WebSocket keeps up, and the polled head has been accepted. A head that
+        # is still in doubt needs further polls.
         has_socket = self._socket.delivers(Topic(HEADS)) and head in self.chain and not self._socket.missed
         delay = polling.delay_after_poll(self._block_time(), found_block=is_new, has_socket=has_socket)
         self._poll_due_at = started + delay
 
     async def _on_pushed_head(self, head: Block, turn: int) -> None:
-        """Handle a head that node `turn` pushed over its WebSocket. Raises like `_offer`."""
+        """Handle a head that a node has pushed over its WebSocket. Raises Malformed and Unavailable."""
         if self.reads.spares_calls:
-            head = replace(head, transactions=int(head.used_gas))  # a lower bound
+            # To save a call, the transaction count is only a lower bound: 1 if the block has used gas.
+            head = replace(head, transactions=int(head.used_gas))
         elif head not in self.chain:
             turn, result = await self._fetch_announced(head, turn)
             full = parse_block(result)
@@ -193,7 +213,9 @@ class Follower:
             self._poll_due_at = now + polling.delay_after_push(self._block_time())
 
     async def _fetch_announced(self, head: Block, turn: int) -> tuple[int, object]:
-        """(node turn, block) of an announced block, which some nodes serve a moment late. Raises Unavailable."""
+        """Fetch an announced block, with retries, because some nodes serve it a moment late.
+
+        Returns (round-robin index of the node that responded, block). Raises Unavailable."""
         for delay in BLOCK_RETRY_DELAYS:
             with suppress(Unavailable):
                 return await self.reads.call("eth_getBlockByHash", [head.hash, False], turn)
@@ -203,7 +225,9 @@ class Follower:
         )
 
     async def _offer(self, head: Block, turn: int) -> bool:
-        """Apply a node's head; True if new. Raises Malformed, or Unavailable if no node has its ancestors."""
+        """Apply a node's head to the chain, publish the change, and return whether any block was added.
+
+        Raises Malformed, or Unavailable if no node has the head's ancestors."""
         async with self._offering:
             await self._prefetch_ancestors(head, turn)
             if self.chain.is_jump(head):
@@ -219,7 +243,7 @@ class Follower:
                 change = await self._trace_reorg(change, turn)
             heads = change.added
             if (top := self.chain.head) and head.hash == top.hash:
-                # A notified client may request the block at once.
+                # HAProxy must learn of the block first, because a notified client may request it at once.
                 await announce_block(
                     self._path,
                     self.reads.pool,
@@ -241,9 +265,9 @@ class Follower:
             return bool(change.added)
 
     async def _trace_reorg(self, change: Change, turn: int) -> Change:
-        """A reorg with the earlier blocks of both branches, as far as they can be found.
+        """Extend a reorg backwards along both branches to their common ancestor, as far as nodes return the blocks.
 
-        A chain that has just started, as after a restart, lacks the block at which even a short reorg begins."""
+        A follower that has just started knows few blocks, so even a short reorg can begin before them."""
         removed = list(change.removed)
         added = list(reversed(change.added))
         lowest = removed[-1].number - MAX_TRACED_DEPTH
@@ -260,14 +284,16 @@ class Follower:
         except (Malformed, Unavailable):
             added += await self._ancestors_since(removed[-1].timestamp, added[-1], turn)
         has_gap = not added or removed[-1].parent != added[-1].parent
-        if not has_gap:  # subscribers may have got the logs of these blocks from eth_getLogs
+        # Subscribers may have got the removed blocks' logs from eth_getLogs, so those logs are reported as removed too.
+        if not has_gap:
             self._retained |= {block.hash: None for block in removed if block.hash not in self._retained}
         return Change(removed=tuple(removed), added=tuple(reversed(added)), has_gap=has_gap)
 
     async def _ancestors_since(self, timestamp: int, block: Block, turn: int) -> list[Block]:
-        """The ancestors of `block` that were made after `timestamp`, newest first.
+        """Return the ancestors of a block that are newer than a timestamp, newest first.
 
-        A rewind deletes the old branch. But the blocks that both branches share are no later than any of the old one."""
+        This finds the new branch when a rewind has deleted the old one: a block that is newer than a block of the old
+        branch cannot belong to both."""
         ancestors: list[Block] = []
         with suppress(Malformed, Unavailable):
             while 0 < timestamp < block.timestamp and len(ancestors) < MAX_TRACED_DEPTH:
@@ -276,7 +302,9 @@ class Follower:
         return [each for each in ancestors if each.timestamp > timestamp]
 
     async def _prefetch_ancestors(self, head: Block, turn: int) -> None:
-        """Get the blocks between the published head and this one from a distant node, without following their hashes."""
+        """Fetch the blocks between the published head and a new head concurrently, if the node is distant.
+
+        Following their parent hashes would take one long round trip per block."""
         top = self.chain.head
         if top is None or not self.reads.is_distant(turn) or self.chain.is_jump(head):
             return
@@ -297,13 +325,16 @@ class Follower:
         return block
 
     async def _is_lagging(self, head: Block) -> bool:
-        """True if `head` is older than the published head, and a node still has that: the chain was not rewound."""
+        """Return whether an older head only comes from a lagging node, and not from a rewind: some node still has the
+        published head."""
         top = self.chain.head
         return top is not None and head.number < top.number and top.hash in await self._hashes_at(top.number)
 
     async def _is_minority_fork(self, head: Block, turn: int) -> bool:
-        """True if node `turn` has a `head` that more nodes contradict than share, or if it would replace a published
-        block that as many nodes have. A head that no other node has yet is published without waiting for them."""
+        """Return whether a node's head must be ignored, because too few nodes have its branch.
+
+        That is so if more nodes contradict the head than share it, or if it would replace a published block that at
+        least as many nodes have. A head that no other node has yet is published without waiting for them."""
         if (top := self.chain.head) is None or head in self.chain:
             return False
         first = head
@@ -314,7 +345,8 @@ class Follower:
         if first.parent != top.hash:
             published = self.chain.first_from(first.number) or top
             votes = await self._hashes_at(first.number)
-            if published.number != first.number:  # one side has no block at the other's height
+            # On a chain that skips heights, the two branches may begin at different heights, so both are counted.
+            if published.number != first.number:
                 votes += await self._hashes_at(published.number)
             return votes[first.hash] <= votes[published.hash]
         if self.reads.spares_calls or not await self._is_contradicted(head, turn):
@@ -323,7 +355,9 @@ class Follower:
         return votes[head.hash] < max(votes.values(), default=0)
 
     async def _is_contradicted(self, head: Block, turn: int) -> bool:
-        """Get a second opinion on a new head, at most once per poll interval unless it was negative."""
+        """Ask a second node whether it has a different block at a new head's height.
+
+        If it does not, further heads go unchecked for one poll interval."""
         if (now := asyncio.get_running_loop().time()) < self._second_opinion_at:
             return False
         others = await self._hashes_at(head.number, nodes=1, timeout=SECOND_OPINION_TIMEOUT, without=turn)
@@ -364,7 +398,8 @@ class Follower:
             await self._prefetcher.clear()
 
     async def _added_logs(self, block: Block) -> list[dict[str, Any]] | None:
-        """None if a reorg removes the block before any node returns its logs."""
+        """Fetch a new block's logs, and keep them for a reorg. Return None if a reorg removes the block before any are
+        found."""
         if not self.feed.has_log_subscribers:
             return []
         logs = self._retain(block, await self._logs_of(block))
@@ -393,12 +428,12 @@ class Follower:
             if retained and size > MAX_RETAINED_BYTES:
                 self._retained[block_hash] = None
                 size -= len(retained)
-        # Kept even if the budget is exhausted: clients must not be able to make others miss removed logs.
+        # The logs are kept even if the budget is exhausted, so that no client can make others miss removed logs.
         self._reservation.try_resize(size)
         return logs
 
     async def _publish_logs(self, logs: Iterable[Mapping[str, Any]]) -> None:
-        """Publish logs, yielding to other tasks after each: it may have thousands of subscribers."""
+        """Publish logs, and let other tasks run after each one, because a log may have thousands of subscribers."""
         for each in logs:
             self.feed.publish_log(each)
             await asyncio.sleep(0)

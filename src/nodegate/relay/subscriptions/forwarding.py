@@ -23,7 +23,7 @@ from nodegate.relay.tasks import BackgroundTasks
 log = logging.getLogger("nodegate.subscriptions")
 
 SEARCH_SECONDS = 6.0
-"""After this time, no further node is tried for a new topic."""
+"""Seconds for which further nodes are tried in search of one that offers a subscription type."""
 
 
 class _Params(msgspec.Struct):
@@ -38,7 +38,7 @@ _NOTIFICATION = msgspec.json.Decoder(_Notification)
 
 
 class Forwarder:
-    """Publishes the notifications of forwarded topics to `feed`."""
+    """Subscribes at nodes to the types that the gateway does not implement, and publishes their notifications."""
 
     def __init__(self, reads: Sources, feed: Feed) -> None:
         self._reads = reads
@@ -64,7 +64,7 @@ class Forwarder:
                 subscribed.set_result(True)
                 await self._receive(socket, topic)
         finally:
-            # Before the next await, so that a new subscriber gets a new WebSocket.
+            # The topic is removed before the next `await`, so that a new subscriber gets a new WebSocket.
             del self._subscribed[topic]
             if socket is None:
                 subscribed.set_result(False)
@@ -73,7 +73,8 @@ class Forwarder:
                 await socket.close()
 
     async def _find_node(self, topic: Topic) -> Socket | None:
-        """A WebSocket with the subscription. Nodes are tried in turn, because only some may offer the type."""
+        """Try nodes in turn until one accepts the subscription, and return its WebSocket, or None. Only some may offer
+        the type."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + SEARCH_SECONDS
         for turn in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
@@ -87,7 +88,7 @@ class Forwarder:
         return None
 
     async def _subscribe(self, topic: Topic, turn: int) -> Socket | None:
-        """Subscribe at the node with this turn; None if it refuses."""
+        """Open a WebSocket to one node, and subscribe to the topic. Return None if the node refuses."""
         socket = await self._reads.open_socket(turn)
         is_confirmed = False
         try:
@@ -108,4 +109,5 @@ class Forwarder:
                 if message.type is not aiohttp.WSMsgType.TEXT:
                     return
                 self._feed.publish(topic, bytes(_NOTIFICATION.decode(message.data).params.result))
-            await asyncio.sleep(0)  # buffered messages are received without yielding
+            # Let other tasks run: `receive` does not yield while messages are buffered.
+            await asyncio.sleep(0)

@@ -1,6 +1,7 @@
 """Finds out which nodes have indexed the logs of a new block, before they get eth_getLogs (`routing/logs.py`).
 
-Nodes index blocks in order. So one that returns all logs of the newest block with any also has those of older blocks."""
+Nodes index blocks in order. So it is enough to check the newest block that has logs: a node that returns all of them
+also has the logs of older blocks."""
 
 from __future__ import annotations
 
@@ -18,28 +19,31 @@ from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.tasks import cancel_all
 
 MAX_EMPTY_BLOCKS = 16
-"""Blocks without logs to step over in search of one with some."""
+"""How many blocks without logs, or skipped heights, are stepped back over to find a block that can be checked."""
 
 MAX_VERIFIED = 4096
-"""Pairs of node and block to remember."""
+"""The most (server, block) pairs that are remembered as completely indexed."""
 
 MAX_LOOKUPS = 256
-"""In flight per pool. Beyond that, nodes count as slow."""
+"""The most concurrent checks of nodes' log indexes per pool. A node that cannot be checked for this reason counts as
+slow."""
 
 MAX_OWNER_LOOKUPS = 32
-"""The same for each third party, whose nodes must not use up the others' lookups and connections by not responding."""
+"""The most concurrent checks of log indexes at one volunteer's nodes. By not responding, they could otherwise use up
+the whole pool's checks and connections."""
 
 NODE_TIMEOUT = 1.5
-"""Seconds to wait for any node."""
+"""Seconds to wait for the check of a node's log index, after which the node counts as slow."""
 
 STRAGGLER_TIMEOUT = 0.1
-"""Seconds to wait for the other nodes once a trusted one has indexed the block. Their checks continue for later requests."""
+"""Seconds to wait for the other nodes' checks once a trusted node is found to have a block's logs. Unfinished checks
+continue, for later requests."""
 
 _USABLE = frozenset({IndexState.INDEXED, IndexState.UNKNOWN})
 
 
 class NodeIndex(NamedTuple):
-    """A node's state, and the block to which it applies, if that is known."""
+    """The result of checking a node's log index, with the height and hash of the checked block if they are known."""
 
     state: IndexState
     height: int = 0
@@ -50,27 +54,32 @@ _SLOW = NodeIndex(IndexState.SLOW)
 
 
 class LogIndex:
-    """The checks of one pool's nodes, which concurrent requests share."""
+    """Checks which of a pool's nodes have indexed a block's logs. Concurrent requests share the checks."""
 
     def __init__(self, logs: BlockLogs, sources: Sources) -> None:
         self._sources = sources
         self._logs = logs
-        self._verified: OrderedDict[tuple[str, str], None] = OrderedDict()  # server and block hash
-        self._checks: dict[tuple[str, str], asyncio.Task[IndexState]] = {}  # in flight, by the same
-        # With the owner, if that is a third party.
+        # The (server, block hash) pairs whose logs were found complete, oldest first.
+        self._verified: OrderedDict[tuple[str, str], None] = OrderedDict()
+        # The checks in flight, by server and block hash.
+        self._checks: dict[tuple[str, str], asyncio.Task[IndexState]] = {}
+        # The lookups in flight, each with the owner of its node, or None for a trusted node.
         self._lookups: dict[asyncio.Task[NodeIndex], str | None] = {}
 
     async def close(self) -> None:
         await cancel_all([*self._lookups, *self._checks.values()])
 
     async def states(self, name: str, servers: Sequence[str]) -> dict[str, NodeIndex]:
-        """The state of these servers for the block with this number, tag or hash. Empty if nothing can be known."""
+        """Return whether each server has indexed the logs of a block, which is given by number, tag or hash.
+
+        The result is empty if the chain's blooms and receipts have proved unreliable."""
         if not self._logs.trusts_evidence:
             return {}
         owners = {server: self._owner_at(server) for server in servers}
         lookups = self._start(name, owners)
         pending = set(lookups.values())
-        # Otherwise the fastest claim would make honest nodes look slow, and get their clients.
+        # Only a trusted node's result shortens the wait. Otherwise a third party could make honest nodes look slow with
+        # a quick claim, and get their clients.
         trusted = {lookup for server, lookup in lookups.items() if owners[server] is None}
         has_result = False
         allowance = self._sources.members().allowance(*servers)
@@ -89,7 +98,8 @@ class LogIndex:
         return None if node is None else self._sources.trust().owners.get(node, "")
 
     def _start(self, name: str, owners: Mapping[str, str | None]) -> dict[str, asyncio.Task[NodeIndex]]:
-        """The lookups at those servers whose owners are below their limit."""
+        """Start checking a block's logs at each server, as far as the concurrency limits allow. Return the tasks by
+        server."""
         in_flight = Counter(self._lookups.values())
         lookups = {}
         for server, owner in owners.items():
@@ -103,7 +113,8 @@ class LogIndex:
     async def _look_up(self, server: str, name: str) -> NodeIndex:
         try:
             return await self._index_at(server, name)
-        except Unavailable:  # the node may have the block, and return a part of its logs to the client
+        except Unavailable:
+            # A node that failed the check may still have the block, and could give the client incomplete logs.
             return _SLOW
 
     async def _index_at(self, server: str, name: str) -> NodeIndex:
@@ -118,13 +129,13 @@ class LogIndex:
         return NodeIndex(await self._checks[key], block.number, optional_hash(block.hash) or "-")
 
     async def _before_null_round(self, server: str, name: str) -> Block | None:
-        """The block before the height `name`, if the node's chain has skipped that height."""
+        """Return the last block before a height that the node's chain has skipped (a null round), or None."""
         if len(name) >= HASH_LENGTH or (height := optional_quantity(name)) is None:
             return None
         head = await self._logs.header("latest", server)
         if head is None or head.number < height:
             return None
-        # The node may also have imported the block just now.
+        # The search includes the height itself, because the node may have imported that block just now.
         for number in range(height, max(0, height - MAX_EMPTY_BLOCKS), -1):
             if (block := await self._logs.header(hex(number), server)) is not None:
                 return block

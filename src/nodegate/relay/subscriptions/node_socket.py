@@ -24,20 +24,22 @@ from nodegate.relay.subscriptions.topics import HEADS, PENDING, UPSTREAM_TOPICS,
 log = logging.getLogger("nodegate.subscriptions")
 
 RECONNECT_DELAY = 1.0
+"""Seconds before a lost WebSocket to a node is opened again."""
 REFUSED_RECONNECT_DELAY = 30.0
-"""Seconds before reconnecting: normally, and after `MAX_ATTEMPTS` refusals."""
+"""Seconds to wait after nodes have refused `MAX_ATTEMPTS` WebSockets, before trying again."""
 
 PROVIDER_BACKOFF_FACTOR = 120
-"""Where only providers serve, the latter is this many times as long: a provider may count each refusal as a call."""
+"""Multiplies the wait after refused WebSockets where only providers serve, because they may bill each refusal as a
+call."""
 
 MAX_ATTEMPTS = 20
-"""Nodes to try in turn. In a smaller pool, they repeat."""
+"""The number of nodes to try in turn for a WebSocket or a filter. In a smaller pool, nodes are tried repeatedly."""
 
 SUBSCRIBE_TIMEOUT = 3.0
 """Seconds for a node to confirm a subscription."""
 
 CHECK_INTERVAL = 1.0
-"""Seconds between checks whether the WebSocket is still useful."""
+"""Seconds between checks whether a silent WebSocket to a node is still needed."""
 
 MAX_MISSED_BLOCKS = 3
 """Consecutive new blocks that the node may fail to announce before it is abandoned."""
@@ -50,18 +52,24 @@ FILTER_RETRY_DELAY = 5.0
 
 
 class NodeSocket:
-    """A WebSocket to one node. Publishes its notifications to `feed`, and passes its heads to `offer`."""
+    """Keeps a WebSocket to one of a pool's nodes, and publishes its notifications.
+
+    - `offer`: called with each head that the node pushes, and the node's round-robin index."""
 
     def __init__(self, reads: Sources, feed: Feed, offer: Callable[[Block, int], Awaitable[object]]) -> None:
-        self.missed = 0  # new blocks that came from elsewhere since the node's last one
+        # The number of polls that have found a new block since this WebSocket last pushed a head.
+        self.missed = 0
         self._reads = reads
         self._feed = feed
         self._offer = offer
         self._new_subscriber = asyncio.Event()
-        self._topics: dict[str, Topic] = {}  # by the node's subscription id
+        # The topics that the node delivers, by its subscription ids.
+        self._topics: dict[str, Topic] = {}
         self._state_changed = asyncio.Event()
-        self._unwanted = False  # the node sends a topic that has no subscribers any more
-        self._refused = False  # every node has refused the WebSocket
+        # True if the node sends a topic that no longer has subscribers, so that the WebSocket has to be reopened.
+        self._unwanted = False
+        # True during the wait after all tried nodes have refused a WebSocket.
+        self._refused = False
 
     def delivers(self, topic: Topic) -> bool:
         return topic in self._topics.values()
@@ -80,7 +88,8 @@ class NodeSocket:
 
     async def run(self) -> None:
         """Keep a WebSocket open whenever the feed has subscribers."""
-        refused = 0  # each refusal leads to the next node
+        # The count of refusals also selects the node, so each refusal leads to the next one.
+        refused = 0
         while True:
             delay = RECONNECT_DELAY
             if not self._feed.has_subscribers:
@@ -146,34 +155,39 @@ class NodeSocket:
         elif topic in self._feed.upstream_topics:
             self._feed.publish(topic, to_bytes(payload))
         else:
-            self._unwanted = topic is not None  # a node may send thousands a second
+            # A topic without subscribers ends the WebSocket, because it may bring thousands of messages a second.
+            self._unwanted = topic is not None
 
 
 class _NodeFilter(NamedTuple):
-    """A filter at `node`, which the turn or server name `route` leads to."""
+    """A filter for pending transactions that the relay has installed at one node."""
 
     id: str
     node: str
     route: int | str
+    """The server name or round-robin index by which calls reach the filter's node."""
 
 
 class _Filters(NamedTuple):
-    """A topic's filters, at first `installed` of them: one, or those of a panel with their `tally`."""
+    """The filters at nodes that supply one topic: one at a trusted node, or one each at several third parties."""
 
     by_node: dict[str, _NodeFilter]
     installed: int
+    """The number of filters that were installed at first, including those that have been lost since."""
     tally: Tally | None
+    """Counts which third parties have reported each transaction; None if a trusted node has the filter."""
 
 
 class PendingPoller:
-    """Feeds pending transactions from a filter at one node or panel, for the topics that `socket` does not deliver."""
+    """Polls filters at nodes for pending transactions, and publishes them, while no node's WebSocket delivers them."""
 
     def __init__(self, reads: Sources, feed: Feed, socket: NodeSocket) -> None:
         self._reads = reads
         self._feed = feed
         self._socket = socket
         self._filters: dict[Topic, _Filters] = {}
-        self._retry_at: dict[Topic, float] = {}  # after every node has refused, by the loop's clock
+        # For each topic whose filter all nodes have refused, the event loop's time of the next attempt.
+        self._retry_at: dict[Topic, float] = {}
         self._installing = asyncio.Lock()
 
     def delivers(self, topic: Topic) -> bool:
@@ -241,15 +255,17 @@ class PendingPoller:
 
     async def _poll_node(self, topic: Topic, filters: _Filters, installed: _NodeFilter) -> None:
         node, changes = await self._call("eth_getFilterChanges", [installed.id], installed.route)
-        if node != installed.node or not isinstance(changes, list):  # the node is gone, or has restarted
+        # Another node's response or an error means that the filter is lost: its node is gone, or has restarted.
+        if node != installed.node or not isinstance(changes, list):
             del filters.by_node[installed.node]
             return
         for transaction in changes if filters.tally is None else changes[:MAX_REMEMBERED]:
             if filters.tally is None or filters.tally.confirms(node, canonical(transaction)):
                 self._feed.publish(topic, to_bytes(transaction))
-            await asyncio.sleep(0)  # thousands of clients may want each one
+            # Let other tasks run, because each transaction may go to thousands of clients.
+            await asyncio.sleep(0)
 
     async def _call(self, method: str, params: list[object], route: int | str) -> tuple[str, object]:
-        """The id of the node that responded, and its result; "" and None without a response."""
+        """Call one node, and return (its id, the result); ("", None) without a response."""
         node, response = await self._reads.send(encode_call(method, params), route)
         return node, json_field(response, "result")

@@ -1,4 +1,5 @@
-"""WebSockets to the nodes of several owners, which act as one that delivers only what enough of them have sent."""
+"""Combines WebSockets to several owners' nodes into one, which delivers only the messages that enough owners have
+sent."""
 
 from __future__ import annotations
 
@@ -16,30 +17,38 @@ from nodegate.relay.subscriptions.confirmation import Tally, canonical
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_LOST = 1
-"""Open WebSockets that may end. One owner cannot disconnect the subscribers, and nor is it left with a veto for long."""
+"""How many nodes' WebSockets may close before the combined socket closes. One is tolerated, so that a single owner
+cannot disconnect the subscribers. With more, a remaining owner could block every confirmation."""
 
 MAX_SUBSCRIPTIONS = 16
-"""Per node. The relay makes fewer."""
+"""The most subscription ids that are remembered per node. The relay makes fewer subscriptions, so this only stops
+abuse."""
 
 _CLOSED = WSMessage(WSMsgType.CLOSED, None, None)
 
 
 class PanelSocket:
-    """`trust` returns the pool's current rule. The socket ends when that no longer lets its `nodes` confirm anything."""
+    """WebSockets to several third parties that act as one, and deliver only the messages on which enough owners agree.
+
+    - `trust`: returns the pool's current trust rules. The socket closes once its nodes are too few to confirm
+      anything."""
 
     def __init__(self, nodes: Collection[str], trust: Callable[[], Trust]) -> None:
-        self._nodes = set(nodes)  # connected, or about to be
+        # The ids of the nodes that are connected or still connecting.
+        self._nodes = set(nodes)
         self._trust = trust
         self._tally = Tally(trust())
         self._sockets: dict[str, ClientWebSocketResponse] = {}
-        self._sent: list[str] = []  # for nodes that connect late
+        # All messages sent so far, to be repeated to nodes that connect late.
+        self._sent: list[str] = []
         self._lost = 0
         self._messages: asyncio.Queue[WSMessage] = asyncio.Queue(1)
         self._opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._tasks = BackgroundTasks()
 
     async def open(self, connect: Callable[[str], Awaitable[ClientWebSocketResponse]]) -> None:
-        """Returns once enough nodes are connected. Raises what `connect` does if too many fail."""
+        """Connect to all nodes, and return once enough are connected. If too many fail, raise the last connection
+        error."""
         for node in self._nodes:
             self._tasks.start(self._follow(node, connect))
         try:
@@ -64,7 +73,7 @@ class PanelSocket:
                 await socket.send_str(text)
 
     async def receive(self, timeout: float | None = None) -> WSMessage:
-        """Raises TimeoutError."""
+        """Return the next message that enough owners have sent, or a close message. Raises TimeoutError."""
         async with asyncio.timeout(timeout):
             message = await self._messages.get()
         return message if self._trust().confirms(self._nodes) else _CLOSED
@@ -95,11 +104,14 @@ class PanelSocket:
                 text = canonical(_renamed(json.loads(message.data), names))
                 if self._tally.confirms(node, text):
                     await self._messages.put(WSMessage(WSMsgType.TEXT, text, None))
-            await asyncio.sleep(0)  # buffered messages are received without yielding
+            # Let other tasks run: `receive` does not yield while messages are buffered.
+            await asyncio.sleep(0)
 
 
 def _renamed(document: Any, names: dict[str, str]) -> Any:
-    """Each node chooses its own subscription ids. They are replaced by the id of the call, and remembered in `names`."""
+    """Replace a node's subscription id with the id of the subscribe call, so that all nodes' messages are comparable.
+
+    - `names`: the replacement for each of the node's ids. New subscriptions are added to it."""
     if "params" in document:
         document["params"]["subscription"] = names[document["params"]["subscription"]]
     elif isinstance(name := document.get("result"), str) and len(names) < MAX_SUBSCRIPTIONS:

@@ -6,22 +6,25 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 RECENT_BLOCKS = 16
+"""The number of recent blocks from which the block time is estimated."""
 
 MIN_BLOCKS = 4
-"""Fewer blocks may all have been late."""
+"""The fewest blocks needed to estimate the block time. With fewer, all of them may have been late."""
 
 MAX_BLOCK_TIME = 15.0
-"""Seconds. A chain that seems slower probably makes its blocks on demand."""
+"""The longest plausible block time, in seconds. A chain that seems slower probably makes its blocks on demand."""
 
 PUSH_TOLERANCE = 2.0
 """Seconds for which a node may be late in pushing a head, in addition to one missed block."""
 
 STALLED_POLL_DELAY = 10.0
-"""Seconds between polls that only find what the node with the WebSocket has pushed."""
+"""Seconds until the next poll, after one has found no newer block than the node's WebSocket had pushed."""
 
 
 def block_time(timestamps: Sequence[int]) -> float:
-    """The shortest time between these consecutive blocks, so that a poll is rather early than late. 0 if unknown."""
+    """Estimate the block time in seconds from consecutive blocks' timestamps; 0 if unknown.
+
+    The shortest interval counts, so that polls come early rather than late."""
     if len(timestamps) < MIN_BLOCKS:
         return 0.0
     shortest = min(abs(one - other) for one, other in pairwise(timestamps))

@@ -1,5 +1,6 @@
-"""Fetches several blocks, or their logs, at once. One at a time, a follower falls behind for good if its nodes' round trip
-is longer than the block time."""
+"""Fetches several blocks, or their logs, concurrently.
+
+With one fetch at a time, subscriptions would fall ever further behind if a round trip is longer than the block time."""
 
 from __future__ import annotations
 
@@ -18,14 +19,17 @@ from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.tasks import cancel_all
 
 WINDOW = 6
-"""Blocks in flight. At 300 ms, that keeps up with twenty blocks a second."""
+"""The most blocks that are fetched concurrently. With a round trip of 300 ms, that keeps up with twenty blocks a
+second."""
 
 BYTES_PER_TRANSACTION = 8 * 1024
 """An estimate of the memory for a transaction's receipt and logs."""
 
 
 async def blocks_at(reads: Sources, heights: Iterable[int], turn: int) -> list[Block]:
-    """The blocks that the node with this turn returns for these heights, in any order. It stops at the first failure."""
+    """Fetch the blocks at these heights concurrently, and return them in any order. Stop at the first failure.
+
+    - `turn`: the round-robin index of the node to ask first."""
     blocks: list[Block] = []
 
     async def fetch(height: int) -> Block:
@@ -48,7 +52,8 @@ class LogPrefetcher:
         self._fetches: dict[Block, asyncio.Task[list[Log] | None]] = {}
 
     async def complete(self, block: Block, following: Iterable[Block]) -> list[Log] | None:
-        """All logs of the block; None if no node has returned them."""
+        """Fetch all logs of a block, and start fetching those of the following blocks. Return None if no node has them
+        all."""
         self._reservation.release()
         wanted = {block, *takewhile(self._try_reserve, islice(following, WINDOW - 1))}
         await cancel_all([self._fetches.pop(each) for each in self._fetches.keys() - wanted])

@@ -47,29 +47,34 @@ from nodegate.relay.subscriptions.sources import PANEL_OWNERS, Sources
 from nodegate.relay.tasks import BackgroundTasks
 
 _CONFIRMED = b"{}"
-"""The result of `subscribe`."""
+"""The result with which a CometBFT node confirms a `subscribe` call."""
 
 
 @dataclass(eq=False, slots=True)
 class _Subscription:
-    """`call_id` is JSON. `confirmation` is the response to `subscribe`, for which `Connection` holds events back.
-    `event_memory` is for the latest event, which may exceed the share of the budget that `charge` is limited to."""
+    """One client's subscription to a CometBFT event query."""
 
     call_id: str
+    """The id of the client's `subscribe` call, as JSON. Each event repeats it."""
     confirmation: str
+    """The response to the client's `subscribe` call. Events are held back until it has been sent."""
     charge: Charge
     event_memory: Reservation
+    """The memory for the latest event. It is reserved separately, because an event may exceed the subscriptions' share
+    of the budget."""
 
 
 @dataclass(eq=False, slots=True)
 class _Upstream:
-    """The subscription at a node. `error` is final once `answered` is set: None if a node has confirmed it."""
+    """The subscription to one query at a node, which the query's subscribers share."""
 
     query: str
     sockets: int = 1
     subscriptions: dict[Connection, _Subscription] = field(default_factory=dict)
     answered: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set once a node has confirmed the query, or all attempts have failed."""
     error: object = field(default_factory=NO_NODE.copy)
+    """The error for subscribers if no node accepts the query; None once a node has confirmed it."""
     task: asyncio.Task[None] = field(init=False)
 
 
@@ -77,13 +82,18 @@ _Key = tuple[str, str, str]
 
 
 def _key(connection: Connection, query: str) -> _Key:
-    """Clients of a new HAProxy worker must not depend on an old one, which may be stopped first."""
+    """Return the key under which clients share one subscription at a node.
+
+    It includes the HAProxy worker, because clients of a new worker must not depend on an old one, which may stop
+    first."""
     return connection.worker, connection.pool, query
 
 
 class QuerySubscriptions:
-    """All such subscriptions. They reach nodes through HAProxy's socket at `reads`. `new_charge` gives an empty charge
-    for a client. The methods that serve a call raise CallFailed and Malformed."""
+    """The CometBFT event subscriptions of all clients. The methods that serve a call raise CallFailed and Malformed.
+
+    - `reads_socket`: HAProxy's socket for the relay's own calls to nodes.
+    - `new_charge`: returns an empty memory reservation for a client."""
 
     def __init__(self, reads_socket: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
         self._reads_socket = reads_socket
@@ -94,7 +104,7 @@ class QuerySubscriptions:
         self._tasks = BackgroundTasks()
 
     async def subscribe(self, connection: Connection, call: Call, max_subscriptions: int) -> None:
-        """Returns once a node has confirmed the query."""
+        """Subscribe a connection to the call's query, and wait until a node has confirmed it."""
         query = _query_of(call)
         if query in connection.queries:
             raise _node_error("already subscribed")
@@ -146,7 +156,9 @@ class QuerySubscriptions:
         """Remove a subscription whose confirmation will never be sent."""
         if subscription := upstream.subscriptions.get(connection):
             self._remove(connection, upstream.query)
-            connection.release_held(subscription.confirmation)  # another subscription may have the same id
+            # The held events are sent and not dropped, because they may be for another subscription with the same call
+            # id.
+            connection.release_held(subscription.confirmation)
 
     def _remove(self, connection: Connection, query: str) -> None:
         upstream = self._upstreams[_key(connection, query)]
@@ -169,7 +181,9 @@ class QuerySubscriptions:
         return upstream
 
     def _end(self, upstream: _Upstream) -> None:
-        """The node's WebSocket has ended, or was never opened."""
+        """Remove a query's subscribers after the node's WebSocket has ended or failed to open.
+
+        If the node had confirmed the query, their connections are closed, because they would miss events."""
         upstream.answered.set()
         for connection in list(upstream.subscriptions):
             if upstream.error is None:
@@ -201,8 +215,10 @@ async def _receive(nodes: Sources, turn: int, upstream: _Upstream) -> None:
             if not _handle(message.data.encode(), upstream):
                 return
             deadline.reschedule(None)
-            del message  # it may be megabytes, and the next one may take long
-            await asyncio.sleep(0)  # buffered messages are received without yielding
+            # The message may be megabytes, so it is freed before the wait for the next one.
+            del message
+            # Let other tasks run: `receive` does not yield while messages are buffered.
+            await asyncio.sleep(0)
 
 
 def _handle(message: bytes, upstream: _Upstream) -> bool:
@@ -212,7 +228,7 @@ def _handle(message: bytes, upstream: _Upstream) -> bool:
         if not upstream.answered.is_set():
             upstream.error = json_field(message, "error") or NO_NODE
         return False
-    # The first event may overtake the confirmation.
+    # Any result confirms the subscription, because the node's first event may overtake its confirmation.
     upstream.error = None
     upstream.answered.set()
     if memoryview(result) != _CONFIRMED:
@@ -221,7 +237,10 @@ def _handle(message: bytes, upstream: _Upstream) -> bool:
 
 
 def _publish(event: memoryview, upstream: _Upstream) -> None:
-    """Subscriptions with the same id share a frame. The first of them is charged for it until the next event."""
+    """Send an event to all subscribers of a query.
+
+    Subscriptions with the same call id share a frame. The first of them is charged for its memory until the next
+    event."""
     frames: dict[str, bytes] = {}
     for connection, subscription in upstream.subscriptions.items():
         size = 0 if frames else len(event)
@@ -246,5 +265,5 @@ def _query_of(call: Call) -> str:
 
 
 def _node_error(cause: str) -> CallFailed:
-    """An error as nodes write it. Their Go client looks for `already subscribed`."""
+    """Build an error in the format of CometBFT's nodes. CometBFT's Go client looks for `already subscribed` in it."""
     return CallFailed({**error_object(INTERNAL_ERROR, "Internal error"), "data": cause})

@@ -1,8 +1,7 @@
-"""What the subscriptions that a node serves itself have in common: CometBFT's (`queries`) and those of kind files (`declared`).
+"""Limits for the subscriptions that a node serves itself: CometBFT's (`queries`) and those of kind files (`declared`).
 
-Their notifications cannot be fetched later. So when a node's WebSocket ends, those of its subscribers are closed too. The
-daemon ends it when the node leaves service (`nodegate.haproxy.runtime.release`).
-"""
+Their notifications cannot be fetched later. So when a node's WebSocket ends, its subscribers' connections are closed
+too. The daemon ends a node's WebSockets when the node leaves service (`nodegate.haproxy.runtime.release`)."""
 
 from __future__ import annotations
 
@@ -17,16 +16,18 @@ from nodegate.relay.subscriptions.channel import NO_MEMORY
 from nodegate.relay.subscriptions.connection import Connection
 
 MAX_SOCKETS = 500
-"""WebSockets to the nodes of all pools. Each takes one of the 1,000 connections that HAProxy allows for the relay's own calls."""
+"""The most WebSockets to nodes for CometBFT and kind-file subscriptions, in all pools together. Each takes one of the
+1,000 connections that HAProxy allows for the relay's own calls."""
 
 MAX_EVENT_BYTES = 30 * 2**20
-"""A larger notification ends its subscriptions. A client's share of the memory budget holds it twice."""
+"""The size limit for a node's notification; a larger one ends its subscriptions. Two copies of this size fit into one
+client's share of the memory budget."""
 
 SUBSCRIPTION_BYTES = 2048
-"""Reserved for a subscription, with its arguments."""
+"""Bytes of the memory budget reserved for each subscription, including its arguments."""
 
 SOCKET_BYTES = 32_768
-"""Reserved for a WebSocket to a node, besides its latest notification."""
+"""Bytes of the memory budget reserved for each WebSocket to a node, not counting its latest notification."""
 
 SUBSCRIBE_TIMEOUT = 4.0
 """Seconds for one node to accept a WebSocket, or to confirm a query."""
@@ -37,7 +38,7 @@ NO_NODE = error_object(INTERNAL_ERROR, "no node of this pool accepts subscriptio
 
 
 class Limits:
-    """The number of WebSockets to nodes, and of subscriptions by client."""
+    """Counts and limits the WebSockets to nodes, and each client's subscriptions."""
 
     def __init__(self) -> None:
         self.sockets = 0
@@ -62,7 +63,8 @@ class Limits:
 
 
 def reserve_event(connection: Connection, memory: Reservation, size: int) -> bool:
-    """Hold `size` bytes until the next notification. Without them, the connection is closed."""
+    """Reserve memory for a notification until the next one. If the budget is exhausted, close the connection and return
+    False."""
     if memory.try_resize(size):
         return True
     connection.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)

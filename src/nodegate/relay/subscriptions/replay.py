@@ -1,7 +1,8 @@
-"""Fetches what the filters of one pool have missed since their last poll, as after a restart of the relay.
+"""Fetches the changes that a pool's filters have missed since their last poll, as after a restart of the relay.
 
-For example, a client has got the logs up to block 100. The next relay follows the chain from block 103 on, so the filter first gets
-the logs of blocks 101 to 103. If a reorg has replaced block 100 meanwhile, they follow that block's removed logs and its successor's."""
+For example, a client has received the logs up to block 100. The next relay follows the chain from block 103 on, so the
+filter first gets the logs of blocks 101 to 103. If a reorg has replaced block 100 meanwhile, the filter begins with the
+old block's logs, marked as removed, and the logs of the new block 100."""
 
 from __future__ import annotations
 
@@ -23,43 +24,56 @@ from nodegate.relay.tasks import BackgroundTasks, cancel_all
 log = logging.getLogger("nodegate.subscriptions")
 
 MAX_MISSED_BLOCKS = 1024
-"""Added and removed ones together. A filter that has missed more is lost."""
+"""The most blocks, added and removed together, that are replayed for a filter. A filter that has missed more is
+discarded."""
 
 MAX_KNOWN_BLOCKS = 2 * MAX_MISSED_BLOCKS
-"""Fetched blocks that are kept for the next filters."""
+"""The most fetched blocks that are cached for other filters that have to catch up."""
 
 CONCURRENT_BLOCKS = 16
+"""The number of missed blocks that are fetched concurrently. One at a time, a filter might never catch up with a fast
+chain."""
 CONCURRENT_LOGS = 4
-"""Blocks that are fetched at once, and those whose logs are. One at a time, a filter might never catch up with a fast chain."""
+"""The number of missed blocks whose logs are fetched concurrently."""
 
 MAX_ROUNDS = 4
-"""Groups of filters that catch up at the same time, so that one with a long gap does not delay those that are polled after it."""
+"""The most groups of filters that catch up concurrently. With only one, a filter with a long gap would delay all later
+ones."""
 
 RETRY_DELAY = 0.5
-"""Seconds between attempts."""
+"""Seconds between attempts to fetch the changes that a filter has missed."""
 
 BLOCK_TIMEOUT = 2.0
+"""Seconds of retries before a filter is discarded because no node has a missed block or its removed logs, as after a
+rewind."""
 LOGS_TIMEOUT = 30.0
-"""Seconds after its first failed attempt at which a filter is lost: if no node has a block or its removed logs, as after a rewind,
-and if none has the logs of a new block, which may be indexed late."""
+"""Seconds of retries before a filter is discarded because no node has a new block's logs, which may be indexed late."""
 
 
 class Replay:
-    """For the filters of the topic with this `name`: heads or logs. Those that wait at the same time share their calls to nodes."""
+    """Fetches the missed changes of one pool's filters. Filters that wait at the same time share their calls to nodes.
+
+    - `name`: the filters' topic, either heads or logs."""
 
     def __init__(self, follower: Follower, name: str) -> None:
         self._name = name
         self._follower = follower
         self._waiting: dict[Filter, asyncio.Event] = {}
-        self._queued: list[Filter] = []  # those of them that are in no round yet
+        # The waiting filters that no task is catching up yet.
+        self._queued: list[Filter] = []
         self._rounds = 0
-        self._failing_since: dict[Filter, float] = {}  # loop time
+        # The event loop's time at which catching up first failed, for each filter.
+        self._failing_since: dict[Filter, float] = {}
         self._blocks: dict[str, Block] = {}
-        self._turn = 0  # of the node that returned a block last
+        # The round-robin index of the node that last returned a block.
+        self._turn = 0
         self._tasks = BackgroundTasks()
 
     def start(self, filter_: Filter) -> asyncio.Event:
-        """Catch up a filter of the follower's feed. The event is set once it no longer `is_behind`, or is lost."""
+        """Start fetching a filter's missed changes. Return an event that is set once the filter has caught up or is
+        discarded.
+
+        The filter must already be in the follower's feed."""
         if filter_ not in self._waiting:
             if not self._queued and self._rounds < MAX_ROUNDS:
                 self._rounds += 1
@@ -88,7 +102,7 @@ class Replay:
             self._blocks.clear()
 
     def _finish(self, filter_: Filter) -> bool:
-        """Wake its polls, unless it needs another attempt."""
+        """Wake a filter's waiting polls and return True, unless the filter needs another attempt to catch up."""
         if filter_.is_behind and not filter_.lost:
             return False
         self._failing_since.pop(filter_, None)
@@ -96,12 +110,14 @@ class Replay:
         return True
 
     async def _attempt(self, filters: Collection[Filter]) -> None:
-        with suppress(Malformed, Unavailable):  # no filter is lost because all nodes are down
+        # An outage of all nodes must not discard any filter. The caller tries again.
+        with suppress(Malformed, Unavailable):
             await self._follower.ready()
             await self._catch_up([each for each in filters if not each.lost])
 
     async def _catch_up(self, filters: Collection[Filter]) -> None:
-        """Put the changes up to the feed's position before those that it publishes from now on. Raises like `_block`."""
+        """Fetch the filters' changes up to the last published block, and put them in front of later ones. Raises
+        Malformed and Unavailable."""
         target = await self._follower.position(self._name)
         if self._name == LOGS:
             self._follower.expect_removals()
@@ -120,12 +136,14 @@ class Replay:
             if change.has_gap:
                 for each in group:
                     each.lost = True
-            elif change.added or not change.removed:  # or else the follower has begun at a node that lags
+            elif change.added or not change.removed:
+                # A change that only removes blocks is left for a retry: the follower has started at a lagging node.
                 groups.append((change, group))
         await self._fill(groups)
 
     async def _change(self, start: str, head: Block) -> Change:
-        """From the block with the hash `start` to `head`. Raises like `_block`."""
+        """Return the blocks removed and added between the block with the hash `start` and the head. Raises Malformed
+        and Unavailable."""
         removed: list[Block] = []
         added: list[Block] = []
         old = await self._block(start)
@@ -146,9 +164,12 @@ class Replay:
         return Change(removed=tuple(removed), added=tuple(reversed(added)))
 
     async def _fill(self, groups: Collection[tuple[Change, list[Filter]]]) -> None:
-        """Collect each filter's change in a copy that shares its memory charge, and move it to the filter if all of it arrives."""
+        """Give each group of filters the heads or logs of its missed blocks, either all of them or none.
+
+        They are first collected in a copy of each filter, which shares the filter's memory charge."""
         copies = {each: replace(each, items=[]) for _, group in groups for each in group}
-        # All changes end at the same block, so each filter joins the longest one at its own first block.
+        # All filters catch up to the same block. So the longest run of blocks is replayed once, and each filter joins
+        # at its first missed block.
         longest = max((change.added for change, _ in groups), key=len, default=())
         joining: defaultdict[int, list[Filter]] = defaultdict(list)
         joined: list[Filter] = []
@@ -172,7 +193,7 @@ class Replay:
             copy.take()
 
     async def _publish_removed(self, blocks: Sequence[Block], filters: Collection[Filter]) -> None:
-        """Raises Unavailable."""
+        """Give log filters the logs of orphaned blocks, marked as removed. Raises Unavailable."""
         if self._name != LOGS:
             return
         feed = Feed()
@@ -185,7 +206,9 @@ class Replay:
     async def _publish_added(
         self, blocks: Sequence[Block], joining: Mapping[int, Collection[Filter]]
     ) -> None:
-        """The filters are `joining` by the index of their first block. Raises Unavailable."""
+        """Give filters the heads or logs of the blocks that they have missed. Raises Unavailable.
+
+        - `joining`: the filters, by the index of the first block that they need."""
         feed = Feed()
         async with aclosing(self._logs_of(blocks)) as fetched:
             for index, block in enumerate(blocks):
@@ -197,7 +220,7 @@ class Replay:
                     feed.publish_head(block)
 
     async def _logs_of(self, blocks: Sequence[Block]) -> AsyncGenerator[list[Log], None]:
-        """The logs of one block after the other. Raises Unavailable."""
+        """Yield each block's logs in order, while fetching a few blocks ahead. Raises Unavailable."""
         fetching: deque[asyncio.Task[list[Log]]] = deque()
         try:
             for index in range(len(blocks)):
@@ -211,15 +234,17 @@ class Replay:
         return self._blocks.get(block_hash) or self._follower.chain.get(block_hash)
 
     async def _block(self, block_hash: str) -> Block:
-        """A block of any branch. Raises Unavailable if no node returns it, and Malformed."""
+        """Return the block with this hash, from memory or a node, even if it is orphaned. Raises Unavailable and
+        Malformed."""
         block = self._known(block_hash) or await self._fetch("eth_getBlockByHash", block_hash)
         if block.hash != block_hash:
             raise Malformed(f"a node returned block {block.hash} instead of {block_hash}")
         return block
 
     async def _prefetch(self, highest: int, lowest: int) -> int:
-        """Fetch the highest blocks of a range at once, and return the lowest height that was tried. A block that is missing or
-        on another branch is then fetched by its hash."""
+        """Fetch the highest blocks of a range concurrently, and return the lowest height that was tried.
+
+        Failures are ignored: the caller fetches a block by its hash if it is missing or on another branch."""
         numbers = range(highest, lowest - 1, -1)[:CONCURRENT_BLOCKS]
         fetches = (self._fetch("eth_getBlockByNumber", hex(number)) for number in numbers)
         await asyncio.gather(*fetches, return_exceptions=True)
@@ -234,7 +259,9 @@ class Replay:
         return block
 
     async def _fail(self, filters: Collection[Filter], timeout: float) -> None:
-        """A failure counts only while any node reports its head."""
+        """Record a failed attempt to catch up, and discard the filters that have been failing for `timeout` seconds.
+
+        Failures do not count while no node reports its head."""
         try:
             await self._fetch("eth_getBlockByNumber", "latest")
         except (Malformed, Unavailable):
@@ -248,4 +275,5 @@ class Replay:
 async def _publish(feed: Feed, logs: Sequence[Log]) -> None:
     for each in logs:
         feed.publish_log(each)
-        await asyncio.sleep(0)  # a log may be for thousands of filters
+        # Let other tasks run, because one log may go to thousands of filters.
+        await asyncio.sleep(0)

@@ -1,7 +1,8 @@
-"""Where subscriptions get their data. It reaches all clients, so it has to satisfy the rule of trust.
+"""Chooses the nodes from which subscriptions get their data. It reaches all clients, so third parties need
+confirmation.
 
-In a pool with third parties, a turn stands for a trusted node. While none serves, it stands for a *panel*: one node of
-each of several owners, whose common result counts as that turn's."""
+Callers address a node by *turn*, a round-robin index. In a pool with third parties, a turn selects a trusted node.
+While none serves, it selects a *panel*: one node each of several owners, whose agreed result counts as one node's."""
 
 from __future__ import annotations
 
@@ -22,13 +23,16 @@ from nodegate.relay.subscriptions.confirmation import Ballot, ballot_of, elect
 from nodegate.relay.subscriptions.panel_socket import PanelSocket
 
 PANEL_OWNERS = 5
+"""The most owners whose nodes are asked together while no trusted node serves."""
 
 HEADER_TIMEOUT = 1.0
+"""Seconds to wait for third parties to agree on a block header."""
 VOTE_TIMEOUT = 4.0
-"""Seconds to wait for a panel that has not agreed yet: on a header, and on anything else."""
+"""Seconds to wait for third parties to agree on any other result than a header, such as a block's logs."""
 
 MAX_UNMATCHED_BYTES = 2**19
-"""A larger response is parsed only once another owner's has half its size."""
+"""The size up to which a third party's response is always parsed. A larger one is parsed only once another owner has
+sent a response of at least half its size."""
 
 Socket = ClientWebSocketResponse | PanelSocket
 
@@ -36,17 +40,22 @@ _BY_NUMBER = "eth_getBlockByNumber"
 
 
 class Sources(NodeClient):
-    """Calls to a server by name are not confirmed: the caller has to know whose it is."""
+    """A client for a pool's nodes that returns only results from a trusted node, or on which several owners agree.
+
+    The exception is a call to a server by name: its caller has to check whether that server is trusted."""
 
     def trust(self) -> Trust:
         return self.members().trust
 
     @property
     def spares_calls(self) -> bool:
+        """True if only providers serve the pool, so that each call has a price."""
         return self.members().spares_calls
 
     def third_party_at(self, node: int | str) -> str | None:
-        """The id of the node with this server name, unless it is trusted. "" if it is not in service."""
+        """Return the node id of a server that is not trusted, or "" if that server is not in service.
+
+        Return None for a trusted server, and for a round-robin index, whose results are always confirmed."""
         if isinstance(node, int):
             return None
         members = self.members()
@@ -55,6 +64,8 @@ class Sources(NodeClient):
 
     @property
     def needs_panel(self) -> bool:
+        """True if the pool has third parties and no trusted node serves, so that several owners must agree on each
+        result."""
         members = self.members()
         return bool(members.trust.owners) and members.trust.trusted.isdisjoint(members.servers)
 
@@ -63,7 +74,9 @@ class Sources(NodeClient):
         return members.first_tier(members.trust.trusted if members.trust.owners else members.servers)
 
     def servers_for(self, turn: int) -> dict[str, str]:
-        """The servers that a turn stands for in a pool with third parties, by node id. Empty if they could confirm nothing."""
+        """Choose the servers to ask in a pool with third parties: a trusted one, or else one each of several owners.
+
+        Returns their names by node id, or nothing if they are too few to confirm a result."""
         members = self.members()
         if nodes := self.rotation():
             chosen = [nodes[turn % len(nodes)]]
@@ -76,7 +89,8 @@ class Sources(NodeClient):
         return {node: members.servers[node] for node in chosen}
 
     async def open_socket(self, turn: int, max_bytes: int = MAX_MESSAGE_BYTES) -> Socket:
-        """Like `connect`."""
+        """Open a WebSocket to a trusted node, or else a combined one to several owners' nodes. Raises
+        aiohttp.ClientError and OSError."""
         if not self.trust().owners:
             return await self.connect(turn, max_bytes)
         servers = self.servers_for(turn)
@@ -103,10 +117,12 @@ class Sources(NodeClient):
     async def survey(
         self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
     ) -> list[Any]:
-        """A panel has one result: that of its majority."""
+        """Return several nodes' results for one call. Without a trusted node, return only the result of the owners'
+        majority."""
         if not self.needs_panel:
             return await super().survey(method, params, nodes=nodes, timeout=timeout, without=without)
-        if without is not None:  # a panel's result has had its second opinion
+        # The caller wants a second node's opinion, which is needless for a result that several owners have confirmed.
+        if without is not None:
             return []
         ballots = {
             node: each async for node, each in self._ballots(encode_call(method, params), self.best, timeout)
@@ -128,7 +144,9 @@ class Sources(NodeClient):
         return Response() if result is None else Response(body=result_response("1", result.encode()))
 
     async def _vote(self, body: bytes, turn: int, timeout: float) -> str | None:
-        """The first result that enough owners confirm, so that none of them can delay it."""
+        """Send a call to several owners' nodes, and return the first result that enough of them confirm, or None.
+
+        The rest are not awaited, so that no single owner can delay the result."""
         ballots = {}
         async with aclosing(self._ballots(body, turn, timeout)) as arriving:
             async for node, ballot in arriving:
@@ -138,7 +156,9 @@ class Sources(NodeClient):
         return None
 
     async def _head(self, turn: int) -> str | None:
-        """The highest confirmed block. The first confirmed head would not do: a liar could side with a node that lags."""
+        """Return the highest block on which enough owners agree, as JSON, or None.
+
+        The first head to be confirmed would not do, because a liar could side with a node that lags."""
         by_height: dict[int, dict[str, Ballot]] = {}
         async for node, ballot in self._ballots(
             encode_call(_BY_NUMBER, ["latest", False]), turn, HEADER_TIMEOUT
@@ -156,7 +176,7 @@ class Sources(NodeClient):
     async def _ballots(
         self, body: bytes, turn: int, timeout: float
     ) -> AsyncGenerator[tuple[str, Ballot], None]:
-        """The results of a panel's nodes, as they arrive."""
+        """Send a call to several owners' nodes, and yield (node id, result) as the responses arrive."""
         is_list = json_field(body, "method") == "eth_getLogs"
         servers = self.servers_for(turn)
         nodes = {asyncio.create_task(self.send(body, server)): node for node, server in servers.items()}

@@ -18,41 +18,46 @@ _TYPE_NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 MAX_TOPICS = 4
 
 MAX_ARGUMENT_CHARS = 65_536
-"""Limit for the arguments of a forwarded subscription, as JSON."""
+"""The longest arguments, in characters of JSON, for a subscription type that the relay only forwards to a node."""
 
 NODE_SOCKET_BYTES = 256 * 1024
-"""Memory of a forwarded subscription with arguments, which may need a WebSocket of its own. So the memory budget also
-limits the number of those WebSockets, for each client and in total."""
+"""Bytes charged for a subscription that is forwarded to a node with arguments, and so may need its own WebSocket. The
+memory budget thereby limits the number of these WebSockets, for each client and in total."""
 
 MAX_INDEX_KEYS = 1000
-"""Values by which one filter is indexed. Trying a larger filter on every log is cheaper than its index."""
+"""The most addresses or topics under which one log filter is indexed. With more, testing the filter against every log
+is cheaper."""
 
 BASE_BYTES = 1024
+"""Bytes of the memory budget charged for each subscription or filter, without its addresses and topics."""
 VALUE_BYTES = 200
+"""Bytes of the memory budget charged for each address or topic in a log filter."""
 INDEX_KEY_BYTES = 350
-"""Memory of a subscription or filter, of each address or topic in it, and of each of its entries in the feed's index."""
+"""Bytes of the memory budget charged for each entry in the index of log filters."""
 
 IndexKey = tuple[int, str]
-"""A position in a log and its value: one of its topics, or at `ADDRESS` its contract."""
+"""A key in the index of log filters: (position of a topic, its value), or (`ADDRESS`, the contract's address)."""
 
 ADDRESS = -1
 ANY: IndexKey = (ADDRESS, "")
-"""The key that every log has."""
+"""The index key that every log has. It is for filters that cannot be indexed by an address or a topic."""
 
 RAREST_FIRST = (3, 2, 1, ADDRESS, 0)
-"""Positions, the most selective first. Later topics are mostly accounts and numbers; the first is the event type,
-which thousands of logs in a block may share."""
+"""The positions by which a log filter can be indexed, the most selective first. Later topics are mostly accounts and
+numbers. Topic 0 is the event type, which thousands of logs in a block may share."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogFilter:
-    """`addresses` is empty for all contracts. Each position of `topics` has its allowed values, or none for any.
-    `from_block` and `to_block` are inclusive; None is no upper bound."""
+    """The criteria that select logs, as in eth_getLogs."""
 
     addresses: frozenset[str] = frozenset()
+    """The contracts whose logs match; empty for all contracts."""
     topics: tuple[frozenset[str], ...] = ()
+    """The allowed values for each position of a log's topics. An empty set allows any value."""
     from_block: int = 0
     to_block: int | None = None
+    """The last block whose logs match; None for no upper bound."""
 
     def matches(self, log: Mapping[str, Any]) -> bool:
         if self.addresses and log["address"].lower() not in self.addresses:
@@ -111,7 +116,9 @@ def parse_filter(document: object) -> LogFilter:
 
 
 def _block_range(document: Mapping[str, Any]) -> tuple[int, int | None]:
-    """The ranges that geth accepts: from a block to another one or to "latest", and from "latest" to "latest"."""
+    """Parse a filter's first and last block. Raises Malformed.
+
+    As in geth, a range goes from a block to another block or to "latest", or from "latest" to "latest"."""
     first = document.get("fromBlock")
     last = document.get("toBlock")
     if "pending" in (first, last):
@@ -127,7 +134,8 @@ def _block_range(document: Mapping[str, Any]) -> tuple[int, int | None]:
 
 
 def _parse_values(value: object, pattern: re.Pattern[str], name: str) -> frozenset[str]:
-    """Parse null, one string or a list. The result is empty, which matches anything, if there is a null."""
+    """Parse a filter's addresses or topics: null, one string or a list. Any null gives the empty set, which matches
+    anything."""
     strings = value if isinstance(value, list) else [value]
     if None in strings:
         return frozenset()
@@ -146,13 +154,16 @@ ALL = (HEADS, LOGS, PENDING, SYNCING)
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """`logs` is the filter of a log subscription; `full` selects whole transactions instead of hashes.
-    `arguments` are those of a forwarded type after its name, as a JSON array."""
+    """A subscription type with its arguments. Subscribers of equal topics get the same notifications."""
 
     name: str
     logs: LogFilter | None = None
+    """The criteria of a log subscription; None for other types."""
     full: bool = False
+    """Whether a subscription to pending transactions gets whole transactions instead of hashes."""
     arguments: str = "[]"
+    """For a type that is only forwarded to a node, eth_subscribe's parameters after the type's name, as a JSON
+    array."""
 
     @property
     def is_forwarded(self) -> bool:
@@ -183,7 +194,8 @@ def parse_topic(params: object) -> Topic:
         return Topic(LOGS, logs=parse_filter(more))
     if name == PENDING:
         return Topic(PENDING, full=more is True)
-    if name in (HEADS, SYNCING):  # no set: the client may have sent any JSON
+    # This must be a tuple and not a set, because the client may have sent an unhashable value as the name.
+    if name in (HEADS, SYNCING):
         return Topic(name)
     if not isinstance(name, str) or not _TYPE_NAME.fullmatch(name):
         raise Malformed(f'no "{name}" subscription in eth namespace')
@@ -194,7 +206,9 @@ def parse_topic(params: object) -> Topic:
 
 
 def memory_of(params: object) -> int:
-    """An upper bound on the bytes of `parse_topic(params)` in a feed. Reads no values, so that refusing is cheap."""
+    """Return an upper bound on the bytes that a subscription with these parameters needs.
+
+    The values are counted but not parsed, so that refusing a huge filter is cheap."""
     if not isinstance(params, list) or len(params) <= 1:
         return BASE_BYTES
     if params[0] not in ALL:
@@ -211,7 +225,9 @@ def memory_of(params: object) -> int:
 
 
 def subscription_id(pool: str, topic: Topic, number: int) -> str:
-    """The id of a connection's `number`th (from 0) subscription to a topic. Equal for all, to share one frame."""
+    """Derive a subscription's id from its topic, so that different connections get the same id and can share frames.
+
+    - `number`: distinguishes one connection's subscriptions to the same topic, counting from 0."""
     logs = topic.logs or LogFilter()
     parts = [pool, topic.name, topic.full, topic.arguments, number, logs.from_block, logs.to_block]
     parts += [sorted(logs.addresses), [sorted(each) for each in logs.topics]]

@@ -1,5 +1,4 @@
-"""Validator registrations: their `formats`, and the `store` that the relay and the daemon share.
+"""Validator registrations: their request formats, and the store that the relay and the daemon share.
 
-`relay.requests.registrations` and `relay.requests.proposals` handle the requests, and `gateway.validators` replays and
-shares the store. See docs/decisions/validator-registrations.md.
-"""
+`relay.requests.validators` handles the requests. `gateway.validators` replays the stored registrations to nodes, and
+shares them between gateways. See docs/decisions/validator-registrations.md."""

@@ -15,12 +15,12 @@ from nodegate.nodes.kinds.beacon import SLOTS_PER_EPOCH
 SSZ = "application/octet-stream"
 
 BATCH_SIZE = 2000
-"""Registrations in one replayed request: under 1 MiB, the body limit of some nodes."""
+"""The most registrations in one request that replays them to a node. They stay under 1 MiB, some nodes' body limit."""
 
 HOUR = 3600.0
 
 MAX_SLOT = 2**62
-"""Later slots are stored as this one, because SQLite's integers are signed."""
+"""The highest slot number that is stored. Higher ones are clamped to it, because SQLite's integers are signed."""
 
 
 def _hex(size: int) -> msgspec.Meta:
@@ -80,13 +80,16 @@ class _SyncSubscription(msgspec.Struct):
 
 
 class Registration(NamedTuple):
-    """One item of a request, as canonical JSON. It replaces an earlier one with the same `key`, and is useless after
-    `last_slot`, if it has one. `received` is the Unix time at which a client last sent it."""
+    """One item of a validator client's request, such as one validator's fee recipient."""
 
     key: str
+    """The item's identity. A new item replaces an earlier one with the same key."""
     item: str
+    """The registration as canonical JSON."""
     last_slot: int | None
+    """The slot after which the registration is useless; None if it is not tied to a slot."""
     received: float
+    """The Unix time at which a client last sent the registration."""
 
 
 class SignedLayout(NamedTuple):
@@ -98,24 +101,28 @@ class SignedLayout(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Topic:
-    """One type of registration. `name` is part of the stored formats, and `label` is for people.
-
-    `lifetime` is in seconds since a client last sent an item, and `capacity` is in items per pool. Nodes pass a
-    `gossiped` item on to each other, so one may reject it as a duplicate. `repeated` items are sent to nodes again at
-    intervals, because that is cheap and cannot undo anything. `headers` are needed to replay items."""
+    """One type of validator registration, with its endpoint of the beacon API."""
 
     name: str
+    """The type's identifier. It is part of the stored formats, and so must not change."""
     label: str
+    """The type's name in messages for people."""
     path: str
     schema: type[msgspec.Struct]
     key: Callable[[Any], str]
     last_slot: Callable[[Any], int] | None = None
     ssz: SignedLayout | None = None
     lifetime: float = HOUR
+    """Seconds for which a registration is kept after a client last sent it."""
     capacity: int = 100_000
+    """The most registrations of this type that are stored per pool."""
     gossiped: bool = False
+    """True if nodes pass these registrations on to each other, so that a node may reject one as a duplicate."""
     repeated: bool = False
+    """True if the daemon sends these registrations to nodes again at intervals, because that is cheap and undoes
+    nothing."""
     headers: Mapping[str, str] = field(default_factory=dict)
+    """The request headers that are needed to replay the registrations to a node."""
 
 
 FEE_RECIPIENTS = Topic(
@@ -144,7 +151,8 @@ SYNC_SUBSCRIPTIONS = Topic(
     schema=_SyncSubscription,
     key="{until_epoch}/{validator_index}".format_map,
     last_slot=lambda item: int(item["until_epoch"]) * SLOTS_PER_EPOCH - 1,
-    lifetime=56 * HOUR,  # two sync committee periods: a client may subscribe only once, and one period ahead
+    # This covers two sync committee periods, because a client may subscribe only once, and one period ahead.
+    lifetime=56 * HOUR,
     capacity=10_000,
     repeated=True,
 )
@@ -155,7 +163,8 @@ COMMITTEE_SUBSCRIPTIONS = Topic(
     schema=_CommitteeSubscription,
     key="{slot}/{committee_index}/{validator_index}".format_map,
     last_slot=lambda item: int(item["slot"]),
-    capacity=300_000,  # the duties of up to three epochs
+    # The capacity covers the validators' duties of up to three epochs.
+    capacity=300_000,
     repeated=True,
 )
 BUILDER_REGISTRATIONS = Topic(
@@ -174,7 +183,7 @@ TOPICS = (
     COMMITTEE_SUBSCRIPTIONS,
     BUILDER_REGISTRATIONS,
 )
-"""The most important first."""
+"""All types of registration, the most important first."""
 
 
 class TooMany(Malformed):
@@ -182,7 +191,8 @@ class TooMany(Malformed):
 
 
 def parse(topic: Topic, body: bytes, content_type: str, now: float) -> list[Registration]:
-    """The registrations in a request body; of two with the same key, the later one. Raises Malformed and TooMany."""
+    """Parse the registrations in a request body. Of two with the same key, the later one is kept. Raises Malformed and
+    TooMany."""
     if topic.ssz is not None and content_type == SSZ:
         body = _ssz_as_json(body, topic.ssz, topic.capacity)
     try:
@@ -196,8 +206,9 @@ def parse(topic: Topic, body: bytes, content_type: str, now: float) -> list[Regi
 
 
 def batches(registrations: Iterable[Registration]) -> Iterator[bytes]:
-    """JSON request bodies, the most urgent first. Each has the items of one `last_slot`, because a node rejects a whole
-    request for an item that has just expired."""
+    """Group registrations into JSON request bodies, the most urgent first.
+
+    All items of a body expire at the same slot, because a node rejects a whole request if one item has just expired."""
     by_slot: dict[int, list[str]] = {}
     for each in registrations:
         by_slot.setdefault(each.last_slot or 0, []).append(each.item)
@@ -226,7 +237,7 @@ def _registration(topic: Topic, item: dict[str, Any], now: float) -> Registratio
 
 
 def _canonical(value: Any) -> Any:
-    """One spelling for each value: hex in lower case, and numbers as decimal strings. Raises Malformed."""
+    """Normalise a JSON value: hex in lower case, and numbers as decimal strings. Raises Malformed."""
     if isinstance(value, dict):
         return {name: _canonical(each) for name, each in value.items()}
     if isinstance(value, list):

@@ -17,7 +17,7 @@ _SPEC = DatabaseSpec(
     name="the validator registrations",
     application=0x6E677672,
     schema=1,
-    # Several processes may create the file at the same moment.
+    # The tables need IF NOT EXISTS, because several processes may create the file at the same moment.
     tables="""
         CREATE TABLE IF NOT EXISTS registrations (
             pool TEXT NOT NULL, topic TEXT NOT NULL, key TEXT NOT NULL,
@@ -41,19 +41,22 @@ _UPSERT = """
         revision = iif(item = excluded.item, revision, excluded.revision), item = excluded.item,
 """
 _FROM_CLIENT = _UPSERT + "received = max(excluded.received, received + 0.001)"
-"""A client's request always wins, even over an item from a gateway whose clock is ahead."""
+"""The SQL that stores a client's registration. It always replaces the stored one, even one from a gateway whose clock
+is ahead."""
 _FROM_PEER = (
     _UPSERT + "received = excluded.received WHERE (excluded.received, excluded.item) > (received, item)"
 )
 
 
 class Scope(NamedTuple):
-    """The registrations of one topic in one pool that are current at the Unix time `now` and the pool's `head` slot."""
+    """Selects the unexpired registrations of one type in one pool."""
 
     pool: str
     topic: Topic
     now: float
+    """The current Unix time."""
     head: int | None
+    """The slot of the pool's head; None if unknown."""
 
     def covers(self, registration: Registration) -> bool:
         is_past = registration.last_slot is not None and registration.last_slot < (self.head or 0)
@@ -66,8 +69,10 @@ class Scope(NamedTuple):
 
 
 class RegistrationStore:
-    """Each pool's topic has a revision, which grows when an item is added or changed, but not when it is only repeated.
-    All methods raise Unavailable."""
+    """The SQLite database of validator registrations. All methods raise Unavailable.
+
+    Each type of registration has a revision per pool. It grows when an item is added or changed, but not when a client
+    only sends the item again."""
 
     def __init__(self, state_directory: Path) -> None:
         self._path = state_directory / FILE_NAME
@@ -77,7 +82,7 @@ class RegistrationStore:
         await self._db.close()
 
     async def revisions(self) -> dict[tuple[str, str], int]:
-        """By pool and topic name. Does not create the file."""
+        """Return the current revision for each (pool, type of registration), without creating the database."""
         if not self._path.exists():
             return {}
         query = "SELECT pool, topic, revision FROM revisions"
@@ -87,7 +92,11 @@ class RegistrationStore:
     async def read(
         self, scope: Scope, *, after: int = 0, key: str | None = None, limit: int = -1
     ) -> list[Registration]:
-        """At most `limit` registrations that have changed `after` that revision; with `key`, only that one."""
+        """Return the unexpired registrations of one type in one pool.
+
+        - `after`: return only those that have changed since this revision.
+        - `key`: return only the registration with this key.
+        - `limit`: the most to return; -1 for all."""
         if not self._path.exists():
             return []
         key_condition = "" if key is None else "AND key = :key"
@@ -102,7 +111,8 @@ class RegistrationStore:
         )
 
     async def has_room(self, scope: Scope, registrations: Sequence[Registration]) -> bool:
-        """Whether the topic's capacity suffices for these and the stored ones."""
+        """Return whether these registrations fit into the pool's capacity for their type, together with the stored
+        ones."""
         query = f"""
             SELECT count(*) FROM registrations
             WHERE {_IN_SCOPE} AND {_CURRENT} AND key NOT IN (SELECT value FROM json_each(:keys))
