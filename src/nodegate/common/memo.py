@@ -1,4 +1,11 @@
-"""Memoisation, so that only changed inputs are recomputed. Pure."""
+"""Memoisation, so that only changed inputs are recomputed. Pure.
+
+Choose by what the function takes:
+
+- `fleet_cache`: small, hashable values of one node or server, such as a URL.
+- `memoised`: a whole collection, such as all nodes, which would be slow or impossible to hash.
+- `Memo`: one record of a collection that is read again and again, such as a registry's. The reader owns the memo.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +18,15 @@ Value = TypeVar("Value")
 Arguments = ParamSpec("Arguments")
 
 REMEMBERED_CALLS = 2
-"""A reconciliation has two sets of nodes: with and without the copies that shared routes need."""
+"""Number of recent calls whose results a `memoised` function keeps. A reconciliation has two sets of nodes: with and
+without the copies that shared routes need."""
 
 MAX_FLEET_ENTRIES = 65_536
+"""Hard limit on the entries of one `fleet_cache`."""
 MIN_FLEET_ENTRIES = 1024
+"""Entries that a `fleet_cache` may keep however small the fleet is."""
 ENTRIES_PER_SERVER = 8
+"""Further entries that a `fleet_cache` may keep for each HAProxy server."""
 
 _fleet_caches: list[Any] = []
 
@@ -28,9 +39,11 @@ def fleet_cache(function: Callable[Arguments, Value]) -> Callable[Arguments, Val
 
 
 def trim_fleet_caches(servers: int) -> None:
-    """Empty the caches once one has mostly entries of former nodes and states. They would fill up on the smallest gateway.
+    """Empty all fleet caches once one has far more entries than this number of servers needs. Otherwise entries of
+    former nodes and states would fill them even on the smallest gateway.
 
-    All are emptied together: those with one entry per node fill far more slowly, but with the same former nodes."""
+    All are emptied together: caches with one entry per node fill far more slowly, but with the same former nodes.
+    """
     limit = MIN_FLEET_ENTRIES + ENTRIES_PER_SERVER * servers
     if any(cached.cache_info().currsize > limit for cached in _fleet_caches):
         for cached in _fleet_caches:
@@ -38,9 +51,12 @@ def trim_fleet_caches(servers: int) -> None:
 
 
 def memoised(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]:
-    """Reuse a result of the last calls if the arguments are equal. Neither they nor the result may be changed later.
+    """Make a function reuse the result of a recent call with equal arguments. Neither the arguments nor the result
+    may be changed later.
 
-    Unlike `lru_cache`, it hashes nothing: comparing collections whose items are the same objects takes next to no time."""
+    Unlike `lru_cache`, it hashes nothing: comparing collections whose items are the same objects takes next to no
+    time.
+    """
     calls: tuple[tuple[object, Value], ...] = ()
 
     @wraps(function)
@@ -62,7 +78,8 @@ def memoised(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]
 
 
 class Memo(Generic[Key, Value]):
-    """The previous results by key. A result stays the same object while its arguments are unchanged."""
+    """A cache of one result per key, for a collection that is recomputed as a whole. A result stays the same object
+    while its arguments are unchanged."""
 
     def __init__(self) -> None:
         self._results: dict[Key, tuple[tuple[Any, ...], Value]] = {}

@@ -51,7 +51,8 @@ PASSWORD_ROLES = (Role.OPERATOR, Role.VIEWER)
 
 
 def api_right(path: str) -> Right:
-    """The permission that an admin API path requires. Only metrics have their own token; the rest is for operators."""
+    """The permission that an admin API path requires. Only the metrics have a permission of their own; all other
+    paths are for operators."""
     if path in {"/metrics", "/metrics/haproxy"}:
         return Right.METRICS
     return Right.CHANGE
@@ -74,8 +75,11 @@ def stopped_by_operator(node: Node) -> bool:
 
 
 def operator_override(node: Node | None, weight: int | None) -> str:
-    """Describe how an operator has overridden a registered node, or return "". `node` is None if it was deleted.
-    `weight` is the one assigned by the portal, None once an operator has set another."""
+    """Describe how an operator has overridden a volunteer's registered node; empty if no operator has.
+
+    - `node`: None if the node was deleted.
+    - `weight`: the weight that the registration page assigned; None once an operator has set another.
+    """
     if node is None or stopped_by_operator(node):
         if node is not None and node.intent is Intent.DRAIN:
             return "an operator has drained this node"

@@ -21,34 +21,36 @@ ABSENT = ("", "-")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessLine:
-    """One request. `cost` is in units, times are in milliseconds; None means that the request did not get that far.
-
-    `client` is the originating address behind trusted proxies, `peer` the other end of the connection, `key` the API
-    key's name. `websocket` identifies the WebSocket that carried the call. `http` is the HTTP method, `method` the API
-    method. `reason` is the message sent to the client, `cache` is `hit` for a cache hit, and `moved` means that a retry
-    went to another node. `trace` is the trace id of the request's W3C `traceparent` header. `tried` has a word
-    `NODE=REASON` for each attempt that was discarded.
-    """
+    """One request in the access log. A field is None if it does not apply, or if the request did not get that far."""
 
     at: Instant
     time: str
     id: str
     client: str
+    """The client's IP address; behind trusted proxies, the originating one."""
     verdict: str
     peer: str | None = None
+    """The IP address at the other end of the connection, which may be a proxy's."""
     key: str | None = None
+    """The name of the client's API key."""
     websocket: str | None = None
+    """The id of the WebSocket connection that carried the call."""
     trace: str | None = None
+    """The trace id from the request's W3C `traceparent` header."""
     pool: str | None = None
     kind: str | None = None
     http: str | None = None
+    """The HTTP method, such as `POST`."""
     path: str | None = None
     method: str | None = None
+    """The API method, such as `eth_call`."""
     class_: str | None = None
     lane: str | None = None
     cost: int | None = None
+    """The request's cost in compute units."""
     rule: str | None = None
     reason: str | None = None
+    """The error message that the gateway sent to the client."""
     status: int | None = None
     node: str | None = None
     bytes_in: int | None = None
@@ -59,9 +61,12 @@ class AccessLine:
     total_ms: int | None = None
     retries: int | None = None
     moved: bool = False
+    """True if a retry went to another node."""
     termination: str | None = None
     cache: str | None = None
+    """The string `hit` if the response came from a cache."""
     tried: str | None = None
+    """The attempts whose responses were discarded, as `NODE=REASON` separated by spaces."""
     body: str | None = None
 
     @property
@@ -89,15 +94,18 @@ def parse_line(line: bytes | str) -> AccessLine:
     verdict = _required(data, "verdict")
     if verdict not in VERDICTS:
         raise Malformed(f"verdict is {verdict!r}, not one of {', '.join(VERDICTS)}")
-    group = _string(data, "class")  # for a request that the guard refused, this field holds the status
+    # For a request that the guard refused, the field `class` holds the HTTP status.
+    group = _string(data, "class")
     values: dict[str, Any] = {name: _string(data, name) for name in _STRING_FIELDS}
     values |= {name: _number(data, name) for name in _NUMBER_FIELDS}
-    if resent_to := _string(data, "resent_to"):  # HAProxy's own fields describe the discarded response
+    # If the call was resent to another node, HAProxy's own fields describe the discarded response.
+    if resent_to := _string(data, "resent_to"):
         values |= {"node": resent_to, "termination": None}
     return AccessLine(
         at=parse_instant(time),
         time=time,
-        id=_string(data, "id") or "",  # input that is not an HTTP request gets no id
+        # HAProxy gives no id to input that is not an HTTP request.
+        id=_string(data, "id") or "",
         client=_string(data, "client") or _string(data, "peer") or "",
         verdict=verdict,
         class_=None if group is None or group.isdigit() else group,
@@ -118,7 +126,8 @@ def parse_instant(time: str) -> Instant:
 
 
 def trace_id_of(text: str) -> str | None:
-    """The trace id that an operator has entered, alone or as a whole `traceparent`; None if it is neither."""
+    """Extract the trace id from an operator's input, which is a bare id or a whole `traceparent`; None if it is
+    neither."""
     found = _TRACE.fullmatch(text.strip().lower())
     return found and found[1]
 
@@ -127,7 +136,7 @@ _TRACE = re.compile(r"(?:[0-9a-f]{2}-)?([0-9a-f]{32})(?:-[0-9a-f]{16}-[0-9a-f]{2
 
 
 def line_fields(line: AccessLine) -> dict[str, Any]:
-    """The line with the log's field names, without unknown values."""
+    """Return a parsed line as a dictionary with the access log's field names, without the values that are None."""
     names = ("time", "id", "client", "verdict", *_STRING_FIELDS, *_NUMBER_FIELDS)
     known = {name: getattr(line, name) for name in names} | {"class": line.class_}
     return {name: value for name, value in known.items() if value is not None}

@@ -28,7 +28,8 @@ State = Literal["active", "expired", "revoked"]
 
 
 def _matching(pattern: str, expected: str) -> AfterValidator:
-    """A validator that does not repeat its input, which may be a secret that was pasted into the wrong place."""
+    """Return a validator for a regular expression. Its errors never quote the input, which may be a secret that was
+    pasted into the wrong place."""
     valid = re.compile(pattern)
 
     def check(text: str) -> str:
@@ -69,7 +70,7 @@ Note = Annotated[str, _matching(r".{0,200}", "one line of at most 200 characters
 
 
 class Limits(BaseModel):
-    """What a key may do. Null and empty lists mean no restriction."""
+    """The rate limits, quotas and permissions of an API key or a plan. Null and empty lists mean no restriction."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -104,13 +105,13 @@ _NO_LIMITS = Limits()
 
 
 class PlanSettings(Limits):
-    """The limits of each key that has the plan."""
+    """A customer plan's settings: the limits that its API keys inherit, and a note."""
 
     note: Note = ""
 
 
 class KeySettings(Limits):
-    """A key's limits, and what only a key has."""
+    """An API key's settings: its limits, plan, note and expiry."""
 
     plan: KeyName | None = Field(
         None, description="the plan that supplies the limits that the key does not override"
@@ -123,7 +124,7 @@ _Hash = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 
 
 class PlanRecord(BaseModel):
-    """A plan as it is stored. Times are seconds since the epoch, and `revision` counts its changes."""
+    """A customer plan as it is stored. Times are seconds since the epoch."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -133,6 +134,7 @@ class PlanRecord(BaseModel):
     created_at: float
     deleted_at: float | None = None
     revision: int = 1
+    """The record's version number, which grows with every change."""
 
     def changed(self, **fields: Any) -> PlanRecord:
         return PlanRecord(**dict(self) | fields | {"revision": self.revision + 1})
@@ -142,7 +144,7 @@ class PlanRecord(BaseModel):
         return self.created_at == other.created_at and self.revision > other.revision
 
     def restricts(self, older: PlanRecord) -> bool:
-        """As `KeyRecord.restricts`."""
+        """True if this is a later version of the plan that allows fewer pools, methods, origins or nodes."""
         return self.supersedes(older) and _is_narrower(self.settings, older.settings)
 
     def is_obsolete(self, today: date) -> bool:
@@ -150,48 +152,61 @@ class PlanRecord(BaseModel):
 
 
 class KeyRecord(BaseModel):
-    """A key as it is stored. Times are seconds since the epoch. `generation` counts its secrets, `revision` all changes.
-    `previous_hash` is that of the secret before the last rotation. With a plan, the limits in `settings` are a copy of the
-    plan's, except those that `overrides` names."""
+    """An API key as it is stored. Times are seconds since the epoch."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
     format: Literal[1] = 1
     name: KeyName
     settings: KeySettings
+    """The key's effective settings. With a plan, its limits are a copy of the plan's, except for the overridden
+    ones."""
     hash: _Hash
     ends_with: str
+    """The secret's last four characters, for display."""
     created_at: float
     revoked_at: float | None = None
     previous_hash: _Hash | None = None
+    """The hash of the secret before the last rotation, if that secret got a grace period."""
     previous_expires_at: float = 0
     generation: int = 1
+    """The number of secrets that the key has had."""
     revision: int = 1
+    """The record's version number, which grows with every change."""
     overrides: tuple[str, ...] = ()
+    """The names of the limits that the key sets itself, instead of inheriting them from its plan."""
 
     def changed(self, **fields: Any) -> KeyRecord:
         return self._replaced(**fields, revision=self.revision + 1)
 
     def with_settings(self, settings: Mapping[str, Any]) -> KeyRecord:
-        """The same version with other settings, which must be valid; the record itself if they do not differ."""
+        """Return a copy with the given settings and the same revision, or the record itself if nothing differs. The
+        settings are not validated."""
         if all(getattr(self.settings, name) == value for name, value in settings.items()):
             return self
         return self._replaced(settings=self.settings.model_copy(update=settings))
 
     def _replaced(self, **fields: Any) -> KeyRecord:
-        """`model_copy` would also copy the cached `enforced`."""
+        """Return a copy with the given fields. Pydantic's `model_copy` would also copy the outdated cache of the
+        property `enforced`."""
         known = {name: getattr(self, name) for name in KeyRecord.model_fields}
         return KeyRecord(**known | fields)
 
     def on_plan(self, plan: PlanRecord) -> KeyRecord:
-        """The same version with the plan's limits, where the key does not override them."""
+        """Return the record with the plan's limits, except where the key overrides them. The revision stays the
+        same."""
         inherited = (name for name in LIMITS if name not in self.overrides)
         return self.with_settings({name: getattr(plan.settings, name) for name in inherited})
 
     def updated(self, changes: Mapping[str, Any], inherit: Collection[str] = ()) -> KeyRecord:
-        """With changed settings; the record itself if nothing differs. A changed limit overrides the plan, and those in
-        `inherit` no longer do. A key keeps its limits when it gets its first plan or leaves one, so neither lifts a
-        restriction unnoticed. `on_plan` must follow."""
+        """Return the next revision with changed settings, or the record itself if nothing differs. The caller must
+        then apply the plan's limits with `on_plan`.
+
+        A key keeps its limits when it gets its first plan or leaves one, so neither lifts a restriction unnoticed.
+
+        - `changes`: the new settings. A changed limit overrides the plan's.
+        - `inherit`: the names of the limits that no longer override the plan's.
+        """
         settings = KeySettings(**{**dict(self.settings), **changes})
         own = {*self.overrides, *changes}
         if self.settings.plan is None:
@@ -202,7 +217,8 @@ class KeyRecord(BaseModel):
         return self.changed(settings=settings, overrides=overrides)
 
     def rotated(self, *, hash: str, ends_with: str, now: float, grace: float) -> KeyRecord:
-        """With a new secret, which also ends a revocation. The old one works for `grace` more seconds, unless it was revoked."""
+        """Return the next revision with a new secret, which also ends a revocation. The old secret works for `grace`
+        more seconds, unless it was revoked."""
         keeps_old = grace > 0 and self.revoked_at is None
         return self.changed(
             hash=hash,
@@ -223,8 +239,11 @@ class KeyRecord(BaseModel):
         return self.created_at == other.created_at and self._order > other._order
 
     def restricts(self, older: KeyRecord) -> bool:
-        """True if this is a later version that ends a secret, now or sooner, or allows fewer pools, methods, origins or nodes.
-        Copying state must not replace it with `older`. Rate limits and quotas do not count."""
+        """True if this is a later version of the key that takes access away: it revokes or replaces a secret,
+        expires sooner, or allows fewer pools, methods, origins or nodes. Rate limits and quotas do not count.
+
+        Copying or restoring state must not replace such a version with the older one.
+        """
         if not self.supersedes(older):
             return False
         new = self.enforced
@@ -246,6 +265,7 @@ class KeyRecord(BaseModel):
 
     @cached_property
     def enforced(self) -> EnforcedKey:
+        """The key in the form that the guard enforces, where 0 stands for an unset limit."""
         settings = self.settings
         return EnforcedKey(
             name=self.name,
@@ -278,7 +298,11 @@ def valid_hashes(key: EnforcedKey, now: float) -> tuple[str, ...]:
 
 
 def has_lost_access(old: EnforcedKey, then: float, new: EnforcedKey | None, now: float) -> bool:
-    """True if a connection that was admitted `then` might be refused `now`."""
+    """True if a connection that an API key admitted earlier might be refused now.
+
+    - `old`, `then`: the key and the time when the connection was admitted.
+    - `new`: the key now; None if it no longer exists.
+    """
     if new is None or not set(valid_hashes(old, then)) <= set(valid_hashes(new, now)):
         return True
     return _is_narrower(new, old)

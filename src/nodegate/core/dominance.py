@@ -14,19 +14,25 @@ PRIVATE_NETWORKS = (
     "169.254.0.0/16",
     "fc00::/7",
 )
-"""Where load balancers, Ingress controllers and container bridges connect from."""
+"""The networks from which load balancers, Ingress controllers and container bridges connect."""
 LOOPBACK = ("127.0.0.1", "::1")
-"""Where a proxy on the same host connects from."""
+"""The addresses from which a proxy on the same host connects."""
 
 MIN_REQUESTS = 50
-"""Requests needed for a decision: half of the refusals that lead to a ban by default."""
+"""Requests needed to decide whether one address sends nearly all of them. It is half the number of refusals that
+lead to a ban by default."""
 ENTER_SHARE = 0.9
+"""Share of all requests at which one address starts to count as dominant, and so as a probable proxy."""
 LEAVE_SHARE = 0.5
-"""An address becomes dominant at the first share of the requests, and stays so down to the second."""
+"""Share of all requests below which an address stops counting as dominant."""
 
 
 def dominant_client(clients: Collection[str], current: str | None) -> str | None:
-    """The dominant address among the `clients` of the latest requests, if any. `current` is the previous result."""
+    """Return the private address that sends nearly all requests, if there is one.
+
+    - `clients`: the client address of each recent request.
+    - `current`: the previous result.
+    """
     if len(clients) < MIN_REQUESTS:
         return current
     ((address, count),) = Counter(clients).most_common(1)
@@ -38,7 +44,7 @@ def dominant_client(clients: Collection[str], current: str | None) -> str | None
 
 
 def is_within(address: str, networks: Iterable[str]) -> bool:
-    """False also for a string that is no address."""
+    """Whether an IP address is in any of the networks; False for a string that is no address."""
     try:
         parsed = ip_address(address)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The inputs of one reconciliation, as one value that `health` and then `planner` read."""
+"""The inputs of one reconciliation, as one value that health evaluation and the planner read."""
 
 from __future__ import annotations
 
@@ -28,42 +28,50 @@ _NO_ROUTING = Routing(config_hash="")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReconcileFacts:
-    """The state at `now`. `health` is the previous one until health is evaluated again.
+    """Everything that one reconciliation knows about the nodes and HAProxy. Each step returns an updated copy.
 
-    `observations` are the latest by node id, except for nodes whose records have changed since. `ages` gives, by node id,
-    the maximum age of observations for rarely probed nodes (infinity: not probed at all). `criteria` and the remembered
-    `chains` are by pool name. Pools without a chain `may_elect` one once the other gateways have been queried for theirs.
-
-    The rest is filled in once HAProxy has responded: `running` is its whole routing, `main` only the main lanes.
-    `affine` are the pools with sticky sessions, and `granted` is what providers allow their nodes."""
+    HAProxy's routing and the providers' allowances are filled in only after health has been evaluated.
+    """
 
     now: Instant
     settings: Settings
     inventory: Inventory
     health: FleetHealth
+    """The health of all nodes and pools. It is the previous reconciliation's until this one has evaluated it."""
     observations: Mapping[str, Observation] = field(default_factory=dict)
+    """The latest probe result by node id, except for nodes whose records have changed since the probe."""
     criteria: Mapping[str, Criteria] = field(default_factory=dict)
+    """The requirements for a node to be up, by pool."""
     ages: Mapping[str, Seconds] = field(default_factory=dict)
+    """For rarely probed nodes, by id: the maximum age of an observation. It is infinite for a node that is not
+    probed."""
     chains: Mapping[str, str] = field(default_factory=dict)
+    """The chain that each pool is remembered to be on, by pool."""
     may_elect: bool = True
+    """Whether a pool without a known chain may choose one from what its nodes report. False until the cluster's
+    other gateways have been asked for their pools' chains."""
     clock_error: float = 0.0
-    """Seconds by which `now` and the observations' times are ahead of the system's time, after that was corrected."""
+    """Seconds by which the daemon's timestamps are ahead of the system clock, after the system clock was corrected."""
 
     running: Routing = _NO_ROUTING
+    """The whole routing that HAProxy runs now."""
     main: Routing = _NO_ROUTING
+    """HAProxy's running routing with only the main lane of each pool."""
     affine: Set[str] = frozenset()
+    """The names of the pools with sticky sessions."""
     granted: ProviderState = field(default_factory=ProviderState)
+    """The usage, remaining quotas and cooldowns of the providers' nodes."""
     distant: Set[str] = frozenset()
     """The nodes that the last reconciliation has deprioritised only because their pool prefers nearer ones."""
     stored_readings: Mapping[str, Reading] = field(default_factory=dict)
-    """What the nodes kept before the daemon's start, by id."""
+    """By node id, how much chain history each node had, as saved before the daemon started."""
 
     @property
     def index(self) -> NodeIndex:
         return index_of(self.inventory.nodes)
 
     def healthy(self, nodes: Iterable[Node]) -> list[NodeHealth]:
-        """The health of those `nodes` that are up or degraded."""
+        """Return the health of each given node that is up or degraded."""
         found = (self.health.nodes.get(node.id) for node in nodes)
         return [health for health in found if health is not None and health.status.is_healthy]
 
@@ -74,24 +82,27 @@ class ReconcileFacts:
         return replace(self, health=replace(previous, nodes={**previous.nodes, **health_by_node}))
 
     def reading_of(self, node_id: str) -> Reading | None:
-        """None unless the node's latest probe has succeeded."""
+        """Return what the node reported in its latest probe, or None if that probe failed or there was none."""
         observation = self.observations.get(node_id)
         return observation.reading if observation else None
 
     def last_reading_of(self, node_id: str) -> Reading | None:
-        """A node may serve on after a failed probe, and still lacks what it lacked before."""
+        """Return what the node reported in its last successful probe, even from before the daemon's start. A node
+        may keep serving after a failed probe, and still lacks the data that it lacked before."""
         observation = self.observations.get(node_id)
         return (observation.last_reading if observation else None) or self.stored_readings.get(node_id)
 
     def trust_of(self, pool: str) -> Trust:
-        """Call this after the pool's health has been evaluated."""
+        """Return which of a pool's nodes are trusted or may vote. Call it only after the pool's health has been
+        evaluated: until then, all nodes count as trusted."""
         view = self.health.pools.get(pool)
         if view is None:
             return Trust()
         return view.trust
 
     def consensus_of(self, pool: str) -> Consensus:
-        """Empty for a pool whose health has not been evaluated."""
+        """Return the results of comparing a pool's nodes with each other; empty if its health has not been
+        evaluated."""
         view = self.health.pools.get(pool)
         if view is None:
             return Consensus()

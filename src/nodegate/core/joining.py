@@ -1,7 +1,9 @@
-"""What `nodegate join` and a pool's registration page exchange. Pure.
+"""The messages between `nodegate join`, which offers a volunteer's gateway to a pool, and that pool's registration
+page. Pure.
 
-A membership is an API key of the owner's gateway: its note has the page's URL, and its rate limit the capacity. The
-gateway tells a key's holder the key's name, which only its operator can choose. So the name proves control of the address.
+A membership is an API key of the volunteer's gateway: its note has the page's URL, and its rate limit the capacity.
+The gateway reveals a key's name to the key's holder, and only the gateway's operator can choose that name. So the
+name proves to the pool that the volunteer controls the gateway's address.
 """
 
 from __future__ import annotations
@@ -14,32 +16,37 @@ from nodegate.common.model.api_keys import POOL_KEY_PREFIX
 from nodegate.core.views.models import View
 
 DEFAULT_CAPACITY = 100
+"""Calls per second that a volunteer offers to a pool by default."""
 MIN_CAPACITY = 10
+"""The fewest calls per second that a volunteer may offer. It still admits the costliest request of the shipped IOTA
+policies."""
 MAX_CAPACITY = 100_000
-"""Calls per second. The least still admits the costliest request of the shipped IOTA policies."""
+"""The most calls per second that a volunteer may offer to a pool."""
 
 UNITS_PER_CALL = 50
-"""The average cost up to which the owner's gateway admits the whole capacity."""
+"""Compute units assumed for an average call, to convert a volunteer's offered calls per second into a rate limit."""
 
 
 def key_name_prefix(page: str, url: str, email: str) -> str:
-    """Binds a key to one registration, so that its holder cannot use it for another pool, address or owner."""
+    """Return the start of the name of the API key that a volunteer issues to a pool. It binds the key to one
+    registration, so that its holder cannot use it for another pool, address or owner."""
     digest = sha256(f"{page} {url} {email.lower()}".encode()).hexdigest()
     return f"{POOL_KEY_PREFIX}{digest[:24]}."
 
 
 MAX_EARLIER_KEYS = 8
-"""Earlier keys that a joining gateway names; more would not fit into a form's field."""
+"""Maximum number of its earlier API keys that a gateway names when it joins a pool again. More would not fit into a
+form's field."""
 
 
 def membership_proof(name: str, secret_hash: str) -> str:
-    """Shows a pool that a request comes from the gateway that has issued this key, wherever that gateway is now. Only
-    the two can compute it: the gateway has the secret's hash, and the pool the secret."""
+    """Return a token that proves to a pool that a request comes from the gateway that issued an API key, even at a
+    new address. Only these two can compute it: the gateway has the secret's hash, and the pool the secret."""
     return sha256(f"membership {name} {secret_hash}".encode()).hexdigest()
 
 
 class PoolKey(View):
-    """A key that `nodegate join` has made, in any state."""
+    """An API key that `nodegate join` has issued to a pool, whether active, expired or revoked."""
 
     name: str
     page: str = Field(description="URL of the pool's registration page")
@@ -54,7 +61,8 @@ class PoolKeys(View):
 
 
 def rate_limits(capacity: int) -> dict[str, int]:
-    """The key's settings. Both windows are set, or the policy's limit for one client would apply."""
+    """Return an API key's rate limits, in compute units, for a capacity in calls per second. Both windows are set,
+    or the policy's limit for one client would apply."""
     return {"per_10s": 10 * UNITS_PER_CALL * capacity, "per_1m": 60 * UNITS_PER_CALL * capacity}
 
 
@@ -65,24 +73,29 @@ def capacity_of(per_10s: int | None) -> int:
 
 
 class Offer(View):
-    """A page's description of itself. `chains` is by kind, with None while unknown. `client` is the caller's address."""
+    """What a pool's registration page tells `nodegate join` about itself."""
 
     page: str
     title: str
     chains: dict[str, str | None]
+    """The pool's chain for each kind of node that it accepts; None while unknown."""
     client: IPvAnyAddress
+    """The caller's IP address, as the registration page sees it."""
 
 
 class Member(View):
-    """A registration as the pool sees it. `state` is one of `portal.records.State`; an unknown one is `unconfirmed`.
-    `status` and `text` are as on the owner's page. `problem` says why the pool's last check of its key failed.
-    `takes_secret`: the pool can take over a rotated key, which pools up to 0.6.0 cannot."""
+    """A volunteer's registration, as the pool reports it to `nodegate join`."""
 
     state: str = "unconfirmed"
+    """The registration's state: one of `portal.records.State`, or `unconfirmed` if the pool does not know it."""
     status: str = "unconfirmed"
+    """The short status that the owner's page shows for the registration."""
     text: str = "The pool has no confirmed registration of this gateway."
+    """The explanation of the status, as on the owner's page."""
     problem: str = ""
+    """Why the pool's last check of the volunteer's API key failed; empty if it did not."""
     takes_secret: bool = False
+    """Whether the pool can take over the new secret of a rotated key. Pools up to release 0.6.0 cannot."""
 
     @property
     def is_open(self) -> bool:

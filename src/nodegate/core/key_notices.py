@@ -15,24 +15,27 @@ from nodegate.core.views.api_keys import Quota, quotas_of
 from nodegate.core.views.formats import iso, span
 
 EXPIRY_WARNINGS = (86_400, 7 * 86_400)
-"""Seconds before a key's expiry, in ascending order."""
+"""Seconds before an API key's expiry at which the operator is warned, in ascending order."""
 
 NoticeKind = Literal["key-quota-warning", "key-quota-exhausted", "key-expiring"]
 
 
 class KeyNotice(NamedTuple):
-    """`mark` identifies the notice, which is sent only once. From the day `obsolete_on`, it cannot be due any more."""
+    """A notification to the operator about an API key's quota or expiry."""
 
     kind: NoticeKind
     key: str
     mark: str
+    """A short id of the notice, which is stored so that the notice is sent only once."""
     obsolete_on: date
+    """The day from which the notice cannot be due any more, so that its id can be forgotten."""
     text: str
     data: Mapping[str, object]
 
 
 def due_notices(key: KeyRecord, totals: CallTotals, now: float) -> Iterator[KeyNotice]:
-    """The notices whose condition holds. A quota or expiry that an operator has changed gets new ones."""
+    """Yield the quota and expiry notices that apply to an API key now, whether sent already or not. A quota or
+    expiry that an operator has changed gets notices with new ids."""
     if key.state(now) != "active":
         return
     for quota in quotas_of(key.settings, totals):
@@ -41,7 +44,8 @@ def due_notices(key: KeyRecord, totals: CallTotals, now: float) -> Iterator[KeyN
         yield _quota_notice("key-quota-warning", key, quota, now)
         if _is_used_up(quota, totals):
             yield _quota_notice("key-quota-exhausted", key, quota, now)
-    if key.name.startswith(POOL_KEY_PREFIX):  # it has an expiry while `nodegate join` runs
+    # A key that `nodegate join` issues has a temporary expiry while that command runs, which needs no warning.
+    if key.name.startswith(POOL_KEY_PREFIX):
         return
     if expires := key.enforced.expires:
         lead = next((seconds for seconds in EXPIRY_WARNINGS if expires - now <= seconds), None)
@@ -50,8 +54,8 @@ def due_notices(key: KeyRecord, totals: CallTotals, now: float) -> Iterator[KeyN
 
 
 def _is_used_up(quota: Quota, totals: CallTotals) -> bool:
-    """True if the rest is too small for the key's average call. A call that does not fit is refused, so a quota in units
-    may never be used in full."""
+    """True if the remaining quota is too small for the key's average call. A call that does not fit is refused, so a
+    quota in units may never be used in full."""
     calls = totals.day if quota.period == "day" else totals.month
     return (quota.limit - quota.used) * calls < quota.used
 
@@ -77,5 +81,6 @@ def _expiry_notice(key: KeyRecord, lead: int, now: float) -> KeyNotice:
 
 
 def _mark(*parts: object) -> str:
-    """Eight characters, because the marks of all keys are stored in one value."""
+    """Hash the parts into a notice's id. It has only eight characters, because the ids for all keys are stored in
+    one value."""
     return b64encode(blake2b(" ".join(map(str, parts)).encode(), digest_size=6).digest()).decode()

@@ -1,4 +1,4 @@
-"""What reconciliations look up about the declared nodes. Each part is computed once for as long as they are unchanged."""
+"""Lookup tables over the declared nodes. Each is computed once, and reused for as long as the nodes are unchanged."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nodegate.common.model.trust import Trust
 
 
 class NodeIndex:
-    """All parts keep the order of `nodes`."""
+    """Groupings and subsets of the declared nodes, computed on first use. Each keeps the nodes' order."""
 
     def __init__(self, nodes: Sequence[Node]) -> None:
         self._nodes = nodes
@@ -24,7 +24,7 @@ class NodeIndex:
 
     @cached_property
     def by_server(self) -> Mapping[tuple[str, str], Node]:
-        """By the key of the node's server in its pool's main lane."""
+        """The nodes, by the backend and name of their HAProxy server in the pool's main lane."""
         return {(backend_name(node.pool), node.id): node for node in self._nodes}
 
     @cached_property
@@ -38,7 +38,8 @@ class NodeIndex:
 
     @cached_property
     def readers(self) -> Mapping[str, Sequence[str]]:
-        """By pool, the ids of the nodes whose intent is to serve, and that take more than transactions."""
+        """By pool, the ids of the nodes that should serve reads: their intent is `serve`, and they are not limited
+        to transactions."""
         return {
             pool: [node.id for node in nodes if node.intent is Intent.SERVE and not node.transactions_only]
             for pool, nodes in self.pools.items()
@@ -46,22 +47,22 @@ class NodeIndex:
 
     @cached_property
     def trust(self) -> Mapping[str, Trust]:
-        """By pool."""
+        """By pool, which nodes are trusted, and which third parties may vote."""
         return {pool: Trust.of(nodes) for pool, nodes in self.pools.items()}
 
     @cached_property
     def trusted_nodes(self) -> Mapping[str, Sequence[Node]]:
-        """By pool, the nodes that are no third party's, whatever their intent."""
+        """By pool, the nodes that no third party runs, whatever their intent."""
         return by_pool(node for node in self._nodes if not node.is_third_party)
 
     @cached_property
     def providers(self) -> Sequence[Node]:
-        """The nodes that are a provider's, or have limits like one."""
+        """The nodes that belong to a provider, or have provider limits configured."""
         return [node for node in self._nodes if node.provider is not None or node.is_provider]
 
     @cached_property
     def backups(self) -> Sequence[Node]:
-        """The nodes behind the first tier."""
+        """The nodes of tier 2 and higher."""
         return [node for node in self._nodes if node.tier > 1]
 
     @cached_property

@@ -16,13 +16,14 @@ _CHANGED_FIELDS = {
     ChangeKind.SET_MAXCONN: ("maxconn",),
     ChangeKind.SET_STATE: ("state",),
 }
-"""The fields of a server that a change sets."""
+"""The server fields that each kind of change sets."""
 _STATE_RANK = {ServerState.READY: 0, ServerState.DRAIN: 1, ServerState.MAINT: 2}
 
 
 def diff(running: Routing, wanted: Routing) -> tuple[Change, ...]:
-    """The changes, in this order: reload, add, set attributes, enable servers, disable servers, set maps, delete.
-    Capacity therefore never dips, and no route points to something that does not exist yet.
+    """Return the changes that turn the running routing into the wanted one, in this order: reload, add, set
+    attributes, enable servers, disable servers, set maps, delete. Capacity therefore never dips, and no route points
+    to something that does not exist yet.
 
     Every change except `reload` and `add` sets one attribute of one server, so safety checks can withhold it alone.
     A `reload` carries the desired config hash. It may be refused, so the plan continues as if there were none. The
@@ -31,8 +32,8 @@ def diff(running: Routing, wanted: Routing) -> tuple[Change, ...]:
 
     TLS, SNI and certificate verification are fixed when a server is created. To change them, an idle server is
     deleted and added again; for one in service that pair follows a reload, which swaps it without losing a request.
-    A different Host header makes a different HAProxy server: both exist until the next reconciliation removes the old
-    one. A server whose backup flag changes is drained and deleted, and the next reconciliation adds it again.
+    A different Host header makes a different HAProxy server: both exist until the next reconciliation removes the
+    old one. A server whose backup flag changes is drained and deleted, and the next reconciliation adds it again.
     """
     changes: list[Change] = []
     replaced: list[Change] = []
@@ -78,7 +79,7 @@ def _map_change(name: str, entries: Mapping[str, str], old: Mapping[str, str] | 
 
 
 def applied(running: Routing, changes: Sequence[Change]) -> Routing:
-    """The routing if HAProxy accepts all `changes`. The configuration file is written from it."""
+    """Return the routing that results if HAProxy accepts all the changes. The configuration file is written from it."""
     if not changes:
         return running
     config_hash = running.config_hash
@@ -114,7 +115,8 @@ def _rank(change: Change) -> tuple[int, int, str, str]:
 
 
 def _host_changes(have: Server, want: Server) -> list[Change]:
-    """Create the new server in the old one's state, so that disabling it is a separate change that safety checks see."""
+    """Return the changes that give a server another Host header, which takes a new HAProxy server. The new server
+    starts in the old one's state, so that disabling it is a separate change that safety checks see."""
     why = f"Host header is now {want.host or 'passed through'}"
     renamed = replace(want, state=have.state)
     changes = [Change(kind=ChangeKind.SET_HOST, why=why, server=renamed)]
@@ -136,7 +138,7 @@ def _attribute_changes(have: Server, want: Server) -> list[Change]:
 
 
 def _removal_changes(have: Server, why: str) -> list[Change]:
-    """Remove a server without losing a request, in one or two reconciliations."""
+    """Return the next step in removing a server without losing a request: drain it, wait, or delete it once idle."""
     if _is_idle(have):
         return [Change(kind=ChangeKind.DELETE, why=why, server=have)]
     if have.state is ServerState.DRAIN:
@@ -169,7 +171,8 @@ def _is_idle(server: Server) -> bool:
 
 
 def _reload_reason(running: Routing, wanted: Routing, reloads: list[str]) -> str:
-    """Why a reload is needed, with the known changes; empty if none is needed."""
+    """Explain why HAProxy must be reloaded; empty if it need not be. `reloads` describes the servers that must be
+    recreated while in service."""
     if running.config_hash == wanted.config_hash:
         reason = "; ".join(reloads[:3])
         if len(reloads) > 3:

@@ -53,10 +53,12 @@ from nodegate.core.planner.third_parties import within_share
 from nodegate.core.planner.validators import validator_nodes
 
 MAX_LEAD_BLOCKS = 8
-"""Blocks that a node may be ahead of the quorum height, having pruned accordingly."""
+"""Safety margin in blocks: a node may be this far ahead of the pool's height, and so have pruned this much more
+state."""
 
 MAX_LEAD_SECONDS = 5.0
-"""The same in seconds, for fast chains: the height that HAProxy has is a probe interval and an update old."""
+"""Seconds by which the nodes of a fast chain may be ahead of the height that HAProxy knows, and so have pruned more
+state. HAProxy's height is one probe interval and one update old."""
 
 _PARAMETER_RANKS = {BlockParameter.HONOURED: 0, BlockParameter.RECENT_ONLY: 1, BlockParameter.IGNORED: 2}
 
@@ -64,7 +66,11 @@ _PARAMETER_RANKS = {BlockParameter.HONOURED: 0, BlockParameter.RECENT_ONLY: 1, B
 def nodes_with_history(
     feature: str, nodes: Iterable[Node], lane: str, facts: ReconcileFacts
 ) -> frozenset[str]:
-    """The ids of the `nodes` that serve one type of history (`feature`) in the backend `lane`.
+    """Return the ids of the nodes that should serve a lane for old data; empty if the nodes are equal and the lane
+    is not in use.
+
+    - `feature`: the type of history: old state, blocks or receipts.
+    - `lane`: the name of the lane's backend.
 
     A node whose last probe failed stays in the lane, and is not replaced by a node with less history.
     """
@@ -89,7 +95,8 @@ def nodes_with_history(
 
 
 def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
-    """The trusted nodes that alone have all of this history, and have not served since HAProxy's start."""
+    """Return the ids of the trusted nodes that alone keep all of one type of history (`feature`), but have not
+    served since HAProxy started."""
     if not facts.stored_readings:
         return set()
     archives = [
@@ -103,7 +110,8 @@ def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) 
 
 
 def _confirmed(lacking: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
-    """What each of the `nodes` lacks, as far as that is confirmed."""
+    """Return how much history each node lacks, with third parties' unconfirmed claims cut back to the best confirmed
+    one."""
     if not lacking or not (trust := facts.trust_of(nodes[0].pool)).owners:
         return lacking
     return confirmed(lacking, trust, {node.id for node in nodes if is_declared_archive(node)})
@@ -114,7 +122,8 @@ def _with_gaps(feature: str, nodes: Iterable[Node], facts: ReconcileFacts) -> se
 
 
 def _without_gaps(names: set[str], with_gaps: set[str], facts: ReconcileFacts) -> set[str]:
-    """A node with a gap is right about most blocks, so it keeps serving them if no healthy node can replace it."""
+    """Remove the nodes with a gap in their history from `names`, unless no healthy node would remain. A node with a
+    gap is still right about most blocks."""
     if with_gaps and any(facts.health.nodes[name].status.is_healthy for name in names - with_gaps):
         return names - with_gaps
     return names
@@ -146,7 +155,8 @@ def _least_pruned(pruned: Mapping[str, int]) -> set[str]:
 def heights_of_pools(
     facts: ReconcileFacts, lanes: Lanes, outcome: Routing, readings: PoolReadings
 ) -> dict[str, Heights]:
-    """By pool, its head and, with history lanes, its nodes' history depth. `outcome` is the routing after the changes."""
+    """Return each pool's head, finalized block, and how far back its nodes keep history. `outcome` is the routing
+    after the planned changes."""
     heads = {pool: view.height for pool, view in facts.health.pools.items() if view.height is not None}
     heights = {pool: Heights(head=head) for pool, head in heads.items()}
     known = {pool for pool, own in lanes.items() if pool in heads and HISTORY_FEATURES.keys() & own.keys()}
@@ -174,18 +184,21 @@ def heights_of_pools(
 def _retention(
     nodes: Sequence[Node], lane: str, head: int, facts: ReconcileFacts, outcome: Routing
 ) -> Retention:
-    """How much of the history that `lane` serves the serving `nodes` of one pool have."""
+    """Return two heights for the type of history that a lane serves: below `old`, only some of the pool's nodes have
+    the data, and below `first`, none does."""
     feature = HISTORY_FEATURES[lane]
     pool = nodes[0].pool
     able = _honouring_block(nodes, facts) if feature == OLD_STATE else nodes
     pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in able}, able, facts)
     unindexed = [_unindexed_height(feature, node, facts) for node in able]
     in_all = max((upto + 1 for upto in (*pruned.values(), *unindexed) if upto), default=0)
-    if feature == OLD_STATE:  # how much state a node has is only known roughly
+    # How much state a node has is only known roughly, so the pool's `recent_state` setting decides.
+    if feature == OLD_STATE:
         in_all = max(0, head - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
     least = min(pruned.values())
     first = min(in_all, least and least + 1)
-    if feature == OLD_RECEIPTS and least:  # within the tolerance, no node may omit logs silently
+    # Logs are served only from where all the least-pruned nodes have them, so that none omits some silently.
+    if feature == OLD_RECEIPTS and least:
         best = _least_pruned(pruned)
         first = max(first, *(_first_log(node, facts) for node in able if node.id in best))
     has_lane = any((backend_name(pool, lane), node.id) in outcome.servers for node in nodes)
@@ -200,15 +213,15 @@ def _retention(
     if any(
         (backend_name(pool, lane), name) not in outcome.servers for name in _with_gaps(feature, nodes, facts)
     ):
-        # Nobody knows where the gap ends.
+        # The end of a node's gap is unknown, so calls for any finalized block must avoid that node.
         finalized = facts.consensus_of(pool).finalized
         in_all = max(in_all, finalized.height + 1 if finalized else head)
     return Retention(old=in_all, first=first)
 
 
 def _extra_lead(pool: str, facts: ReconcileFacts) -> int:
-    """Blocks beyond `MAX_LEAD_BLOCKS` whose state the nodes of a fast chain may have pruned already. Calls for them
-    prefer archive nodes, but are never refused."""
+    """Return how many blocks beyond `MAX_LEAD_BLOCKS` the nodes of a fast chain may have pruned the state of. Calls
+    for these blocks prefer archive nodes, but are never refused."""
     block_time = facts.health.pools[pool].step
     if block_time is None:
         return 0
@@ -225,13 +238,14 @@ def _finalized_height(head: int, readings: Iterable[Reading | None]) -> int | No
 
 
 def _keeps_history(node: Node, facts: ReconcileFacts) -> bool:
-    """Whether clients rely on the node's history. A volunteer may leave without notice, so only others count while down."""
+    """Whether the node's history counts as available in its pool. A trusted node's counts even while the node is
+    down; a third party's does not, because a volunteer may leave without notice."""
     health = facts.health.nodes.get(node.id) if node.is_third_party else None
     return is_meant_to_serve(node) and (health is None or health.status is not Status.DOWN)
 
 
 def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
-    """The height up to which a node certainly lacks this history; 0 if it may have all."""
+    """Return the height up to which a node certainly lacks one type of history (`feature`); 0 if it may have all."""
     if (reading := facts.last_reading_of(node.id)) is None:
         return 0
     if feature == OLD_STATE:
@@ -243,15 +257,15 @@ def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
 
 
 def _unindexed_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
-    """The height up to which a node has not indexed transactions and logs. It still serves old receipts by block and
-    searches old logs, so a longer index makes it the better node, but a short one refuses nothing."""
+    """Return the height up to which a node has not indexed transactions and logs. The node still serves older
+    receipts by block and searches older logs, so this height only ranks nodes, and causes no refusal."""
     if feature != OLD_RECEIPTS or (reading := facts.last_reading_of(node.id)) is None:
         return 0
     return max(0, (reading.first_indexed or 0) - 1)
 
 
 def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[str]]:
-    """The ids of the eligible nodes of each lane that not all nodes may serve, by the lane's backend."""
+    """Return the ids of the nodes that may serve each lane, by backend. A lane without an entry takes any node."""
     pools = facts.index.pools
     limited = {node.pool for node in facts.index.providers if node.provider and node.provider.methods}
     eligible = {}
@@ -276,7 +290,8 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
             elif len(members) < len(nodes):
                 eligible[backend] = frozenset(node.id for node in members)
             if trust.owners and lane == HISTORY_LANE:
-                # Only IRI's has no members yet. The relay can confirm its transactions by several owners.
+                # Only IRI's history lane has no entry yet. It may include third parties with a vote, because the
+                # relay can have several owners confirm a transaction.
                 eligible.setdefault(backend, trust.trusted | trust.voters)
             elif trust.owners and feature is not None and eligible[backend]:
                 declared = {node.id for node in members if feature in node.declared_features}
@@ -287,9 +302,9 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
 def _feature_lane(
     nodes: Sequence[Node], config: LaneConfig, lane: str, facts: ReconcileFacts
 ) -> frozenset[str]:
-    """The nodes of a lane with a feature. One whose last probe failed keeps its lanes. Unless the lane is `feature_only`,
-    a node that does not report its features is eligible, and all are if none has the feature: their own error best
-    explains what is missing."""
+    """Return the ids of the nodes that may serve a lane which requires a feature. A node whose last probe failed
+    keeps its lanes. Unless the lane is `feature_only`, a node that does not report its features is eligible, and all
+    are if none has the feature: their own error best explains what is missing."""
     found = [node for node in nodes if _has_feature(node, config, lane, facts)]
     if found and not facts.trust_of(found[0].pool).confirms([node.id for node in found]):
         found = [node for node in found if config.feature in node.declared_features]
@@ -300,7 +315,8 @@ def _feature_lane(
 
 
 def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) -> frozenset[str]:
-    """The least-pruned of the trusted nodes that serve; empty if all have the same history, so that no retry is needed."""
+    """Return the ids of the least-pruned trusted nodes in service; empty if all have the same history, so that no
+    retry is needed."""
     begins: dict[str, int] = {}
     objects: dict[str, int] = {}
     members = {node.id for node in nodes if (lane, node.id) in facts.running.servers}
@@ -318,17 +334,19 @@ def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) ->
             begins[node.id] = reading.pruned
             objects[node.id] = reading.first_object or 0
         elif reading.pruned is not None and is_meant_to_serve(node):
-            lost.add(node.id)  # HAProxy may bring it back without the daemon
+            # The node stays in the lane while down, because HAProxy may bring it back without the daemon.
+            lost.add(node.id)
     lost = (lost & members) - third_parties
     trusted = {name: first for name, first in begins.items() if name not in third_parties}
     longest = _least_pruned({name: objects[name] for name in _least_pruned(trusted)})
-    # Compared with the best trusted node, a third party needs no retries unless it has less.
+    # Only a third party with less history than the best trusted node needs retries, so more counts as equal.
     first = min(trusted.values(), default=0)
     level = _least_pruned({name: max(each, first) for name, each in begins.items()})
     first_object = min((objects[name] for name in longest), default=0)
     if len(_least_pruned({name: max(objects[name], first_object) for name in level})) < len(begins):
         return frozenset(lost | longest)
-    if has_unread:  # a node that has not been probed may still have less than the members
+    # The lane keeps its members, because a node without a probe result may have less history than they do.
+    if has_unread:
         lost |= longest & members
     return frozenset(lost)
 
@@ -346,11 +364,12 @@ def _has_feature(node: Node, config: LaneConfig, lane: str, facts: ReconcileFact
 
 
 PEER_ID = "peer_id"
-"""The node option that holds its peer id, which is also `iss` in its tokens."""
+"""The node option with the node's peer id, which is also the `iss` claim of the tokens (JWT) that the node issues."""
 
 
 def with_issuers(wanted: Routing, nodes: Iterable[Node]) -> Routing:
-    """Fill the map of token issuers, if any request needs a token."""
+    """Fill HAProxy's map from a token's issuer to the server of the node that issued it, if any method needs a
+    token."""
     if ISSUERS not in wanted.maps:
         return wanted
     servers = {

@@ -1,4 +1,5 @@
-"""Compares what the nodes of a pool keep, so that the relay and HAProxy know which of them have more."""
+"""Ranks a pool's nodes by how much chain history they keep (their holdings), so that the relay and HAProxy know
+which node may have data that another lacks."""
 
 from __future__ import annotations
 
@@ -24,31 +25,37 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 
 PRUNING_TOLERANCE_HEIGHTS = 20
-"""Pruning heights this close count as equal: nodes with the same settings prune at different moments."""
+"""Blocks by which two nodes' pruning heights may differ and still count as equal. Nodes with the same settings prune
+at different moments."""
 
 MAX_TOLERANCE_HEIGHTS = 1024
-"""On a fast chain they differ by more between two probes. So a hundredth of what they keep is tolerated, up to this."""
+"""Upper limit, in blocks, on the difference between pruning heights that count as equal. On a fast chain, these
+heights move far between two probes, so a hundredth of a node's history is tolerated, up to this limit."""
 
 _UNKNOWN = 2**62
+"""Placeholder for the first height of a node's data if no probe has found it. It sorts after all real heights."""
 _NEVER = 2**63
-"""Where a node's data begins if it was not probed, and where its indexes do if it has none."""
+"""Placeholder for the first height of an index that the node does not have. It sorts last."""
 
 _PRESUMED = 2
-"""Where a trusted node's data is taken to begin until its probes find out: only an archive is sure to have as much."""
+"""The height at which a trusted node's data is assumed to begin while its history probes fail. It ranks the node
+just behind the archive nodes, which alone are sure to have as much."""
 
 _STATE_STARTS = {True: 0, None: _UNKNOWN, False: _NEVER}
 
 _ARCHIVE_FEATURES = frozenset({HISTORY_FEATURE, ARCHIVE_FEATURE})
 
 PoolReadings = Mapping[str, Mapping[str, Reading]]
+"""What each node has reported about its history, by pool and node id."""
 PoolHoldings = Mapping[str, Mapping[str, Holdings]]
-"""Both are by pool and node id."""
+"""Each node's ranks by how much history it keeps, by pool and node id."""
 
 
 def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> PoolReadings:
-    """What each node keeps, for the pools whose calls may be repeated on a node with more history.
+    """Return how much history each node keeps, for the pools whose calls may be retried on a node with more history.
 
-    A node that is down counts too: HAProxy may bring it back without the daemon."""
+    A node that is down counts too: HAProxy may bring it back without the daemon.
+    """
     pools: dict[str, dict[str, Reading]] = {}
     for pool, own in lanes.items():
         if HISTORY_LANE not in own or own[HISTORY_LANE].feature is None:
@@ -68,12 +75,14 @@ def is_meant_to_serve(node: Node) -> bool:
 
 
 def is_up(routing: Routing, pool: str, node_id: str) -> bool:
-    """A node that has been down since HAProxy's start has no server."""
+    """Whether the node has a server in its pool's main lane, and that server is up. A node that has been down since
+    HAProxy's start has no server."""
     server = routing.servers.get((backend_name(pool), node_id))
     return server is not None and server.is_up
 
 
 def _reading_of(node: Node, facts: ReconcileFacts, *, is_serving: bool) -> Reading | None:
+    """Return the best available estimate of the history that a node keeps, or None if nothing is known."""
     view = facts.health.pools.get(node.pool)
     head = view.height if view else None
     reading = facts.last_reading_of(node.id) or _reading_from_lane(node, head if is_serving else None, facts)
@@ -90,7 +99,8 @@ def _reading_of(node: Node, facts: ReconcileFacts, *, is_serving: bool) -> Readi
 
 
 def _reading_from_lane(node: Node, head: int | None, facts: ReconcileFacts) -> Reading | None:
-    """What the lane of the least-pruned nodes says about one that has neither been probed nor stored, as after an upgrade."""
+    """Infer a node's history from whether HAProxy has it in the lane of the least-pruned nodes. This is the fallback
+    for a node with neither a probe result nor a saved one, as after an upgrade."""
     lane = backend_name(node.pool, HISTORY_LANE)
     if (lane, node.id) in facts.running.servers:
         return Reading(first_block=0)
@@ -103,8 +113,8 @@ def _reading_from_lane(node: Node, head: int | None, facts: ReconcileFacts) -> R
 
 
 def _after_pruning(reading: Reading, missed: int) -> Reading:
-    """What a node will keep once it has caught up by `missed` blocks. Its last reading alone would soon make it seem to
-    have more than the nodes with the same settings."""
+    """Estimate the history that an absent node will keep once it has caught up on the blocks that it missed. Its
+    last reading alone would soon make it seem to have more than other nodes with the same settings."""
 
     def moved(start: int) -> int | None:
         if start == _UNKNOWN:
@@ -121,7 +131,7 @@ def is_declared_archive(node: Node) -> bool:
 
 
 def holdings_of_pools(facts: ReconcileFacts, by_pool: PoolReadings, routing: Routing) -> PoolHoldings:
-    """Rank the nodes of each pool. A pool whose nodes all have the same is absent."""
+    """Rank each pool's nodes by how much history they keep. Pools whose nodes are all equal are left out."""
     pools = {}
     for pool, readings in by_pool.items():
         trust = facts.trust_of(pool)
@@ -144,7 +154,11 @@ def compare(
     declared: Collection[str] = (),
     down: Collection[str] = (),
 ) -> dict[str, Holdings]:
-    """Rank the nodes of one pool. `declared` are the third parties that the operator has declared to be archives."""
+    """Rank one pool's nodes by how much of each type of history they keep. A lower rank means more.
+
+    - `declared`: the ids of the third parties that the operator has declared to be archive nodes.
+    - `down`: the ids of the nodes that are not in service.
+    """
     head = max((each.height or 0 for node, each in readings.items() if trust.has_vote(node)), default=0)
     readings = {node: each if node in trust.owners else _presumed(each) for node, each in readings.items()}
     indexes, blocks, objects, state = (
@@ -180,8 +194,12 @@ def _presumed(reading: Reading) -> Reading:
 
 
 def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str]) -> Mapping[str, int]:
-    """How much each node lacks, as far as that is confirmed or `declared` by the operator. Otherwise a third party would
-    get the old reads of all clients by claiming to lack least."""
+    """Return how much history each node lacks, with unconfirmed claims cut back to the best confirmed one. Otherwise
+    a third party would get all clients' historical reads by claiming to lack least.
+
+    - `lacking`: by node id, how much the node claims to lack, such as its pruning height.
+    - `declared`: the nodes that the operator has declared to be archives, whose claims stand.
+    """
     if not lacking or not trust.owners:
         return lacking
     best = trust.greatest_confirmed({name: -amount for name, amount in lacking.items()})
@@ -190,7 +208,8 @@ def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str
 
 
 def with_holdings(wanted: Routing, pools: PoolHoldings) -> Routing:
-    """Fill the map from which HAProxy knows whose results count without asking the relay."""
+    """Fill HAProxy's map of the nodes that have their pool's most complete history or state indexes. HAProxy accepts
+    these nodes' results without asking the relay."""
     if HOLDINGS not in wanted.maps:
         return wanted
     entries = dict(wanted.maps[HOLDINGS])
@@ -215,7 +234,8 @@ def with_holdings(wanted: Routing, pools: PoolHoldings) -> Routing:
 def with_volunteer_archives(
     eligible: Mapping[str, frozenset[str]], pools: PoolHoldings, wanted: Routing
 ) -> dict[str, frozenset[str]]:
-    """Give a pool's lane for old data to third parties, while they have older blocks than all trusted nodes that are up."""
+    """Return the lanes' eligible nodes, with a pool's history lane given to third parties while they have older
+    blocks than all trusted nodes that are up."""
     lanes = dict(eligible)
     for pool, holdings in pools.items():
         serving = {
@@ -230,10 +250,12 @@ def with_volunteer_archives(
 
 
 def with_unequal_starts(heights: Heights, readings: Collection[Reading]) -> Heights:
-    """The heights, with where the nodes' blocks and indexes begin. Those of the indexes take the place of receipts."""
+    """Add to a pool's heights where its nodes' blocks and indexes begin, if the nodes differ in that. The indexes'
+    range goes into the field `receipts`, which these pools do not otherwise use."""
     indexes = [first for first in map(first_indexed, readings) if first < _UNKNOWN]
     blocks = [first for first in map(first_block, readings) if first < _UNKNOWN]
-    if _retention(blocks).old:  # the nodes may have pruned as many blocks as they have gained since
+    # Since its history was probed, a node may have pruned as many blocks as it has gained.
+    if _retention(blocks).old:
         blocks += [(each.height or 0) - each.kept_blocks for each in readings if each.kept_blocks is not None]
     return replace(heights, blocks=_retention(blocks), receipts=_retention(indexes))
 
@@ -262,14 +284,16 @@ def first_indexed(reading: Reading) -> int:
 
 
 def _first_state_entry(reading: Reading) -> int:
-    """Without a test's result, only a node that has indexed the whole chain is known to have all entries."""
+    """Return a sort key for how complete a node's indexes of current state are; 0 is complete. If no probe has
+    tested them, only a node that has indexed the whole chain is known to have all entries."""
     if reading.has_state_index is None and first_indexed(reading) <= PRUNING_TOLERANCE_HEIGHTS:
         return _PRESUMED if reading.history_failed else 0
     return _STATE_STARTS[reading.has_state_index]
 
 
 def _ranks(starts: Mapping[str, int], trust: Trust, head: int) -> dict[str, int]:
-    """Third parties with more than all trusted nodes get negative ranks, so no claim changes a trusted node's rank."""
+    """Rank nodes by the height at which their data begins; the trusted nodes with most data have rank 0. Third
+    parties with more than all trusted nodes get negative ranks, so no claim changes a trusted node's rank."""
     own = sorted(start for node, start in starts.items() if node not in trust.owners)
     earlier = sorted(start for start in starts.values() if not own or _latest_equal(start, head) < own[0])
     negative = _rank_bounds(earlier, head)
@@ -284,7 +308,8 @@ def _ranks(starts: Mapping[str, int], trust: Trust, head: int) -> dict[str, int]
 
 
 def _rank_bounds(ordered_starts: Iterable[int], head: int) -> list[int]:
-    """The latest start of each rank but the last."""
+    """Group the heights at which nodes' data begins into ranks, and return each rank's highest height. The last
+    possible rank has no bound."""
     limits: list[int] = []
     for start in ordered_starts:
         if not limits or start > limits[-1]:
@@ -293,7 +318,9 @@ def _rank_bounds(ordered_starts: Iterable[int], head: int) -> list[int]:
 
 
 def _latest_equal(start: int, head: int) -> int:
-    """The latest start that counts as equal to this one."""
-    if start <= 1:  # nothing but an archive equals an archive
+    """Return the highest first block with which a node still counts as keeping as much as one that begins at
+    `start`."""
+    # An archive node gets no tolerance: only another archive node equals it.
+    if start <= 1:
         return 1
     return start + max(PRUNING_TOLERANCE_HEIGHTS, min((head - start) // 100, MAX_TOLERANCE_HEIGHTS))

@@ -25,6 +25,7 @@ from nodegate.core.planner.plan import Key, retired, server_attributes
 
 
 def main_lane(running: Routing) -> Routing:
+    """Return the routing without the servers of any lane but each pool's main one."""
     main, others = _split_main_lanes(running.servers)
     if not others:
         return running
@@ -33,7 +34,7 @@ def main_lane(running: Routing) -> Routing:
 
 @memoised
 def _split_main_lanes(servers: Mapping[Key, Server]) -> tuple[Mapping[Key, Server], Mapping[Key, Server]]:
-    """The servers of the main lanes, and those of all others."""
+    """Split the servers into two mappings: the main lanes' servers, and the other lanes'."""
     lanes = set(filter(_is_other_lane, {backend for backend, _ in servers}))
     if not lanes:
         return servers, {}
@@ -42,12 +43,12 @@ def _split_main_lanes(servers: Mapping[Key, Server]) -> tuple[Mapping[Key, Serve
 
 
 POW_LANE = "pow"
-"""The lane of the policy class for proof of work."""
+"""The name of the lane for proof-of-work calls."""
 MAXCONN_POW = "maxconn_pow"
-"""The node option that limits concurrent requests in that lane."""
+"""The node option that limits the node's concurrent proof-of-work requests."""
 
 SOLE_BACKUP_WEIGHT = 100
-"""Weight of a waiting backup node in a lane that no preferred tier supports."""
+"""The weight of a backup node, instead of 0, in a lane that no node of a better tier can serve."""
 
 
 def with_lanes(
@@ -57,10 +58,11 @@ def with_lanes(
     eligible: Mapping[str, Set[str]],
     with_trusted_backends: Set[str] = frozenset(),
 ) -> Plan:
-    """Add the changes that mirror the planned main lanes to the other lanes.
+    """Add the changes that mirror the planned main lanes to the other lanes. If only backup-tier nodes support a
+    lane, they serve it.
 
-    `eligible` has the ids of the nodes allowed in a lane, by backend; lanes not listed take any node.
-    If only backup-tier nodes support a lane, they serve it. `with_trusted_backends` is as in `Topology`.
+    - `eligible`: the ids of the nodes allowed in a lane, by backend. Lanes that are not listed take any node.
+    - `with_trusted_backends`: the pools whose lanes each have a second backend with only the trusted nodes.
     """
     have = _split_main_lanes(facts.running.servers)[1]
     if not have and not any(lanes.values()) and not with_trusted_backends:
@@ -92,7 +94,8 @@ def with_lanes(
 
 
 def _with_transaction_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
-    """Restore the weights of the nodes that take only transactions, which is 0 in the main lane."""
+    """Give the nodes that take only transactions their declared weights, for copying to other lanes. In the main
+    lane, their weight is 0."""
     servers = {
         key: replace(server, weight=node.weight)
         for node in facts.index.providers
@@ -113,7 +116,8 @@ def websocket_endpoint(node: Node, facts: ReconcileFacts) -> tuple[str, int] | N
 
 
 def websocket_port(node: Node, facts: ReconcileFacts) -> int | None:
-    """The configured or detected WebSocket port at the node's own address. A `websocket_url` is rewritten instead."""
+    """Return the configured or detected WebSocket port at the node's own address, or None. A node with a
+    `websocket_url` needs none, because HAProxy rewrites its WebSocket requests."""
     port = node.options.get("websocket_port")
     is_configured = "websocket_port" in node.options or WEBSOCKET_URL in node.options
     if not is_configured and (detected := websocket_endpoint(node, facts)):
@@ -124,7 +128,8 @@ def websocket_port(node: Node, facts: ReconcileFacts) -> int | None:
 
 
 def _node_limits(facts: ReconcileFacts, lanes: Lanes) -> dict[Key, int | None]:
-    """The nodes' own concurrency limits. The main server's key applies to all lanes, a lane's key only to that lane."""
+    """Return the nodes' own concurrency limits, by server. The limit of a node's server in the main lane applies to
+    all lanes; any other applies only to its own lane."""
     limits: dict[Key, int | None] = {}
     for node in facts.inventory.nodes:
         if lanes.get(node.pool):
@@ -143,6 +148,7 @@ def _mirrored(
     ports: Mapping[Key, int],
     eligible: Mapping[str, Set[str]],
 ) -> dict[Key, Server]:
+    """Return the desired servers of the other lanes, as copies of the main lanes' planned servers (`outcome`)."""
     want: dict[Key, Server] = {}
     backends = {
         backend_name(pool): [
@@ -162,7 +168,8 @@ def _mirrored(
             if server.backup and not server.weight and backend in backup_only:
                 server = replace(server, weight=SOLE_BACKUP_WEIGHT)
             if backend.endswith(f":{ISSUER_LANE}"):
-                server = replace(server, weight=0)  # gets only requests addressed to this node
+                # With weight 0, the server gets only the requests whose token its node has issued.
+                server = replace(server, weight=0)
             key = (backend, main[1])
             bounds = [each for each in (lane_limit, limits.get(main), limits.get(key)) if each is not None]
             want[key] = _copy_to_lane(server, backend, min(bounds, default=None), have.get(key))
@@ -172,10 +179,11 @@ def _mirrored(
 def _trusted_servers(
     planned: Mapping[Key, Server], facts: ReconcileFacts, pool: str, lane: str
 ) -> list[Server]:
-    """The servers of a lane that its trusted backend has too.
+    """Return the servers of a lane that also belong in its backend for trusted-only requests.
 
-    Backups are left out while only third parties serve before them. Otherwise any client could reach a paid standby
-    by sending a header."""
+    Backups are left out while all serving primaries are third parties. Otherwise any client could reach a paid
+    standby by sending a header.
+    """
     backend = backend_name(pool, lane)
     nodes = facts.index.trusted_nodes.get(pool, ())
     trusted = [planned[backend, node.id] for node in nodes if (backend, node.id) in planned]
@@ -192,7 +200,8 @@ def _is_serving_primary(server: Server) -> bool:
 
 
 def _leaving(have: Mapping[Key, Server], want: Mapping[Key, Server]) -> dict[Key, Server]:
-    """The servers whose node or lane is gone. They stay until their requests in flight have finished."""
+    """Return the servers whose node or lane is gone, set to drain. They stay until their requests in flight have
+    finished."""
     return {key: kept for key, server in have.items() if key not in want and (kept := retired(server))}
 
 

@@ -20,39 +20,48 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.reserve import CAUGHT_UP_DELAY, server_of, takes_clients
 
 PROBES = 3
-"""Consecutive probes that must be slow, and that must be fast again."""
+"""Consecutive probes that must be slow for a node to count as slow, or fast for it to count as recovered."""
 
 SLOW_FACTOR = 3.0
+"""A probe is slow above this multiple of the pool's usual latency, plus `SLOW_MARGIN`."""
 SLOW_MARGIN = Seconds(0.05)
-"""A probe is slow above this multiple of the pool's usual latency, plus the margin."""
+"""Seconds added to the latency limit for probes, so that jitter among fast nodes does not count as slowness."""
 
 PROBE_ROUND_TRIPS = 2
+"""Network round trips that a node's distance may add to a probe without making the node count as slow."""
 CALL_ROUND_TRIPS = 3
-"""The round trips that distance may add to a probe and to a client's call. A large response needs a second one, and
-the relay may ask for the node's head before it accepts a response."""
+"""Network round trips that a node's distance may add to a client's call without making the node count as slow. A
+large response needs a second one, and the relay may ask for the node's head before it accepts a response."""
 
 HANDSHAKE_ROUND_TRIPS = 3
-"""Those of TCP and TLS. They are part of a call's time only if the node's requests are rewritten."""
+"""Network round trips of the TCP and TLS handshakes. They are part of a call's measured time only if HAProxy
+rewrites the node's requests."""
 
 RECOVERED_SHARE = 0.67
-"""Hysteresis: a node has recovered below this share of its probes' limit."""
+"""Hysteresis: a slow node has recovered once its probes take less than this share of the latency limit."""
 
 MIN_CLIENTS = 4
+"""Clients that a node must have in one class of calls before their calls can show that it is slow."""
 SLOW_SHARE = 0.7
+"""Minimum share of a node's clients whose calls must be slow for the node to count as slow."""
 PEER_SHARE = 0.25
-"""Traffic shows a slow node if it has this many clients in one class of calls, at least `SLOW_SHARE` of them find it
-slow, and at most `PEER_SHARE` of its peers' clients in that class say so of theirs."""
+"""Maximum share of the other nodes' clients whose calls may be slow too. Above it, no single node is blamed."""
 
 CONFIRM_AFTER = Seconds(3.0)
-"""Seconds that a slow node, or a lack of capacity, must last before clients move."""
+"""Seconds for which a node must stay slow before it loses its clients, or its peers overloaded before it gets them
+back."""
 
 MIN_HOLD = Seconds(30.0)
+"""Minimum seconds that a slow node stays deprioritised while its peers have capacity, or that a restored node keeps
+its clients."""
 MAX_HOLD = Seconds(960.0)
-"""Seconds before clients may move again. The time doubles whenever a node relapses within `MAX_HOLD`."""
+"""Upper limit, in seconds, on the backoff before a slow node gets its clients back. A node that is slow again within
+this time has relapsed, which doubles its backoff."""
 
 MAX_LOAD_TO_TAKE = 0.5
+"""Nodes take over a slow node's clients only up to this share of their concurrency limit, in their busiest lane."""
 MAX_LOAD_TO_KEEP = 0.9
-"""The share of their concurrency limit in any lane up to which the peers take a slow node's clients, and keep them."""
+"""A slow node gets its clients back once the other nodes exceed this share of their concurrency limit in any lane."""
 
 
 Probes = tuple[tuple[Instant, Seconds], ...]
@@ -61,17 +70,21 @@ Probes = tuple[tuple[Instant, Seconds], ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Slowness:
-    """A node's state between reconciliations. `reason` is empty unless it is deprioritised; that last changed at
-    `changed_at` and holds for `hold` seconds. `pending_since` is when the opposite began to be called for."""
+    """What latency-aware routing remembers about one node between reconciliations."""
 
     probes: Probes = ()
     round_trip: float = 0.0
+    """Seconds of one network round trip to the node; 0 if unknown."""
     reason: str = ""
+    """Why the node is deprioritised as slow; empty if it is not."""
     changed_at: Instant | None = None
+    """When the node was last deprioritised or restored."""
     hold: Seconds = MIN_HOLD
+    """Seconds for which the node stays deprioritised even if it has recovered."""
     pending_since: Instant | None = None
+    """When a reason to deprioritise or restore the node appeared, while that reason has yet to be acted on."""
     fastest: Seconds | None = field(init=False)
-    """The lowest latency of the `probes`."""
+    """The lowest latency of the node's last probes."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "fastest", min(self.latencies, default=None))
@@ -84,7 +97,8 @@ class Slowness:
 def update_slowness(
     before: Mapping[str, Slowness], facts: ReconcileFacts, votes: Votes
 ) -> dict[str, Slowness]:
-    """The new states, by node id, of the serving nodes in sticky pools. Nodes are compared within their tier."""
+    """Return the updated latency state, by node id, of each serving node in pools with sticky sessions. Nodes are
+    compared within their tier."""
     if not facts.affine:
         return {}
     states: dict[str, Slowness] = {}
@@ -140,14 +154,16 @@ def _update_tier(
     facts: ReconcileFacts,
     votes: Votes,
 ) -> dict[str, Slowness]:
-    """The states that change. `states` are those of the healthy ones among the tier's `nodes`."""
+    """Decide which nodes of one tier to deprioritise as slow or to restore, and return their new states by id.
+    `states` has the current states of the tier's healthy nodes."""
     best = {name: state.fastest for name, state in states.items() if state.fastest is not None}
     if not best:
         return {}
-    # The median, so that at most half of the nodes are slow by probes.
+    # The usual latency is the median, so that probes can show at most half of the nodes as slow.
     usual = median_low(best.values())
     trust = facts.trust_of(nodes[0].pool)
-    if trust.owners:  # one owner's many fast nodes must not make all others look slow
+    # Each owner counts once, so that one owner's many fast nodes cannot make all others look slow.
+    if trust.owners:
         voters = trust.deciding(best, float) | trust.delegates(best, float)
         usual = max(usual, median_low((voters or best).values()))
     reasons = _slow_traffic(nodes[0].pool, states, facts, votes)
@@ -184,7 +200,8 @@ def _update_tier(
 
 
 def _without_pending(states: Mapping[str, Slowness]) -> dict[str, Slowness]:
-    """Only those that change: copying thousands of states is slow."""
+    """Cancel all pending decisions to deprioritise or restore a node. Only the changed states are returned, because
+    copying thousands is slow."""
     return {
         name: replace(state, pending_since=None)
         for name, state in states.items()
@@ -205,7 +222,7 @@ def _slow_probes(latency: float, usual: float) -> str:
 def _slow_traffic(
     pool: str, states: Mapping[str, Slowness], facts: ReconcileFacts, votes: Votes
 ) -> dict[str, str]:
-    """The reasons, by node id, for those of a tier's nodes whose clients find a class of calls slow."""
+    """Find the nodes of a tier on which most clients' calls of one class are slow. Return a description by node id."""
     all_clients: Counter[str] = Counter()
     all_slow: Counter[str] = Counter()
     suspects = []
@@ -229,20 +246,25 @@ def _slow_traffic(
 
 
 def _deprioritise(state: Slowness, now: Instant, reason: str, is_safe: bool) -> Slowness:
-    """Deprioritise a slow node once that is confirmed. `is_safe`: it has been probed more than once, and its clients
-    would not see the chain go back."""
+    """Deprioritise a node once it has been slow for long enough.
+
+    - `is_safe`: the node has been probed more than once, and its clients would not see older blocks on other nodes.
+    """
     since = state.pending_since or now
     age = None if state.changed_at is None else now - state.changed_at
     if not is_safe or now - since < CONFIRM_AFTER or (age is not None and age < MIN_HOLD):
         return replace(state, pending_since=since)
     hold = MIN_HOLD
-    if age is not None and age <= MAX_HOLD:  # a relapse
+    # The node is slow again soon after it was restored, so its backoff doubles.
+    if age is not None and age <= MAX_HOLD:
         hold = min(MAX_HOLD, Seconds(2 * state.hold))
     return replace(state, reason=reason, changed_at=now, hold=hold, pending_since=None)
 
 
 def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: float) -> Slowness:
-    """A deprioritised node has too little traffic to be measured, so it gets its clients back on trial."""
+    """Keep a slow node deprioritised, or restore it: after its backoff if its probes have recovered, or earlier if
+    its peers are overloaded. A deprioritised node has too little traffic to be measured, so it gets its clients back
+    on trial."""
     assert state.changed_at is not None
     busy_since = None
     if load > MAX_LOAD_TO_KEEP:
@@ -254,7 +276,8 @@ def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: f
 
 
 def is_metered(node: Node) -> bool:
-    """Speed is no reason to spend more of a quota, or more money."""
+    """Whether the node's calls cost money or count against a limit. A metered node gets no extra clients for being
+    fast."""
     return node.paid_plan is not None and node.paid_plan.counts_calls
 
 

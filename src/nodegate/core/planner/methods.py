@@ -10,18 +10,19 @@ from nodegate.common.model.lanes import LaneConfig, Lanes, backend_name
 from nodegate.common.model.runtime_maps import METHOD_SERVERS
 
 MAX_SERVERS = 32
-"""Per map entry, which must fit into a command."""
+"""Maximum number of server names in one map entry, which must fit into a command on HAProxy's runtime socket."""
 
 
 def nodes_for_lane(nodes: Sequence[Node], config: LaneConfig) -> Sequence[Node]:
-    """The nodes that serve any of a lane's methods. If there is none, all that take reads, so that clients get the
-    refusal which names the method."""
+    """Return the nodes that serve any of a lane's methods. If none does, return all nodes that take reads, so that
+    clients get a refusal that names the method."""
     serving = [node for node in nodes if any(_serves(node.provider, method) for method in config.methods)]
     return serving or [node for node in nodes if not node.transactions_only]
 
 
 def method_entries(nodes: Iterable[Node], lanes: Lanes, outcome: Routing) -> dict[str, str]:
-    """The map entries for methods that several nodes of their lane refuse; a single one is avoided by a retry."""
+    """Return the entries of HAProxy's map that list the servers for a method. A method gets one only if several
+    nodes of its lane do not serve it: a retry is enough to avoid a single node."""
     entries = {}
     for pool, members in by_pool(nodes).items():
         if sum(node.provider is not None and bool(node.provider.methods) for node in members) <= 1:

@@ -20,30 +20,34 @@ from nodegate.core.planner.spillover import Spillover, update_spillover
 from nodegate.core.planner.third_parties import MAX_SHARE_FACTOR
 
 PROBES = 15
-"""A node's distance is the lowest latency of this many probes. The kernel's round trip would end at a proxy or CDN."""
+"""Number of recent probes whose lowest latency is taken as a node's distance. The kernel's TCP round-trip time is
+not used, because it would end at a proxy or CDN."""
 
 NEAR_EXCESS = 0.25
+"""A node becomes near if its latency exceeds the nearest node's by at most this share, plus `NEAR_MARGIN`. It stays
+near up to about twice that excess."""
 NEAR_MARGIN = Seconds(0.005)
-"""A node becomes near if its distance exceeds the nearest one's by at most this share, plus the margin. It stays near up
-to about twice as much."""
+"""Seconds of extra latency, on top of the relative tolerance, up to which two nodes count as equally near."""
 
 MAX_TOTAL_WEIGHT = 20_000
-"""Bounds the near nodes' hash ring to that of the largest ordinary pool; see `WEIGHT_DIVISORS`."""
+"""Maximum sum of the near nodes' weights. It keeps HAProxy's hash ring as small as that of the largest ordinary
+pool; see `WEIGHT_DIVISORS`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Nearness:
-    """A tier's state between reconciliations. The mappings are by node id."""
+    """What `prefer_near` remembers about one tier between reconciliations. The mappings are by node id."""
 
     probes: Mapping[str, Probes] = field(default_factory=dict)
     near: Mapping[str, float] = field(default_factory=dict)
-    """The factors of the near nodes' weights."""
+    """The factor by which each near node's weight is multiplied, by node id."""
     needed: frozenset[str] = frozenset()
-    """Those of them that replace the distant nodes at any load."""
+    """The ids of the near nodes that serve at any load, as opposed to nodes that only help while these are full."""
     distant: frozenset[str] = frozenset()
-    """The nodes that are deprioritised for no other reason."""
+    """The ids of the nodes that are deprioritised only because of their distance."""
     unfit_at: Mapping[str, Instant] = field(default_factory=dict)
-    """When a needed node was last unfit. Its replacements stay for `MIN_HOLD`, in case it fails again."""
+    """By node id, when a near node was last unable to take clients. Its replacements stay for `MIN_HOLD` seconds, in
+    case it fails again."""
     spillover: Spillover = field(default_factory=Spillover)
 
 
@@ -51,7 +55,8 @@ NearnessByTier = Mapping[tuple[str, int], Nearness]
 
 
 def update_nearness(before: NearnessByTier, facts: ReconcileFacts) -> NearnessByTier:
-    """The new states of the pools with `prefer_near`. Must follow the other steps that deprioritise nodes."""
+    """Decide which nodes are near and which distant, for each tier of the pools with `prefer_near`. Must follow the
+    other steps that deprioritise nodes."""
     return {
         (pool, tier): _update_tier(before.get((pool, tier), Nearness()), nodes, facts)
         for (pool, tier), nodes in facts.index.tiers.items()
@@ -100,7 +105,7 @@ def _update_tier(before: Nearness, tier: Sequence[Node], facts: ReconcileFacts) 
     # Hysteresis: a node that is not near yet counts as further away than it is.
     ranks = {name: each if name in before.near else _reach(each) for name, each in distances.items()}
 
-    # Nodes on probation displace nobody.
+    # Third parties on probation have no vote, and must not displace other nodes by being near.
     voters = [node for node in nodes if trust.has_vote(node.id)]
     candidates = [node for node in voters if node.id in fit and node.id not in unfit_at]
     candidates.sort(key=lambda node: ranks[node.id])
@@ -128,7 +133,7 @@ def _distance(probes: Probes) -> float:
 
 
 def _reach(distance: float) -> float:
-    """The greatest distance that counts as about the same."""
+    """Return the highest latency, in seconds, that counts as about equal to the given one."""
     return (1 + NEAR_EXCESS) * distance + NEAR_MARGIN
 
 
@@ -148,7 +153,7 @@ def _unfit_times(before: Nearness, fit: set[str], facts: ReconcileFacts) -> dict
 
 
 def _max_factor(node: Node) -> float:
-    """The multiple of its declared share that a node may get for being near."""
+    """Return the highest multiple of its configured share of the clients that a node may get for being near."""
     if is_metered(node):
         return 1
     return MAX_SHARE_FACTOR if node.is_third_party else math.inf
@@ -157,10 +162,17 @@ def _max_factor(node: Node) -> float:
 def _needed(
     candidates: Sequence[Node], within: set[str], voters: Sequence[Node], trust: Trust
 ) -> dict[str, Node]:
-    """The `candidates` that serve at any load, by id; empty if not even all of them can replace the `voters`.
+    """Choose the nearest nodes that together can take the whole tier's clients; empty if not even all candidates
+    can.
 
-    Those `within` the radius are joined by the next nearest, until their caps allow for the whole weight. One must be
-    trusted if any voter is, because only a trusted node takes the calls that a client's own node cannot serve."""
+    The near nodes are joined by the next nearest, until the caps on their shares allow for the whole weight. One
+    must be trusted if any voter is, because only a trusted node takes the calls that a client's own node cannot
+    serve.
+
+    - `candidates`: the nodes that can take more clients, nearest first.
+    - `within`: the ids of the nodes that count as near.
+    - `voters`: the tier's healthy nodes that have a vote, whose weight is to be covered.
+    """
     missing_weight: float = sum(node.weight for node in voters)
     lacks_trusted = any(trust.is_trusted(node.id) for node in voters)
     needed = {}
@@ -176,7 +188,12 @@ def _needed(
 def _factors(
     near: Sequence[Node], voters: Sequence[Node], fit: set[str], facts: ReconcileFacts
 ) -> dict[str, float]:
-    """The factors with which the `near` nodes share the weight of all `voters`, as evenly as their caps allow."""
+    """Return a weight multiplier for each near node, so that the near nodes share their tier's clients as evenly as
+    the caps on their shares allow.
+
+    - `voters`: the tier's healthy nodes that have a vote, whose weight is shared out.
+    - `fit`: the ids of the nodes that can take other nodes' clients.
+    """
     pool = near[0].pool
     trust = facts.trust_of(pool)
     takers = [node for node in near if node.id in fit and trust.has_vote(node.id)]

@@ -28,18 +28,20 @@ RESERVE_WEIGHT = 1
 """The weight of a deprioritised node."""
 
 MAX_WEIGHT = 256
-"""HAProxy's limit."""
+"""The highest server weight that HAProxy accepts."""
 
 WEIGHT_DIVISORS = {1000: 50, 100: 10}
-"""Weight divisor by pool size, for pools with affinity. HAProxy keeps 16 hash ring points per unit of weight, which
-costs 75 KB and 2 to 4 ms per node and lane; a large pool gets an even ring with fewer points."""
+"""The divisor of all weights in a pool with sticky sessions, by the number of nodes that the pool exceeds. HAProxy
+keeps 16 hash ring points per unit of weight, which costs 75 KB and 2 to 4 ms per node and lane; a large pool gets an
+even ring with fewer points."""
 
 Key = tuple[str, str]
+"""Identifies an HAProxy server: its backend's name and its own."""
 
 server_attributes = attrgetter(
     "address", "port", "weight", "state", "tls", "verify", "sni", "host", "backup", "rewritten"
 )
-"""A server's attributes, except for its backend, name, maxconn and runtime state."""
+"""Returns a server's configured attributes as a tuple for comparisons, without its backend, name and maxconn."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,17 +55,19 @@ class Endpoint:
 
     @property
     def literal(self) -> str | None:
+        """The host if it is an IP address, otherwise None."""
         return self.host if is_address(self.host) else None
 
 
 def pool_of(backend: str) -> str:
-    """A backend's pool name, including the lane unless that is the main one."""
+    """Return the name of a backend's pool, followed by `:LANE` for any lane but the main one."""
     return backend.removeprefix(BACKEND_PREFIX)
 
 
 @fleet_cache
 def endpoint(url: str) -> Endpoint:
-    """The endpoint of a node's URL. Raises ValueError for what `settings.checked_url` refuses."""
+    """Parse a node's URL into its endpoint. Raises ValueError for an invalid URL, which `settings.checked_url`
+    refuses."""
     parts = urlsplit(url)
     tls = parts.scheme == "https"
     host = parts.hostname or ""
@@ -73,23 +77,27 @@ def endpoint(url: str) -> Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class _Pool:
+    """The pool-wide values from which each node's server is planned."""
+
     backend: str
     settings: PoolSettings
     fall: int
+    """Consecutive failed probes after which a node is down."""
     policy_maxconn: int | None
     divisor: int
     hosts: Hosts
     inputs: tuple[object, ...]
-    """The values above on which a server that needs no change depends."""
+    """The pool's values that affect its servers, as one tuple. When it changes, all servers are planned again."""
 
 
 _routing_attributes = attrgetter(
     "status", "failures", "standing", "address", "reserve", "ramp", "near_factor", "rests_until"
 )
-"""All that a node's server takes from its health. The rest changes with every probe."""
+"""Returns the fields of a node's health that affect its HAProxy server. Other fields change with every probe."""
 
 Settled = Mapping[Key, tuple[object, ...]]
-"""By server, the inputs with which it was last found to need no change. This only saves time."""
+"""For each server, the planner's inputs when the server last needed no change. While they stay equal, the planner
+skips the server. This saves time and never changes a plan."""
 
 
 def desired_routing(
@@ -98,9 +106,11 @@ def desired_routing(
     rewritten: Set[str] = frozenset(),
     settled_before: Settled | None = None,
 ) -> tuple[Routing, Settled]:
-    """The desired routing of the main lanes, before safety checks. The lower of the policy's and the node's
-    concurrency limit applies. `rewritten` are the ids of the nodes whose requests are rewritten. The second
-    result is the next call's `settled_before`.
+    """Return the desired routing of the main lanes before safety checks, and the servers that need no change. The
+    lower of the policy's and the node's concurrency limit applies.
+
+    - `rewritten`: the ids of the nodes whose requests HAProxy rewrites.
+    - `settled_before`: the previous call's second result, which lets this call skip unchanged servers.
 
     | node                    | server exists                               | no server    |
     |-------------------------|---------------------------------------------|--------------|
@@ -117,8 +127,8 @@ def desired_routing(
 
     A node whose very first observation is its only failure counts as unknown here: its server was left by an earlier
     nodegate, and one lost packet must not disable it. An unknown node in a renamed pool keeps the state that it had
-    under the old name. Weight 0 is the operator's "no traffic" and stays 0 when degraded. The address is the one that
-    probes verified, not what the name resolves to elsewhere.
+    under the old name. Weight 0 is the operator's "no traffic" and stays 0 when degraded. The address is the one
+    that probes verified, not what the name resolves to elsewhere.
     """
     present = facts.main.servers
     nodes = facts.index.by_server
@@ -168,8 +178,12 @@ def _policy_maxconn(topology: Topology, pool: str) -> int | None:
 def _of_renamed_pools(
     present: Mapping[Key, Server], strays: Sequence[Key], nodes: Mapping[Key, Node]
 ) -> dict[Key, Server]:
-    """The servers of pools that have no nodes left, moved to their nodes' new pools. Only servers with an unchanged
-    endpoint qualify: the state of a different endpoint proves nothing. `strays` are the servers without a node."""
+    """Return the servers of pools that have no nodes left, moved to their nodes' new pools. Only servers with an
+    unchanged endpoint qualify: the state of a different endpoint proves nothing.
+
+    - `present`: the servers that HAProxy runs.
+    - `strays`: the keys of the running servers that have no node.
+    """
     if not strays:
         return {}
     backends = {backend for backend, _ in nodes}
@@ -194,8 +208,12 @@ def _of_renamed_pools(
 def _server(
     node: Node, health: NodeHealth | None, current: Server | None, pool: _Pool, known: Server | None
 ) -> Server | None:
-    """The desired server of one node, or None; `current` itself if it already matches. `known` is `current`, else the
-    server under the pool's former name; it is kept until the node's health is known."""
+    """Return the desired HAProxy server of one node, or None if the node should have none.
+
+    - `current`: the running server, which is returned itself if it already matches.
+    - `known`: the running server, or else the one under the pool's former name. It is kept until the node's health
+      is known.
+    """
     if node.intent is Intent.REMOVE:
         return current and retired(current)
     if node.intent is Intent.DRAIN or (health is not None and health.rests_until is not None):
@@ -212,7 +230,7 @@ def _server(
 
 
 def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool) -> Server | None:
-    """The server of a node that may serve; None only if no probe has verified an address."""
+    """Return the ready server for a healthy node, or None if no IP address of the node is known yet."""
     target = endpoint(node.url)
     last_address = target.literal if current is None else current.address
     address = node.address or health.address or last_address
@@ -223,7 +241,8 @@ def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool
     tls = target.tls and not rewritten
     weight = _weight(node, health, pool)
     host = pool.hosts.of(node, current)
-    if node.transactions_only:  # it has a weight only in the lanes of its methods
+    # A node that takes only transactions has a weight only in the lanes of its methods.
+    if node.transactions_only:
         weight = 0
     backup = _is_backup(health.standing, current)
     verify = node.tls_verify or not tls
@@ -249,14 +268,16 @@ def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool
 
 
 def _maxconn(node: Node, pool: _Pool) -> int | None:
-    """The node's concurrency limit or else its pool's, capped by the policy's; None without any."""
+    """Return the node's concurrency limit, or else its pool's, capped by the policy's. None means unlimited."""
     configured = pool.settings.maxconn if node.maxconn is None else node.maxconn
     limits = [limit for limit in (configured, pool.policy_maxconn) if limit is not None]
     return min(limits, default=None)
 
 
 def _is_backup(standing: Standing, current: Server | None) -> bool:
-    if standing is Standing.REPLACES:  # either works, and switching would interrupt its service
+    # A node that replaces a better tier serves with or without the backup flag, and changing the flag would
+    # interrupt its service.
+    if standing is Standing.REPLACES:
         return current is None or current.backup
     return standing in {Standing.STANDBY, Standing.WAITS}
 
@@ -276,7 +297,8 @@ def _weight(node: Node, health: NodeHealth, pool: _Pool) -> int:
 
 
 def retired(current: Server) -> Server | None:
-    """Drain the server; None once it is out of service and has no requests in flight."""
+    """Return the next state of a server that is being removed: drained, or None once it is out of service and has no
+    requests in flight."""
     if current.state is ServerState.READY:
         return _with_state(current, ServerState.DRAIN)
     if current.sessions:

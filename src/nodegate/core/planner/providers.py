@@ -34,9 +34,12 @@ from nodegate.core.planner.upstream import at_verified_url, host_header, key_for
 
 
 def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
-    """The ids of the nodes whose requests differ from the rest of their pool's, or are metered. In service pools the
-    routes determine the path. Nodes whose certificate cannot be verified are left out: HAProxy then refuses their
-    server with a reason."""
+    """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, or
+    their calls are metered.
+
+    Paths do not count in pools of discovered services, where the routes determine them. Nodes whose certificate
+    cannot be verified are left out: HAProxy then refuses their server with a reason.
+    """
     settings = facts.settings
     default_paths = {pool: _default_path(pool, settings, each) for pool, each in topology.traffic.items()}
     verified = (
@@ -66,7 +69,8 @@ def _rewritten_nodes(
 def custom_header_names(
     nodes: Iterable[Node], paths: Mapping[str, str], settings: Settings
 ) -> dict[str, frozenset[str]]:
-    """The names of the nodes' custom headers, for each pool with rewritten nodes. `paths` are the default paths."""
+    """Return the names of the nodes' custom headers, for each pool with nodes whose requests HAProxy rewrites.
+    `paths` has each pool's default request path."""
     headers: dict[str, frozenset[str]] = {}
     for node in nodes:
         default_path = settings.pool(node.pool).upstream_path or paths.get(node.pool, "")
@@ -90,20 +94,22 @@ def _is_verifiable(node: Node, settings: Settings) -> bool:
 
 
 def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Plan:
-    """Add the map of rewritten nodes. It is set before the servers that need it, and keeps a node while it has a server."""
+    """Add the change that updates HAProxy's map of rewritten nodes, which holds their addresses, paths, headers and
+    limits. The map is set before the servers that need it, and keeps a node as long as the node has a server."""
     outcome = applied(facts.running, plan.changes)
     servers = {server.node_id: server for server in outcome.servers.values() if server.rewritten}
     known = facts.running.maps.get(SECRETS, {})
     entries: dict[str, dict[str, str]] = {}
     for node in facts.inventory.nodes if servers else ():
         main = outcome.servers.get((backend_name(node.pool), node.id))
-        # After a restart of the daemon, only the running entry shows whether the node needs its final slash.
+        # Until a restarted daemon has probed the node, only HAProxy's map shows whether its URL needs a final slash.
         awaits_probe = node.id in known and has_final_slash(node.url) and facts.reading_of(node.id) is None
         if main is not None and main.rewritten and not awaits_probe:
-            with suppress(Malformed):  # keep its old entries; its probes fail with the reason
+            # A node with an unusable key keeps its old entries. Its probes report the reason.
+            with suppress(Malformed):
                 upstream = upstream_of(node)
                 traffic = topology.traffic.get(node.pool, Traffic())
-                # For REST APIs (method in the path), an HTML page may be a valid response.
+                # REST pools get no policy name in their entries, because an HTML page may be a valid response there.
                 policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
                 secrets = key_forms(node) if _may_echo_key(node, topology) else ()
                 entries[node.id] = {
@@ -134,8 +140,12 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
 
 
 def _may_echo_key(node: Node, topology: Topology) -> bool:
-    """A provider may; a Bitcoin node never repeats its password. Masking would slow down its large blocks, and corrupt
-    results that contain a weak password. No provider accepts a password without TLS."""
+    """Whether the node's responses may contain its key, so that HAProxy must mask the key.
+
+    A provider's may, but an own Bitcoin node never repeats its password. Masking would slow down its large blocks,
+    and corrupt results that contain a weak password. A password without TLS indicates an own node: no provider
+    accepts one.
+    """
     if node.ownership in {Ownership.PROVIDER, Ownership.THIRD_PARTY}:
         return True
     is_own = node.pool in topology.basic_auth_pools and node.provider is None and not endpoint(node.url).tls
@@ -143,7 +153,7 @@ def _may_echo_key(node: Node, topology: Topology) -> bool:
 
 
 def with_key_errors(facts: ReconcileFacts) -> ReconcileFacts:
-    """Add a reason for each node whose key has become unreadable, and which still uses the last one."""
+    """Add a note to the health of each node whose key has become unreadable, and which still uses the last key read."""
     updated = {
         node.id: replace(health, reasons=(*health.reasons, f"its last key stays in use: {node.secret.fault}"))
         for node in facts.index.with_key_faults
@@ -157,7 +167,8 @@ def _default_path(pool: str, settings: Settings, traffic: Traffic) -> str:
 
 
 def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> dict[str, str]:
-    """The entry that replaces the node's own for WebSockets, once a probe has verified its `websocket_url`."""
+    """Return the map entry with which HAProxy sends WebSockets to the node's `websocket_url`; empty until a probe
+    has verified that URL."""
     if WEBSOCKET_URL not in node.options or (found := websocket_endpoint(node, facts)) is None:
         return {}
     url = checked_websocket_url(str(node.options[WEBSOCKET_URL]))
@@ -174,7 +185,8 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
 
 
 def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
-    """The node's map entry, with the fields of `rewriting.Upstream`."""
+    """Return the map value that tells HAProxy how to reach the node: the fields of `rewriting.Upstream`, joined by
+    `|`."""
     settings = facts.settings
     upstream = upstream_of(node)
     target = endpoint(node.url)

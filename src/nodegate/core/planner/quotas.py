@@ -22,16 +22,17 @@ from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, T
 from nodegate.core.facts import ReconcileFacts
 
 SHORT_COOLDOWN_SECONDS = 5.0
-"""Cooldowns up to this many seconds are left to HAProxy, since draining and restoring the node would take as long.
-With a backup tier every cooldown drains the node, because HAProxy uses no backup while it has a primary server."""
+"""Longest provider cooldown, in seconds, that HAProxy handles alone: draining and restoring the node would take as
+long. With a backup tier every cooldown drains the node, because HAProxy uses no backup while it has a primary
+server."""
 
 RATE_SUFFIX = "/rate"
 """Key suffix in `ProviderState.limits`: `<node id>/rate` is this gateway's share of the provider's requests per second."""
 
 MAX_RESERVED_CALLS = 40
-"""Calls of a quota that clients do not get, per gateway. The daemon sends its probes and consensus checks directly, and
-HAProxy's limit reflects them only after the next reconciliation; by then clients may have used all that was left.
-This covers a full probe together with a round of checks."""
+"""Calls of a provider's quota that each gateway holds back from clients, for the daemon's own requests. The daemon
+sends its probes and consensus checks directly, and HAProxy's limit reflects them only after the next reconciliation;
+by then clients may have used all that was left. This covers a full probe together with a round of checks."""
 
 
 def granted(
@@ -42,11 +43,15 @@ def granted(
     refused_until: Mapping[str, Instant],
     now: Instant,
 ) -> ProviderState:
-    """Compute the usage, limits and cooldowns of `nodes`.
+    """Compute the usage, limits and cooldowns of the providers' nodes.
 
-    `own` is this gateway's usage, `counted` the calls passed by the current HAProxy process, and `refused_until` when
-    each provider accepts requests again. The remaining quota is split between the gateways: until they next exchange
-    usage, each may use only its share, so that the total stays within the quota. The rate limit is split too.
+    The remaining quota is split between the gateways: until they next exchange usage, each may use only its share,
+    so that the total stays within the quota. The rate limit is split too.
+
+    - `own`: this gateway's usage, by node id.
+    - `shared`: the usage that the cluster's gateways have last exchanged.
+    - `counted`: the calls that the current HAProxy process has sent to each node.
+    - `refused_until`: when each throttled node's provider accepts requests again.
     """
     usage: dict[str, Usage] = {}
     limits: dict[str, int] = {}
@@ -81,14 +86,15 @@ def granted(
 
 
 def _usable_calls(quota: Quota, gateways: int) -> int:
-    """The calls that are left for clients. The reserve takes at most a tenth of a small quota."""
+    """Return how many of a quota's remaining calls clients may use. Up to a tenth of the quota is held back for
+    probes."""
     return quota.left - min(MAX_RESERVED_CALLS * gateways, quota.limit // 10)
 
 
 def round_limit(limit: int, counted: int) -> int:
-    """Round `limit` down by a small fraction of the calls left above `counted`. In a cluster the exact limit changes
-    with every call on another gateway, and each change goes to HAProxy's map, the disk and the log. The rounding gets
-    finer as fewer calls are left, so that the whole quota is used."""
+    """Round a node's call limit down by a small fraction of the remaining calls; `counted` is the number already
+    used. In a cluster the exact limit changes with every call on another gateway, and each change goes to HAProxy's
+    map, the disk and the log. The rounding gets finer as fewer calls are left, so that the whole quota is used."""
     left = max(0, limit - counted)
     return limit - limit % (1 << max(0, left.bit_length() - 5))
 
@@ -101,7 +107,11 @@ def _has_standby(node: Node, nodes: Iterable[Node]) -> bool:
 
 
 def terms_entries(node: Node, policy: str | None, limits: Mapping[str, int]) -> dict[str, str]:
-    """The map entries for the node's provider limits. `policy` is its pool's; `limits` are as in `ProviderState`."""
+    """Return the entries of HAProxy's map that hold a node's provider limits.
+
+    - `policy`: the name of its pool's policy, if any.
+    - `limits`: this gateway's shares of the quotas and rate limits, as in `ProviderState.limits`.
+    """
     entries = {}
     if (provider := node.provider) is not None:
         fields = (
@@ -142,6 +152,6 @@ def _quota_cooldown(quota: Quota) -> Cooldown:
 def usage_by_method(
     nodes: Container[str], gateways: Sequence[Mapping[str, Usage]], now: Instant
 ) -> dict[str, Usage]:
-    """The total usage of all `gateways`, by `NODE/METHOD`."""
+    """Sum each node's usage per method over all gateways. The keys are `NODE/METHOD`."""
     names = {name for each in gateways for name in each if "/" in name and name.partition("/")[0] in nodes}
     return {name: total_usage((each[name] for each in gateways if name in each), now) for name in names}

@@ -18,18 +18,21 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import RESERVE_WEIGHT
 
 MAX_BLOCK_DELAY = Seconds(3.0)
-"""How long after the pool a node may get a block (or one block time, if longer): propagation and import take time."""
+"""Seconds that a node may get a block later than its pool without being deprioritised (or one block time, if
+longer). Propagation and import take time."""
 
 CAUGHT_UP_DELAY = Seconds(1.5)
-"""A node has caught up if the pool got the node's newest block at most this long ago. On a chain with several blocks per
-second, a node with an ordinary delay is never level with the pool."""
+"""A node has caught up if the pool got the node's newest block at most this many seconds ago. On a chain with
+several blocks per second, a node with an ordinary delay is never level with the pool."""
 
 
 def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
-    """Mark the deprioritised nodes, with the reason. Nodes are compared within their tier.
+    """Deprioritise the nodes that are behind or whose last probe failed, in pools with sticky sessions. Nodes are
+    compared within their tier.
 
     A node at full weight loses it when it is clearly late. Any other (deprioritised, new or recovering) gets it once
-    it has caught up. If most probes of a pool fail, the failures are ignored: this gateway's network may be the cause.
+    it has caught up. If most probes of a pool fail, the failures are ignored: this gateway's network may be the
+    cause.
     """
     if not facts.affine:
         return facts
@@ -53,8 +56,9 @@ def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
 
 
 def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
-    """Deprioritise the nodes whose data is in doubt, if the rest of their tier can take their clients. It follows
-    `with_reserve`: a doubt concerns few calls, and a late head all of them."""
+    """Deprioritise the nodes whose data is in doubt, if the rest of their tier can take their clients. This step
+    runs after lagging nodes are deprioritised (`with_reserve`), because doubtful data affects few calls, and a lag
+    affects all."""
     outvoted = {
         name: text for view in facts.health.pools.values() for name, text in view.consensus.outvoted.items()
     }
@@ -80,12 +84,14 @@ def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
 
 
 def takes_clients(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
+    """Whether a node can take over other nodes' clients: it is in service, and neither deprioritised nor in a
+    cooldown."""
     health = facts.health.nodes[node_id]
     return _has_weight(node_id, pool, facts) and not health.reserve and health.rests_until is None
 
 
 def _has_weight(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
-    """Whether a node has its weight, or gets it as soon as a nearer one is deprioritised."""
+    """Whether a node is in service with more than the minimum weight, or is deprioritised only for its distance."""
     server = server_of(node_id, pool, facts)
     if server is None or not server.is_up:
         return False
@@ -97,7 +103,8 @@ def server_of(node_id: str, pool: str, facts: ReconcileFacts) -> Server | None:
 
 
 def seconds_behind(health: NodeHealth, view: PoolView) -> float:
-    """Estimated seconds from the pool reaching the node's first missing block to the probe's end; 0 or less if it is level."""
+    """Estimate for how many seconds, at the end of its probe, a node had lacked a block that its pool had. The
+    result is 0 or less if the node was not behind."""
     if health.height is None or health.observed_at is None or view.height is None or view.height_at is None:
         return 0.0
     missing = view.height - health.height
@@ -112,7 +119,8 @@ def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) 
         if health.height == view.height or (behind := seconds_behind(health, view)) <= 0:
             continue
         if (observation := facts.observations.get(health.node_id)) and observation.reading:
-            # A probe reads the height first. At a distance, its other calls take several block times.
+            # The probe's duration is no lag: it reads the height first, and its other calls to a distant node take
+            # several block times.
             behind -= observation.duration
         has_weight = _has_weight(health.node_id, view.pool, facts)
         if behind > _tolerance(view.step, has_weight=has_weight):
@@ -123,7 +131,7 @@ def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) 
 
 
 def _tolerance(block_time: Seconds | None, *, has_weight: bool) -> float:
-    """The `seconds_behind` up to which a node keeps its full weight, or gets it."""
+    """Return the seconds that a node may be behind its pool and still keep its full weight, or regain it."""
     if has_weight:
         return max(MAX_BLOCK_DELAY, block_time or 0.0)
     return 0.0 if block_time is None else max(0.0, CAUGHT_UP_DELAY - block_time)

@@ -35,10 +35,11 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import Key, pool_of
 
 PANIC = "panic threshold"
+"""Name of the safety rule that limits the share of a pool's nodes that may be disabled for their health."""
 LAST_READY = "last ready server"
 STALE_INVENTORY = "stale inventory"
 UNREADABLE_RECORD = "unreadable record"
-"""Rule names, as shown in a plan."""
+"""Name of the safety rule that keeps a server whose node's registry record cannot be read."""
 
 WRONG_CHAIN = "chain"
 """The health rule that panic mode never overrides: data from another network is worse than no response."""
@@ -47,7 +48,8 @@ _FALSE_CLAIMS = WRONG_DATA_RULES | {"ahead"}
 
 _PROBE_FAILURES = frozenset(str(kind) for kind in FailureKind)
 _LAG_BUCKET_BITS = 3
-"""Lags are compared in powers of 2³: nodes within a factor of 8 rank equally, so that they do not flap."""
+"""Width, in bits, of the buckets in which nodes' lags are compared. Each bucket spans a factor of 8, so that the
+choice between similarly lagging nodes does not flap."""
 
 
 def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
@@ -83,7 +85,8 @@ def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
         for key, keep in kept.items()
         if (server := running[key]).state is not ServerState.READY
     ]
-    if allowed and allowed[0].kind is ChangeKind.RELOAD:  # a reload stays first
+    # A reload must remain the plan's first change.
+    if allowed and allowed[0].kind is ChangeKind.RELOAD:
         ordered = (allowed[0], *restored, *allowed[1:])
     else:
         ordered = (*restored, *allowed)
@@ -106,7 +109,8 @@ class _Objection:
 def _missing_node_check(
     inventory: Inventory, now: Instant, settings: SafetySettings
 ) -> Callable[[Change], _Objection | None]:
-    """Build the check against removing servers whose nodes are missing from the inventory."""
+    """Return a function that objects to removing a server if its node is missing from a stale or partly unreadable
+    inventory."""
     age = now - inventory.read_at
     faults = inventory.faults
     is_stale = age > settings.max_inventory_age
@@ -156,13 +160,16 @@ class _Outcome:
 
 @dataclass(slots=True)
 class _Tally:
-    """Counts for one pool: servers that should serve (`total`), those still ready after the changes (`stay`), those
-    of them that HAProxy has not marked down (`responding`), and those disabled on health grounds (`out`)."""
+    """Counts of one pool's primary or backup servers, for the panic threshold."""
 
     total: int = 0
+    """The number of servers that should serve."""
     stay: int = 0
+    """The number of servers that are ready after the planned changes."""
     responding: int = 0
+    """The number of servers that stay ready and that HAProxy considers up."""
     out: list[Key] = field(default_factory=list)
+    """The servers that are disabled for their nodes' health, but may be kept in service if too few remain."""
 
 
 def _kept_despite_health(
@@ -181,7 +188,8 @@ def _kept_despite_health(
             continue
         health = after.health.get(key[1])
         if health and (health.standing in on_standby or health.rests_until):
-            continue  # it does not carry a share of the pool's requests
+            # A node on standby or in a cooldown carries no share of the pool's requests, so it is not counted.
+            continue
         if health and _is_discredited(node, health):
             continue
         tallies = backups if server.backup else primaries
@@ -203,18 +211,21 @@ def _kept_despite_health(
 
 
 def _is_discredited(node: Node, health: NodeHealth) -> bool:
-    """True for a third party that is down for a false claim. It never serves, however many nodes its owner has."""
+    """Whether the node is a third party that is down for wrong data or an implausible height. Safety checks never
+    keep it in service, however many nodes its owner has."""
     return health.status is Status.DOWN and node.is_third_party and not _FALSE_CLAIMS.isdisjoint(health.rules)
 
 
 def _responsible_group(primaries: _Tally, backups: _Tally, after: _Outcome) -> _Tally:
-    """The group that serves if no node is healthy: the primaries, unless absent, replaced or worse than a backup."""
+    """Choose whether a pool's primaries or its backups must keep serving if no node is healthy. The primaries must,
+    unless there are none, backups have replaced them, or a backup is less unhealthy."""
     if not primaries.total or (backups.stay and not primaries.stay):
         return backups
 
     def least(tally: _Tally) -> tuple[int, int]:
         found = (_badness(after.running[key], after.health[key[1]])[:2] for key in tally.out)
-        return min(found, default=(3, 0))  # worse than any node
+        # The default ranks an empty group behind any node.
+        return min(found, default=(3, 0))
 
     if primaries.responding or backups.responding or least(primaries) <= least(backups):
         return primaries
@@ -241,7 +252,7 @@ def _may_be_on_another_chain(server: Server, health: NodeHealth | None, pool: Po
 def _choose_kept(
     backend: str, tally: _Tally, after: _Outcome, settings: SafetySettings
 ) -> dict[Key, _Objection]:
-    """Choose as many of a pool's least bad servers as the rules require.
+    """Choose as many of a pool's least unhealthy servers as the safety rules require to keep serving.
 
     While one is being restored no other is disabled: HAProxy must first show that it has applied the change.
     """
@@ -273,8 +284,11 @@ def _choose_kept(
 
 
 def _badness(server: Server, health: NodeHealth) -> tuple[int, int, bool, str]:
-    """Sort key, least bad first: responding, then implausibly far ahead, then unresponsive; next by lag bucket; then
-    the server that is already serving, which also gets a bonus of one bucket."""
+    """Return a sort key that puts the least unhealthy node first.
+
+    Responding nodes precede those that are implausibly far ahead, and unresponsive ones come last. The rough size of
+    the lag decides next. A server that is already serving wins ties, and its lag counts as one bucket smaller.
+    """
     serves = server.state is ServerState.READY
     if not _PROBE_FAILURES.isdisjoint(health.rules):
         return 2, 0, not serves, server.name

@@ -1,9 +1,9 @@
 """Routes shared by several services: the pools and weights that they need.
 
 Each node belongs to its service's pool, which is enough for a route to all nodes of that pool. A route to nodes of
-several pools, to part of a pool, or to the same nodes with other weights gets an extra pool of guests: copies of those
-nodes with their own weights. Targets of one route with different treatments cannot share a pool, so requests are then
-distributed randomly between pools.
+several pools, to part of a pool, or to the same nodes with other weights gets an extra pool of guests: copies of
+those nodes with their own weights. Targets of one route with different route actions (treatments) cannot share a
+pool, so requests are then distributed randomly between pools.
 """
 
 from __future__ import annotations
@@ -21,40 +21,49 @@ MAX_NAME_CHARS = 63
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedRoutes:
-    """The inventory including guests, and the routes mapped to pools (None if the registry has no routes)."""
+    """The result of assigning a pool to each of the registry's routes."""
 
     inventory: Inventory
+    """The inventory, plus the copies of nodes for routes that need a pool of their own."""
     routes: tuple[PlacedRoute, ...] | None = None
+    """The routes with their pools; None if the registry does not supply routes."""
 
 
 @dataclass(slots=True)
 class _Group:
-    """A route's targets with the same treatment and kind. `shared` are the current shares, `usual` the weights when
-    all nodes serve: the set of pools must not depend on which nodes serve now."""
+    """The targets of one route that can share a pool, because they have the same route actions and kind."""
 
     route: Route
     kind: str
     treatment: RouteActions
     targets: tuple[Target, ...]
     shared: dict[str, float]
+    """Each node's current share of the route's requests, by id."""
     usual: dict[str, int]
+    """Each node's weight when all nodes serve, by id. The set of pools must not depend on which nodes serve now."""
     out: bool
+    """True if none of the group's nodes is serving."""
     pool: str = ""
 
 
 @dataclass(slots=True)
 class _Pools:
-    """The services' own pools with their nodes, and the weights of all pools as they are computed."""
+    """The working state while routes are assigned to pools."""
 
     nodes: dict[str, Node]
     own: dict[str, set[str]] = field(default_factory=dict)
+    """The node ids of each service's own pool."""
     usual: dict[str, dict[str, int]] = field(default_factory=dict)
+    """By pool and node id, the weights when all nodes serve. The first route to use a pool sets them."""
     weights: dict[str, dict[str, int]] = field(default_factory=dict)
+    """The current weights, by pool and node id."""
     names: dict[tuple[object, ...], str] = field(default_factory=dict)
+    """The names of the pools created for routes, by the targets and weights that each serves."""
 
 
 def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> SharedRoutes:
-    """Add guest pools and map the routes to pools. Nodes that are not serving are ignored in the others' shares."""
+    """Map each route to pools, and add a pool of node copies where no service's own pool fits. Nodes that are not
+    serving are ignored when the other nodes' shares are computed."""
     if inventory.routes is None:
         return SharedRoutes(inventory=inventory, routes=None)
     if not inventory.routes:
@@ -92,7 +101,7 @@ def _assign(
 
 
 def _groups(route: Route, nodes: Mapping[str, Node], out: Set[str]) -> list[_Group]:
-    # A node with a target's id in another pool is a different node.
+    # A target matches only a node of its own pool: the same id in another pool is a different node.
     targets = [
         target
         for target in route.targets
@@ -121,7 +130,8 @@ def _groups(route: Route, nodes: Mapping[str, Node], out: Set[str]) -> list[_Gro
 
 
 def _pool_for(group: _Group, pools: _Pools) -> str:
-    """The pool for a group: its nodes' own pool if that has exactly these nodes and weights, else a guest pool."""
+    """Return the pool for a group of route targets: their nodes' own pool if it has exactly these nodes and weights,
+    otherwise an extra pool with copies of the nodes."""
     members = {target.node_id for target in group.targets}
     owners = {pools.nodes[name].pool for name in members}
     wanted = weights(group.shared)
@@ -130,7 +140,7 @@ def _pool_for(group: _Group, pools: _Pools) -> str:
         if pools.own[owner] == members and pools.usual.setdefault(owner, group.usual) == group.usual:
             pools.weights.setdefault(owner, wanted)
             return owner
-    # All inputs of the shares: groups with the same signature need the same weights.
+    # The signature has everything that determines the weights, so groups with equal signatures can share a pool.
     all_targets = frozenset((item.node_id, item.weight, item.part) for item in group.route.targets)
     signature = (frozenset(members), all_targets, group.kind)
     name = pools.names.get(signature)
@@ -141,7 +151,8 @@ def _pool_for(group: _Group, pools: _Pools) -> str:
 
 
 def _new_name(group: _Group, owners: Iterable[str], pools: _Pools) -> str:
-    """Name a guest pool. The name depends only on the services and the route, so that node churn causes no reload."""
+    """Name the extra pool that a route needs. The name depends only on the services and the route, so that node
+    churn causes no reload."""
     owners = sorted(owners)
     plain = ".".join(owners)
     taken = {*pools.own, *pools.weights}
@@ -153,10 +164,12 @@ def _new_name(group: _Group, owners: Iterable[str], pools: _Pools) -> str:
 
 
 def _place_route(route: Route, groups: list[_Group]) -> PlacedRoute:
-    """Map a route to pools. A variant without a serving node is left out while another variant has one."""
+    """Map a route to pools, each with its share of the requests. A pool without a serving node is left out while
+    another has one."""
     alive = [group for group in groups if not group.out] or groups
     totals = [sum(group.shared.values()) for group in alive]
-    if not sum(totals):  # without weights, the variants have equal shares
+    # If no target has a weight, the pools get equal shares.
+    if not sum(totals):
         totals = [1] * len(alive)
     grand_total = sum(totals)
     variants = tuple(

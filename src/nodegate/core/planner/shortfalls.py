@@ -1,4 +1,4 @@
-"""What each pool cannot serve, for `nodegate status` and the alerts."""
+"""Finds the chain data that each pool cannot serve, for `nodegate status` and the alerts."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ def shortfalls_of_pools(
     readings: PoolReadings,
     holdings: PoolHoldings,
 ) -> dict[str, Shortfall]:
-    """By pool, for those with a height."""
+    """Return which data each pool cannot serve, because no node has it or the nodes that have it are down. Pools
+    without a known height are left out."""
     return {
         pool: _by_holdings(pool, readings[pool], holdings.get(pool, {}), routing, own.head or 0)
         if pool in readings
@@ -41,9 +42,11 @@ def shortfalls_of_pools(
 def _by_holdings(
     pool: str, readings: Mapping[str, Reading], holdings: Mapping[str, Holdings], routing: Routing, head: int
 ) -> Shortfall:
+    """Return the data that a pool cannot serve, for a pool whose calls are retried on nodes with more history."""
     counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
     up = [node for node in counted if is_up(routing, pool, node)]
-    # An unconfirmed claim has the rank of the best confirmed one, so the least that an equal node keeps is what clients get.
+    # A node that claims more than is confirmed shares the best rank, so clients can rely only on the shortest
+    # history within that rank.
     best = {data: _best(data, readings, counted) for data in Data}
     blocks = max(map(first_block, best[Data.BLOCKS]), default=0)
     starts = {
@@ -65,7 +68,7 @@ def _by_holdings(
 
 
 def _best(data: Data, readings: Mapping[str, Reading], holdings: Mapping[str, Holdings]) -> list[Reading]:
-    """The readings of the nodes that have most of this data."""
+    """Return the probe readings of the nodes that keep the most of one type of data."""
     if not holdings:
         return list(readings.values())
     rank = min(own.rank(data) for own in holdings.values())
@@ -75,7 +78,8 @@ def _best(data: Data, readings: Mapping[str, Reading], holdings: Mapping[str, Ho
 def _by_lanes(
     pool: str, lanes: Collection[str], heights: Heights, facts: ReconcileFacts, routing: Routing
 ) -> Shortfall:
-    """For a pool whose calls name their blocks, and so start in a lane of the least-pruned nodes."""
+    """Return the data that a pool cannot serve, for a pool whose calls name their blocks, and so go directly to a
+    lane of the least-pruned nodes."""
     down: set[str] = set()
     for lane in HISTORY_FEATURES.keys() & lanes:
         nodes = [node for node in facts.index.pools.get(pool, ()) if is_meant_to_serve(node)]
@@ -94,5 +98,6 @@ def _by_lanes(
 
 
 def _describe_missing(starts: Mapping[str, int], head: int) -> Iterator[str]:
-    """A start beyond the head is unknown."""
+    """Describe each type of pruned data, as in "blocks before 1,000". A start beyond the head means unknown, and is
+    skipped."""
     return (f"{data} before {start:,}" for data, start in starts.items() if 1 < start <= head)

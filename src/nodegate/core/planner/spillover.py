@@ -11,33 +11,38 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.latency import MAX_HOLD, MAX_LOAD_TO_KEEP, MAX_LOAD_TO_TAKE, MIN_HOLD, load_of
 
 SPILL_AFTER = Seconds(1.0)
-"""How long a lane must be full. A queue that stands much longer has its requests refused."""
+"""Seconds for which a lane must be full before distant nodes help. Requests that queue much longer are refused."""
 
 FULL_SHARE = 0.25
-"""A lane is full once this share of its serving nodes is. A sticky client waits for its own node while others are idle."""
+"""Share of a lane's serving nodes that must be near their concurrency limit for the lane to count as full. It is low
+because a sticky client waits for its own node even while others are idle."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Spillover:
-    """A tier's spillover state. Each of the `steps` doubles the number of nodes that serve.
-
-    The last step is undone once it has been unnecessary for `hold` seconds, which last happened at `undone_at`."""
+    """How far one tier's load has spilled over from its near nodes to distant ones."""
 
     steps: int = 0
+    """How often the number of serving nodes has been doubled by adding distant ones."""
     hold: Seconds = MIN_HOLD
+    """Seconds for which the last added nodes must be unnecessary before they stop serving."""
     full_since: Instant | None = None
+    """Since when a lane of the serving nodes has been full; None if none is."""
     calm_since: Instant | None = None
+    """Since when the last added nodes have been unnecessary; None while they are needed."""
     undone_at: Instant | None = None
+    """When distant nodes last stopped helping. If they are soon needed again, they stay twice as long."""
 
     def helpers(self, near: int) -> int:
-        """The number of distant nodes that serve beside this many `near` ones."""
+        """Return the number of distant nodes that serve, given the number of near nodes."""
         return (near << self.steps) - near
 
 
 def update_spillover(
     before: Spillover, near: Sequence[Node], distant: Sequence[Node], facts: ReconcileFacts
 ) -> Spillover:
-    """The next state. The `distant` nodes help in their order."""
+    """Return a tier's next spillover state: more distant nodes help while a lane is full, and fewer once the load
+    has fallen. The distant nodes are added in the given order."""
     now = facts.now
     servers = facts.running.servers.values()
     helpers = before.helpers(len(near))
@@ -50,7 +55,8 @@ def update_spillover(
     if before.steps:
         undone = Spillover(steps=before.steps - 1, hold=before.hold, undone_at=now)
         staying = [*near, *distant[: undone.helpers(len(near))]]
-        # The helpers' own load says little: a call occupies a distant node for much longer.
+        # The future load is estimated from the weights. The distant nodes' own load says little, because a call
+        # occupies them for much longer.
         growth = sum(node.weight for node in serving) / sum(node.weight for node in staying)
         if growth * load_of(staying, servers) <= MAX_LOAD_TO_TAKE:
             since = before.calm_since or now
@@ -68,7 +74,8 @@ def _next_hold(before: Spillover, now: Instant) -> Seconds:
 
 
 def _has_full_lane(serving: Sequence[Node], idle: Sequence[Node], servers: Iterable[Server]) -> bool:
-    """Whether the `serving` nodes are full in a lane in which an `idle` one could help."""
+    """Whether the serving nodes are at their concurrency limit in a lane that one of the idle nodes could also
+    serve."""
     serving_ids = {node.id for node in serving}
     idle_ids = {node.id for node in idle}
     are_full: dict[str, list[bool]] = {}

@@ -29,8 +29,11 @@ from nodegate.core.planner.tiers import Overflow, with_standby, with_tiers
 def assign_roles(
     facts: ReconcileFacts, overflow: Mapping[str, Overflow], slow: Mapping[str, Slowness]
 ) -> ReconcileFacts:
-    """Mark nodes as in cooldown, deprioritised or on standby. `overflow` is the overflow state by pool, `slow` the
-    latency state by node."""
+    """Mark nodes as in cooldown, deprioritised or on standby.
+
+    - `overflow`: by pool, whether backup tiers help to carry the load.
+    - `slow`: by node id, the state of latency-aware routing.
+    """
     facts = with_cooldowns(facts)
     facts = with_key_errors(facts)
     facts = with_reserve(facts)
@@ -42,8 +45,11 @@ def assign_roles(
 def plan_changes(
     facts: ReconcileFacts, topology: Topology, settled: Settled | None = None
 ) -> tuple[Plan, Settled]:
-    """Plan the changes that bring HAProxy to `topology` with the right servers. Health, intents and safety checks count
-    each node once, in the main lane; the other lanes mirror it. `settled` is the last call's second result."""
+    """Plan the changes that give HAProxy the topology's configuration and the right servers. Health, intents and
+    safety checks count each node once, in the main lane; the other lanes mirror it.
+
+    The second result records the servers that need no change. Pass it to the next call as `settled`, to save time.
+    """
     wanted, settled = desired_routing(facts, topology, rewritten_nodes(facts, topology), settled)
     wanted = with_probation_cap(wanted, facts)
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)

@@ -13,11 +13,13 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import Key, weight_divisor
 
 MAX_SHARE_FACTOR = 2
-"""In a lane, a node on probation may have this multiple of its share of the pool. So may any third party for being near."""
+"""The highest multiple of its normal share of the clients that a third party may get: for being near or, while on
+probation, in a lane that few nodes serve."""
 
 
 def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
-    """Reduce the weights of the nodes on probation to their pool's `probation_share`, unless only they serve."""
+    """Reduce the weights of the third parties on probation, so that together they get at most their pool's
+    `probation_share` of the clients. There is no cap while no other node serves."""
     capped: dict[Key, Server] = {}
     mixed = {pool for pool, view in facts.health.pools.items() if view.trust.owners}
     if not mixed:
@@ -32,7 +34,7 @@ def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
             for name, server in servers.items()
             if server and server.state is ServerState.READY and server.weight and not server.backup
         }
-        # The declared weights: a node that is degraded must be able to shed its clients.
+        # The cap uses declared weights instead of current ones, so that a degraded node can still shed its clients.
         voters = (node for node in nodes if node.id in serving and trust.has_vote(node.id))
         others = sum(node.weight * facts.health.nodes[node.id].near_factor for node in voters)
         if not others or share == 1:
@@ -46,7 +48,8 @@ def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
 
 
 def _scaled(weights: Mapping[str, int], budget: int, trust: Trust) -> dict[str, int]:
-    """Whole weights within the `budget`; empty if these fit. If it does not reach all nodes, the owners take turns."""
+    """Scale weights down to integers whose sum is at most `budget`; empty if they fit already. What rounding leaves
+    over goes to nodes with weight 0, taking their owners in turn."""
     total = sum(weights.values())
     if total <= budget:
         return {}
@@ -62,8 +65,11 @@ def _scaled(weights: Mapping[str, int], budget: int, trust: Trust) -> dict[str, 
 
 
 def within_share(members: frozenset[str], nodes: Sequence[Node], facts: ReconcileFacts) -> frozenset[str]:
-    """Those of a lane's `members` that may serve it. HAProxy gives the clients of the pool's other `nodes` to a trusted
-    member. Without one, all members share them, so a small lane is left to those with a vote."""
+    """Return a lane's members, without the third parties on probation if these would get too many clients.
+
+    HAProxy sends clients whose own node is not in the lane to a trusted member. Without one, all members share these
+    clients, so a lane with few of the pool's nodes is left to the members with a vote.
+    """
     trust = facts.trust_of(nodes[0].pool)
     weights = {
         node.id: node.weight

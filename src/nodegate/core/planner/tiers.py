@@ -33,17 +33,19 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import pool_of
 
 MAX_UTILISATION = 0.7
-"""Overflow ends when all requests would use at most this share of the better nodes' capacity."""
+"""A backup tier stops taking overflow when all requests would use at most this share of the better tiers' capacity."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overflow:
-    """A pool's overflow state: how many extra tiers serve, since when requests have queued continuously, and since
-    when the worst of those tiers has been unnecessary."""
+    """How far a pool's load has overflowed into its backup tiers."""
 
     helping: int = 0
+    """The number of backup tiers that serve because the better tiers are full or throttled."""
     full_since: Instant | None = None
+    """Since when requests have queued continuously; None if they do not."""
     calm_since: Instant | None = None
+    """Since when the last tier that takes overflow has been unnecessary; None while it is needed."""
 
 
 def update_overflow(before: Mapping[str, Overflow], facts: ReconcileFacts) -> dict[str, Overflow]:
@@ -77,7 +79,12 @@ def _next_overflow(
     settings: PoolSettings,
     facts: ReconcileFacts,
 ) -> Overflow:
-    """The pool's next state. `lanes` are its servers grouped by backend, `tiers` are by node id."""
+    """Return a pool's next overflow state: one more tier serves after requests have queued, one fewer after a calm
+    period.
+
+    - `lanes`: the pool's serving servers, grouped by backend.
+    - `tiers`: each node's tier, by id.
+    """
     now = facts.now
     refusing = facts.granted.refusing
     others = len(set(tiers.values())) - 1
@@ -113,12 +120,13 @@ def _has_capacity(servers: Sequence[Server], tiers: Mapping[str, int]) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Member:
-    """A node that should serve. `is_proven`: it has been healthy long enough to take over."""
+    """A node whose intent is to serve, with what failover between tiers needs to know about it."""
 
     tier: int
     health: NodeHealth
     server: Server | None
     is_proven: bool
+    """Whether the node's status has lasted for `tier_recovery` seconds, so that, if healthy, it may take over again."""
 
     @property
     def is_healthy(self) -> bool:
@@ -126,7 +134,7 @@ class _Member:
 
     @property
     def is_down(self) -> bool:
-        """Includes nodes in a cooldown, which get no requests either."""
+        """Whether the node can take no requests, because it is down or in a provider's cooldown."""
         return self.health.status is Status.DOWN or self.health.rests_until is not None
 
     @property
@@ -136,24 +144,30 @@ class _Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Tiers:
-    """A pool's tiers: the best (`first`), the worst to serve (`serving`), those with `healthy` nodes, and those that
-    HAProxy can use as lasting `primaries` or as `backups`. Tiers beyond `needed` only take overflow."""
+    """Which of a pool's tiers should serve, and which do now. All values are tier numbers."""
 
     first: int
+    """The pool's most preferred tier."""
     needed: int
+    """The highest tier that must serve for the pool to have enough healthy nodes."""
     serving: int
+    """The highest tier that should serve, including tiers that only take overflow."""
     healthy: frozenset[int]
+    """The tiers that have a healthy node."""
     primaries: frozenset[int]
+    """The tiers that should keep serving, and have a working server without HAProxy's backup flag."""
     backups: frozenset[int]
+    """The tiers that have a working server with HAProxy's backup flag."""
 
     @property
     def first_is_backup(self) -> bool:
-        """True if the best tier serves as backups, because a better one has left the pool."""
+        """True if the best tier's servers still have HAProxy's backup flag, because a better tier has left the pool."""
         return self.first in self.backups and not self.primaries
 
 
 def with_tiers(facts: ReconcileFacts, overflow: Mapping[str, Overflow]) -> ReconcileFacts:
-    """Set standings (with a reason if unusual) in pools that have or had several tiers. `overflow`: overflow by pool."""
+    """Give each node its failover role (`Standing`), in pools that have or had several tiers. A healthy node on
+    standby, or serving in place of others, also gets a reason. `overflow` is by pool."""
     inventory = facts.inventory
     running = facts.main
     settings = facts.settings
@@ -182,7 +196,8 @@ def with_tiers(facts: ReconcileFacts, overflow: Mapping[str, Overflow]) -> Recon
 
 
 def with_standby(wanted: Routing, running: Routing) -> Routing:
-    """Fill the map of pools that have backups, or still have some in `running`, if that map is used."""
+    """Fill HAProxy's map of the pools that have backup servers, wanted or still running, if the configuration has
+    that map."""
     if STANDBY not in wanted.maps:
         return wanted
     servers = (*wanted.servers.values(), *running.servers.values())
@@ -191,7 +206,8 @@ def with_standby(wanted: Routing, running: Routing) -> Routing:
 
 
 def _with_standings(members: Sequence[_Member], settings: PoolSettings, helping: int) -> Iterator[NodeHealth]:
-    """Yield the health of one pool's nodes with their standing. `helping` is the number of overflow tiers."""
+    """Yield the health of one pool's nodes, each with its failover role. `helping` is the number of tiers that take
+    overflow."""
     responding = [
         (member.server, member.tier)
         for member in members
@@ -222,8 +238,13 @@ def _with_standings(members: Sequence[_Member], settings: PoolSettings, helping:
 
 
 def _worst_to_serve(members: Sequence[_Member], present: int, needed: int) -> int:
-    """The first tier that, with all better ones, has `needed` healthy nodes; else the last tier. `present` is the
-    worst tier serving now, which is dropped only after the better ones have been healthy for a while."""
+    """Return the highest tier that must serve: the first that, with all better ones, has enough healthy nodes, or
+    else the last.
+
+    - `present`: the highest tier that serves now. It is dropped only after the better ones have been healthy for a
+      while.
+    - `needed`: the number of healthy nodes that the pool needs.
+    """
     tiers = sorted({member.tier for member in members})
 
     def enough(candidates: Iterable[_Member]) -> int:
@@ -255,7 +276,8 @@ def _standing(member: _Member, tiers: _Tiers) -> Standing:
 
 
 def _is_replaced(member: _Member, tiers: _Tiers) -> bool:
-    """True if other nodes have replaced this one, and would lose their traffic if HAProxy got it back."""
+    """True if a worse tier serves in place of this node, and would lose its traffic too early if the node's server
+    were enabled."""
     if member.is_down and not member.is_backup and tiers.backups and not tiers.primaries:
         return True
     out = member.server is not None and member.server.state is ServerState.MAINT

@@ -38,10 +38,12 @@ def host_header(url: str) -> str:
 
 
 def spellings(url: str) -> Iterator[str]:
-    """Yield endless equivalent server names for `url`, best first, by adding leading zeros to the port.
+    """Yield an endless series of HAProxy server names that are all valid Host headers for a URL, best first. They
+    differ by leading zeros in the port.
 
-    Letter case is not varied: host names should be case-insensitive, but geth compares them exactly. Server names cannot
-    contain brackets, so an IPv6 address is hashed to a loopback IPv4 address: nodes that check Host accept any IP.
+    Letter case is not varied: host names should be case-insensitive, but geth compares them exactly. Server names
+    cannot contain brackets, so an IPv6 address is hashed to a loopback IPv4 address: nodes that check Host accept
+    any IP.
     """
     parts = urlsplit(url)
     host = parts.hostname or ""
@@ -54,8 +56,10 @@ def spellings(url: str) -> Iterator[str]:
         yield f"{host}:{'0' * zeros}{port}"
 
 
-@fleet_cache  # called for every node in every reconciliation
+# The result is cached because every reconciliation asks for it for every node.
+@fleet_cache
 def is_spelling(name: str, url: str) -> bool:
+    """Whether a server name denotes the URL's host and port, ignoring leading zeros in the port."""
     best = next(spellings(url))
     return _normalise(name, url) == _normalise(best, url)
 
@@ -67,13 +71,14 @@ def _normalise(name: str, url: str) -> tuple[str, str]:
 
 @dataclass(slots=True)
 class Hosts:
-    """Assigns Host headers during one reconciliation. `pools` are those whose nodes get their own host name. `running`
-    has the servers of all lanes, since a name is free only when its last user is gone. For the node ids in
-    `rewritten`, the header carries the id."""
+    """Assigns each node a Host header, which is also its HAProxy server's unique name, during one reconciliation."""
 
     pools: Set[str] = frozenset()
+    """The pools whose nodes get their own host name instead of the client's Host header."""
     running: Mapping[tuple[str, str], Server] = field(default_factory=dict)
+    """The running servers of all lanes. A name is free only when no lane uses it any more."""
     rewritten: Set[str] = frozenset()
+    """The ids of the nodes whose requests HAProxy rewrites. Their Host header carries the node id."""
     _taken: dict[str, set[str]] | None = None
 
     def of(self, node: Node, current: Server | None) -> str | None:
@@ -114,7 +119,8 @@ _PATH_SAFE_CHARS = "-._~!$&'()*+,;=:@%"
 """Characters allowed in a path segment besides letters and digits."""
 
 MIN_HEX_KEY_CHARS = 16
-"""A shorter hexadecimal key would turn up in the hashes of a chain by chance."""
+"""Minimum length of a hexadecimal key that is masked wherever it occurs. A shorter one would turn up in a chain's
+hashes by chance."""
 
 _HEX = re.compile(r"[0-9a-fA-F]+")
 _LONG_RUN = re.compile(r"[A-Za-z0-9]{12,}")
@@ -122,16 +128,19 @@ _LONG_RUN = re.compile(r"[A-Za-z0-9]{12,}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
-    """The path prefix, the query, the added headers, and the key encoded for a path. All are secret."""
+    """The parts of a request to a node that may contain the node's key. All are secret."""
 
     path: str = field(repr=False)
+    """The path of the node's URL, with the key filled in."""
     headers: Mapping[str, str] = field(repr=False)
+    """The headers to add to each request, with the key filled in."""
     key: str = field(default=KEY, repr=False)
+    """The node's key, percent-encoded for a path."""
     query: str = field(default="", repr=False)
 
 
 def at_verified_url(node: Node, observation: Observation | None) -> Node:
-    """The node with the URL at which it responds. That has a final slash only if a probe has succeeded with it."""
+    """Return the node with its URL's final slash removed, unless a probe has succeeded with the slash."""
     reading = observation and observation.last_reading
     if not has_final_slash(node.url) or (reading and reading.final_slash):
         return node
@@ -139,7 +148,8 @@ def at_verified_url(node: Node, observation: Observation | None) -> Node:
 
 
 def upstream_of(node: Node) -> Upstream:
-    """Fill in the node's key. Raises Malformed, without revealing the key, if it is missing or cannot be sent."""
+    """Return the path, query and headers for requests to a node, with its key filled in. Raises Malformed, without
+    revealing the key, if it is missing or cannot be sent."""
     url = urlsplit(node.url)
     key = node.secret.value
     if node.key is None:
@@ -155,7 +165,8 @@ def upstream_of(node: Node) -> Upstream:
 
 
 def with_key(url: SplitResult, key: str) -> tuple[str, str]:
-    """The path and the query of `url` with `key`, which is encoded for a path."""
+    """Return a URL's path and query, with the key in place of `{key}`. The key must already be percent-encoded for a
+    path."""
     return url.path.replace(KEY, key), url.query.replace(KEY, key.replace("&", "%26").replace("+", "%2B"))
 
 
@@ -167,16 +178,17 @@ def _header(value: str, key: str) -> str:
 
 
 def key_forms(node: Node) -> tuple[str, ...]:
-    """The strings that reveal the node's key when the node repeats a request, the most important first: the key, the password of
-    `USER:PASSWORD`, and their usual encodings. A key that could occur in data by chance counts only together with the path or
-    header around it, because masking it would corrupt results."""
+    """Return the strings that would reveal the node's key if a response echoed the request, the most important
+    first: the key, the password of `USER:PASSWORD`, and their usual encodings. A key that could occur in data by
+    chance counts only together with the path or header around it, because masking it would corrupt results."""
     if not (key := node.secret.value):
         return ()
     url = urlsplit(without_final_slash(node.url))
     return _key_forms(key, (url.path, *url.query.split("&"), *node.headers.values()))
 
 
-@lru_cache(maxsize=4096)  # called in every reconciliation
+# The result is cached because every reconciliation asks for it.
+@lru_cache(maxsize=4096)
 def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
     secrets = [key]
     if not _is_distinctive(key):
@@ -187,7 +199,7 @@ def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
         secrets += [basic, basic.rstrip("="), password]
         if looks_secret(user):
             secrets.append(user)
-    # No encoding changes letters and digits: long runs of them are found in any.
+    # No encoding changes letters and digits, so long runs of them reveal the key in any encoding.
     runs = [run for secret in secrets for run in _LONG_RUN.findall(secret) if looks_secret(run)]
     forms = (*secrets, *(form for secret in secrets for form in _encodings(secret)), *runs)
     return tuple(filter(_is_distinctive, dict.fromkeys(forms)))
@@ -207,10 +219,12 @@ def _encodings(text: str) -> Iterator[str]:
             yield re.sub("%[0-9A-F]{2}", lambda escape: escape[0].lower(), encoded)
         in_json = json.dumps(plain)[1:-1]
         yield in_json
-        yield in_json.replace("/", "\\/")  # PHP
-        yield re.sub("[&<>]", lambda char: f"\\u{ord(char[0]):04x}", in_json)  # Go
-        yield re.sub("[&<>+'`]", lambda char: f"\\u{ord(char[0]):04X}", in_json)  # .NET
-        yield re.sub("[&<>=']", lambda char: f"\\u{ord(char[0]):04x}", in_json)  # Gson
+        # PHP's JSON encoder also escapes slashes.
+        yield in_json.replace("/", "\\/")
+        # The JSON encoders of Go, .NET and Gson, in this order, also escape characters that are special in HTML.
+        yield re.sub("[&<>]", lambda char: f"\\u{ord(char[0]):04x}", in_json)
+        yield re.sub("[&<>+'`]", lambda char: f"\\u{ord(char[0]):04X}", in_json)
+        yield re.sub("[&<>=']", lambda char: f"\\u{ord(char[0]):04x}", in_json)
         yield html.escape(plain)
     yield unquote(text)
     if _HEX.fullmatch(text.replace("-", "")):
@@ -218,7 +232,8 @@ def _encodings(text: str) -> Iterator[str]:
 
 
 def without_key(text: str, node: Node) -> str:
-    """Replace all `key_forms`, and the key itself unless it is very short, with `{key}`."""
+    """Redact the node's key in a text: replace its encoded forms, and the key itself unless very short, with
+    `{key}`."""
     key = node.secret.value
     forms = list(key_forms(node))
     if len(key) >= MIN_KEY_CHARS:

@@ -1,4 +1,4 @@
-"""Which nodes may serve validators."""
+"""Chooses the beacon nodes that may serve validator clients."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from nodegate.common.model.validators import VALIDATORS_FEATURE
 
 
 def validator_nodes(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> list[Node]:
-    """The nodes of a pool that get registrations and build blocks: the operator's own, and those that declare the
-    feature. An operator who has no own node in the pool has chosen the providers of the first tier.
+    """Return the nodes of a pool that get validator registrations and build blocks: the operator's own, and those
+    that declare the validators feature. In a pool without own nodes, the first tier's providers take their place.
 
-    A node of unknown ownership may be the operator's, and excluding it would cost proposals. It may also be a provider's,
-    so as a backup it learns nothing about the validators until it is needed."""
+    A node of unknown ownership may be the operator's, and excluding it would cost proposals. It may also be a
+    provider's, so as a backup it learns nothing about the validators until it is needed.
+    """
     beacons = [node for node in pool if node.kind == "beacon" and not node.is_third_party]
     own = [node for node in beacons if node.effective_ownership is Ownership.OWN]
     ids = {node.id for node in own or (node for node in beacons if node.tier == 1)}

@@ -30,7 +30,8 @@ class PolicyApplied(BaseModel):
 
 
 class PolicyRevision(BaseModel):
-    """One entry of a policy's history, as it is stored. The origin of a document that predates the history is unknown."""
+    """One entry of a policy's history, as it is stored. A document that was applied before the history began has no
+    time or actor."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -47,16 +48,18 @@ class PolicyRevision(BaseModel):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActivePolicy:
-    """An active policy and its pools. `own`: nodegate.toml names this document for them, overriding the kind's.
-    `operator` is as in `Policies`. `key_required_pools` are those of its pools that `gateway.key_required` applies to."""
+    """An active policy, and the pools to which it applies."""
 
     kind: str
     pools: tuple[str, ...]
     own: bool
+    """True if nodegate.toml names this policy's document for its pools, overriding the kind's policy."""
     loaded: LoadedPolicy
     operator: Document | None
+    """The operator's policy document; None while the shipped policy is active unchanged."""
     version: str
     key_required_pools: tuple[str, ...] = ()
+    """The policy's pools to which `gateway.key_required` applies."""
 
 
 def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) -> ActivePolicy:
@@ -70,8 +73,11 @@ def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) 
 
 
 class Policies(Protocol):
-    """The policies of all kinds. A kind's policy is that of its pools without their own document; if all pools have
-    one, it is the first pool's."""
+    """Reads and replaces the active policies of all kinds.
+
+    A kind's policy is the one that its pools use unless they have their own document. If all of them have one, it is
+    the first pool's.
+    """
 
     @property
     def faults(self) -> Sequence[str]:
@@ -87,7 +93,7 @@ class Policies(Protocol):
         return tuple(sorted({each.kind for each in self.in_use()}))
 
     def loaded(self, kind: str) -> LoadedPolicy:
-        """The effective policy. Raises NotFound."""
+        """Return the kind's effective policy: the shipped one, merged with the operator's document. Raises NotFound."""
         return of_kind(self.in_use(), kind).loaded
 
     def operator(self, kind: str) -> Document | None:

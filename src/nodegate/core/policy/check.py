@@ -21,7 +21,8 @@ KeyPath = tuple[str | int, ...]
 RawFinding = tuple["Level", KeyPath, str]
 
 MAX_WEBSOCKET_BATCH = 1000
-"""The relay matches the responses of a whole message in memory."""
+"""The highest `body.max_batch` of a policy that allows WebSockets. The relay matches all responses to one batch in
+memory."""
 
 _NUMBERS = frozenset({"integer", "quantity"})
 _TYPES_WITH_BOUNDS = _NUMBERS | {"any", "block", "decimal", "duration"}
@@ -38,7 +39,7 @@ class PolicyFinding(Fault):
 
 
 def check(loaded: LoadedPolicy) -> tuple[PolicyFinding, ...]:
-    """All findings, errors first."""
+    """Validate a policy, and return all its errors and warnings, errors first."""
     found = [each for rule in _RULES for each in rule(loaded.policy)]
     findings = [
         PolicyFinding(level=level, **asdict(loaded.document.fault(key, text))) for level, key, text in found
@@ -47,7 +48,7 @@ def check(loaded: LoadedPolicy) -> tuple[PolicyFinding, ...]:
 
 
 def require_valid(loaded: LoadedPolicy) -> tuple[PolicyFinding, ...]:
-    """Return the warnings. Raises BadDocument with all errors, if there are any."""
+    """Validate a policy, and return its warnings. Raises BadDocument with all errors, if there are any."""
     findings = check(loaded)
     if errors := [finding for finding in findings if finding.level is Level.ERROR]:
         raise BadDocument(errors)
@@ -168,7 +169,8 @@ def _error_table(policy: Policy) -> Iterable[RawFinding]:
 
 
 def _is_number(rule: ArgRule | None) -> bool:
-    """True if only numbers pass. With a min or max, the only exceptions are block tags."""
+    """True if an argument's rule admits only numbers. A rule of type `any` with a min or max counts, although block
+    tags pass it too."""
     if rule is None:
         return False
     bounded = rule.min is not None or rule.max is not None
@@ -180,7 +182,7 @@ def _is_rate_limited(method: Method) -> bool:
 
 
 def _unreachable(policy: Policy) -> Iterable[RawFinding]:
-    """Limits that can never be reached, and costs that no client can afford."""
+    """Report rate limits that can never be reached, and costs that no client can afford."""
     budget = min((limit for limit in (policy.budget.per_10s, policy.budget.per_1m) if limit), default=None)
     for name, method in _open_methods(policy):
         key: KeyPath = ("methods", name)
@@ -228,7 +230,7 @@ _FOR_EVERYBODY = {
     "trusted": "exempts everybody from the limits",
     "local": "lets everybody call restricted methods",
 }
-"""The effect of a /0 in each list of networks."""
+"""For each list of networks in a policy's `[client]` table, the error text if it contains all addresses (a /0)."""
 
 
 def _networks(policy: Policy) -> Iterable[RawFinding]:
@@ -385,7 +387,7 @@ def _takes_named_calls_at_root(policy: Policy) -> bool:
 
 
 def _shadows(policy: Policy) -> Iterable[RawFinding]:
-    """REST paths shadowed by an earlier path, and methods whose names differ only by case."""
+    """Report REST paths shadowed by an earlier path, and methods whose names differ only by case."""
     folded: dict[str, str] = {}
     for name in policy.methods:
         if (other := folded.setdefault(name.lower(), name)) != name:
@@ -397,7 +399,7 @@ def _shadows(policy: Policy) -> Iterable[RawFinding]:
             if method.path is not None:
                 yield _warning(("methods", name, "path"), f"paths have no effect in the form {policy.form}")
         return
-    # These methods are selected by the request body, not by their paths.
+    # A method that `without_pow` names is selected by the request body, so its path cannot be shadowed.
     by_body = {method.without_pow for method in policy.methods.values()}
     rules = [
         (name, method, parse_path(method.path or "/"))

@@ -11,11 +11,12 @@ from nodegate.core.policy.patterns import parse_path
 from nodegate.core.policy.values import Method, Policy
 
 _NOT_INHERITED = frozenset({"path", "restricted", "part_of", UNSET})
-"""Keys that distinguish a method from the one that it is `part_of`."""
+"""The keys of an operator's method table that are not copied to the methods split from that method (`part_of`)."""
 
 
 def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """The shipped document, prepared for merging the operator's `own` over it."""
+    """Return the shipped policy document, adjusted so that the operator's document (`own`) keeps its meaning when
+    merged over it."""
     methods = dict(_table(shipped, "methods"))
     for name, overrides in _table(own, "methods").items():
         if name not in methods or not isinstance(overrides, Mapping):
@@ -30,7 +31,8 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
 
 
 def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:
-    """An operator's `pattern` for an argument says which strings to allow, so a shipped `one_of` must not narrow it."""
+    """Drop the shipped `one_of` of each argument for which the operator gives a `pattern`. The pattern says which
+    strings to allow, and the shipped list must not narrow it."""
     own_args = _table(overrides, "args")
     replaced = {
         path: {UNSET: ["one_of"]} for path in _table(method, "args") if "pattern" in _table(own_args, path)
@@ -64,7 +66,8 @@ def _table(data: Mapping[str, Any], key: str) -> Mapping[str, Any]:
 
 
 def prefer_own_routes(policy: Policy, shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Policy:
-    """Let the REST methods that `own` adds take precedence over open shipped methods that would shadow them.
+    """Let the REST methods that the operator's document (`own`) adds take precedence over open shipped methods that
+    would shadow them.
 
     An operator may have added a route before a release did. A shipped method with the same paths is dropped.
     """
@@ -86,7 +89,8 @@ def prefer_own_routes(policy: Policy, shipped: Mapping[str, Any], own: Mapping[s
 
 
 def _replaceable(policy: Policy, own: Mapping[str, Any]) -> Collection[str]:
-    """The shipped methods that protect nothing, and that neither `own` nor another method refers to."""
+    """Return the shipped REST methods that an operator's route may replace: they restrict no access, and neither the
+    operator's document nor another method refers to them."""
     by_body = {method.without_pow for method in policy.methods.values()}
     return {
         name

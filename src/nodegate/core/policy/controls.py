@@ -15,7 +15,7 @@ from nodegate.core.policy.patterns import PathRule, intersection, parse_path
 from nodegate.core.policy.values import UNLISTED, Method, Policy
 
 _EVM: Mapping[str, str | None] = {
-    # Reads among the patterns below. The first match counts.
+    # These harmless reads would match the patterns below. They come first, because the first match counts.
     "hardhat_metadata anvil_metadata *_getAutomine anvil_getIntervalMining personal_ecRecover": None,
     "admin_*": "manages or reveals the node's peers, listeners and files",
     "personal_* account_* wallet_* eth_sendTransaction* eth_sendUnsignedTransaction eth_resend eth_sign*"
@@ -45,10 +45,11 @@ _EVM: Mapping[str, str | None] = {
     " debug_executionWitness* debug_intermediateRoots debug_simulateV1 debug_codeByHash debug_chainConfig"
     " debug_getBlockAccessList debug_getBlockRlp debug_getHeaderRlp debug_printBlock debug_dumpBlock"
     " debug_getAccessibleState debug_batchSendRawTransaction": None,
-    # Each client adds its own, so a method of this namespace counts unless it is known to be a read.
+    # Each node implementation adds its own debug methods, so all count as controls unless known to be reads.
     "debug_*": "can change or reveal the internals of the node's process",
 }
-"""Geth, Erigon, Nethermind, Besu, Reth, Anvil and Hardhat: shell patterns, and what their methods do."""
+"""The methods that control an EVM node, as shell patterns, with what they do; None marks harmless ones. It covers
+Geth, Erigon, Nethermind, Besu, Reth, Anvil and Hardhat."""
 
 _IRI: Mapping[str, str | None] = {
     "addNeighbors removeNeighbors getNeighbors": "manages or reveals the node's neighbours",
@@ -72,7 +73,7 @@ _BITCOIN: Mapping[str, str | None] = {
     " sethdseed setlabel settxfee gethdkeys getnewaddress getrawchangeaddress getaddressinfo getbalance* getreceivedby*"
     " gettransaction rescanblockchain list*": "uses or manages the node's wallets",
 }
-"""Bitcoin Core and btcd."""
+"""The methods that control Bitcoin Core or btcd, as shell patterns, with what they do; None marks harmless ones."""
 
 _COMETBFT: Mapping[str, str | None] = {
     "dial_seeds dial_peers net_info dump_consensus_state": "manages or reveals the node's peers",
@@ -80,20 +81,24 @@ _COMETBFT: Mapping[str, str | None] = {
 }
 
 _METHODS = {"bitcoin": _BITCOIN, "cometbft": _COMETBFT, "evm": _EVM, "iri": _IRI}
-"""By kind. IOTA Rebased has none: its admin API listens on a port of its own."""
+"""The tables of methods that control a node, by kind. IOTA Rebased has none: its admin API listens on a port of its
+own."""
 
 _UNLISTED_CONTROLS = {"bitcoin": "stop and sendtoaddress", "evm": "debug_setHead, admin_* and personal_*"}
-"""Examples, for the kinds whose shipped policy does not list all methods that control a node."""
+"""Examples of node control methods to quote in warnings, for the kinds whose shipped policy does not list them all."""
 
 
 class _Routes(NamedTuple):
-    """Path patterns, the HTTP methods with which they control a node, and the effect. Ordinary clients need the
-    `routine` ones, so `restricted = true` is enough protection for those."""
+    """A group of REST routes that control a node."""
 
     paths: str
+    """The routes' path patterns, separated by spaces."""
     http: frozenset[str]
+    """The HTTP methods with which the routes control the node."""
     effect: str
+    """What a call does to the node, as a phrase for warnings."""
     routine: bool = False
+    """True if ordinary clients need the routes, so that `restricted = true` is enough protection."""
 
 
 _WRITES = frozenset({"post", "put", "patch", "delete"})
@@ -135,7 +140,8 @@ _ROUTES: Mapping[str, Sequence[_Routes]] = {
         ),
     ),
 }  # fmt: skip
-"""By kind. Beacon: the keymanager API, and routes specific to Lighthouse, Teku, Nimbus, Prysm and Lodestar."""
+"""The REST routes that control a node, by kind. For beacon nodes, they include the keymanager API, and routes
+specific to Lighthouse, Teku, Nimbus, Prysm and Lodestar."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +156,8 @@ class Exposure:
 
 
 def exposures(policy: Policy) -> tuple[Exposure, ...]:
-    """Where the policy lets clients control a node. Methods limited to specific API keys are left out."""
+    """Return the policy's settings that let clients control a node. Methods limited to specific API keys are left
+    out."""
     found = [
         Exposure(("methods", name), f"controls the node: it {effect}")
         for name, method in policy.methods.items()
@@ -166,7 +173,7 @@ def exposures(policy: Policy) -> tuple[Exposure, ...]:
 
 
 def new_exposures(before: Policy, after: Policy) -> tuple[Exposure, ...]:
-    """The exposures that a policy change adds, which an operator must confirm."""
+    """Return the ways to control a node that a policy change newly opens to clients. An operator must confirm them."""
     known = exposures(before)
     return tuple(each for each in exposures(after) if each not in known)
 
@@ -188,8 +195,9 @@ def control_of(policy: Policy, name: str) -> str | None:
 
 
 def reserved_methods(policy: Policy) -> tuple[str, ...]:
-    """The methods that `exposures` leaves out because only keys that name them can call them. That must also hold for
-    stored keys, which the policy does not know."""
+    """Return the node control methods that only an API key which lists them may call. They cause no warning because
+    all of the policy's keys list their methods, so the same must be required of stored keys, which the policy does
+    not know."""
     if not _keys_name_methods(policy):
         return ()
     names = [name for name, method in policy.methods.items() if not method.deny and control_of(policy, name)]
@@ -199,6 +207,7 @@ def reserved_methods(policy: Policy) -> tuple[str, ...]:
 
 
 def needs_named_key(policy: Policy, name: str) -> bool:
+    """True if the method is open only to API keys that list it, and one of the policy's keys does."""
     return _keys_name_methods(policy) and any(
         policy.is_named(name, key.methods or ()) for key in policy.keys.values()
     )
@@ -209,7 +218,8 @@ def _keys_name_methods(policy: Policy) -> bool:
     return policy.client.key_required and bool(keys) and all(key.methods is not None for key in keys)
 
 
-@lru_cache(maxsize=1024)  # checking and compiling a policy each ask for all its methods
+# The result is cached because validating and compiling a policy each look up all its methods.
+@lru_cache(maxsize=1024)
 def _control_by_name(kind: str, name: str) -> str | None:
     for patterns, effect in _METHODS.get(kind, {}).items():
         # Some nodes ignore the case of a method's name.
@@ -219,7 +229,8 @@ def _control_by_name(kind: str, name: str) -> str | None:
 
 
 def _controls_by_path(policy: Policy, name: str) -> Iterator[str]:
-    """The effects of the routes that the method's path matches, unless an earlier method matches them first."""
+    """Yield the effect of each node control route that a REST method's path matches, unless an earlier method
+    matches the route first."""
     method = policy.methods[name]
     order = sorted(policy.methods, key=lambda each: not _path(policy.methods[each]).literal)
     earlier = [policy.methods[each] for each in order[: order.index(name)]]

@@ -17,7 +17,7 @@ from nodegate.core.policy.values import ApiKey, Fill, Method, Partial, Policy, P
 
 
 class Effect(StrEnum):
-    """The effect of a difference on clients."""
+    """How a policy change affects clients."""
 
     OPENS = "opens"
     CLOSES = "closes"
@@ -28,9 +28,10 @@ class Effect(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Difference:
-    """One difference. `place` is the document's table (`methods.getTips`), `text` the description."""
+    """One difference between two policies."""
 
     place: str
+    """The table of the policy document that differs, such as `methods.getTips`."""
     effect: Effect
     text: str
 
@@ -39,7 +40,7 @@ Entry = tuple[Effect, str]
 
 
 def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
-    """All differences: methods first, by name, then the rest in document order."""
+    """Return the differences between two policies: methods first, by name, then the rest in document order."""
     found: list[Difference] = []
     for name in sorted({*before.methods, *after.methods}):
         found += _at(f"methods.{name}", _method(before, after, name))
@@ -69,7 +70,7 @@ def is_open(policy: Policy, name: str) -> bool:
 
 
 def format_rate(rate: Rate, unit: str = "") -> str:
-    """`20 in 10 s, 60 in 1 min`, or `no limit`."""
+    """Format a rate limit, as in `20 in 10 s, 60 in 1 min` or `no limit`."""
     windows = ((rate.per_10s, "10 s"), (rate.per_1m, "1 min"))
     return ", ".join(f"{count}{unit} in {span}" for count, span in windows if count is not None) or "no limit"
 
@@ -88,7 +89,7 @@ def format_client_limits(policy: Policy) -> str:
 
 
 def format_price(price: Price) -> str:
-    """`5 + 2 per item of hashes units`."""
+    """Format a method's cost, as in `5 + 2 per item of hashes units`."""
     parts = [str(price.base)]
     parts += [f"{units} per item of {path}" for path, units in price.per_item.items()]
     parts += [f"{units} times {path}" for path, units in price.per_value.items()]
@@ -148,7 +149,8 @@ def _open_method(before: Policy, after: Policy, old: Method, new: Method) -> Ite
 
 
 def _format_concurrency(policy: Policy, method: Method) -> str:
-    """Only a method's own concurrency; that of a class is reported once, for the class."""
+    """Format a method's own concurrency limit. An inherited limit is shown by its class's name, so that a change to
+    it is reported only once."""
     if method.concurrency is None:
         return f"as the class {method.class_}"
     return str(policy.lane_concurrency(method))
@@ -202,7 +204,7 @@ def _key(old: ApiKey | None, new: ApiKey | None) -> Iterable[Entry]:
 def _fields(
     old: BaseModel | None, new: BaseModel | None, *, leave_out: tuple[str, ...] = ()
 ) -> Iterable[Entry]:
-    """Every value that differs, by its dotted name in the document."""
+    """Yield a difference for each value that differs between two policy tables, under its dotted name."""
     was = _values_of(old)
     now = _values_of(new)
     for key in sorted({*was, *now}):
@@ -265,7 +267,8 @@ def _rates(label: str, old: Rate, new: Rate) -> Iterable[Entry]:
 
 
 def _prices(old: Price, new: Price) -> tuple[Measure, Measure]:
-    """Two prices as measures; empty if they are not comparable."""
+    """Return two costs as tuples of numbers in which greater means cheaper; both are empty if the costs are not
+    comparable."""
     was, now = ({**price.per_item, **price.per_value} for price in (old, new))
     if was.keys() != now.keys() or (old.per_blocks is None) != (new.per_blocks is None):
         return (), ()
@@ -333,3 +336,5 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ),
     ("query", lambda method: _format_value(method.query), lambda method: (float(method.query),)),
 )
+"""The method settings to compare, each with its label, its formatter, and optionally a measure of how permissive it
+is."""

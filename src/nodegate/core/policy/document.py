@@ -22,12 +22,14 @@ UNSET = "unset"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layered(Document):
-    """The operator's document merged over a default. `data` is the merged result, `lines` are the operator's."""
+    """The operator's policy document merged over the shipped one. Its data is the merged result, and its line
+    numbers are those of the operator's file."""
 
     base: Document
 
     def fault(self, key: Sequence[str | int], message: str) -> Fault:
-        """An error at `key`, located in the document that has the longer prefix of it."""
+        """Return an error for a key, located in the operator's file or the shipped one, whichever has more of the
+        key's path."""
         if len(self.base.known_prefix(key)) > len(self.known_prefix(key)):
             return self.base.fault(key, message)
         return Fault(
@@ -37,7 +39,7 @@ class Layered(Document):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadedPolicy:
-    """A policy with its source document, for locating findings."""
+    """A policy with its source document, so that errors and warnings can name a file and line."""
 
     policy: Policy
     document: Document
@@ -52,7 +54,8 @@ def kind_of(document: Document) -> str:
 
 
 def merge(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge `over` into a copy of `base`, less the keys that it unsets: tables key by key; all other values are replaced."""
+    """Return `base` with `over` merged into it. Tables merge key by key, all other values are replaced, and the keys
+    in a table's `unset` list are removed first."""
     unset = _unset(over)
     merged = {key: value for key, value in base.items() if key not in unset}
     for key, value in over.items():
@@ -67,7 +70,8 @@ def merge(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def unset_faults(own: Document, base: Mapping[str, Any]) -> list[Fault]:
-    """An error for each key that `own` unsets and `base` lacks: a typo would leave the shipped rule active."""
+    """Return an error for each key that the operator's document unsets but the shipped one lacks. A typo would
+    otherwise leave the shipped rule active."""
     faults = []
     for path, table in _tables(own.data):
         shipped = _at(base, path)
@@ -80,15 +84,16 @@ def unset_faults(own: Document, base: Mapping[str, Any]) -> list[Fault]:
 
 
 def removals(before: Document | None, after: Document | None) -> list[str]:
-    """What replacing one of the operator's documents with another removes: keys and list items that `after` leaves out, and
-    shipped keys that it newly unsets. One phrase each; None stands for no document."""
+    """Describe what is lost when one operator's policy document replaces another, in one phrase each: keys and list
+    items that the new one leaves out, and shipped keys that it newly unsets. None stands for no document."""
     old = {} if before is None else before.data
     new = {} if after is None else after.data
     found = []
     for path, table in _tables(old):
         kept = _at(new, path)
         if not isinstance(kept, Mapping):
-            continue  # reported as a key of its parent
+            # A removed table has already been reported as a key of its parent.
+            continue
         for key, value in table.items():
             if key not in kept and (*path, key) != ("kind",):
                 found.append(_dotted(*path, key))
@@ -102,7 +107,8 @@ def removals(before: Document | None, after: Document | None) -> list[str]:
 
 
 def _unset(table: Mapping[str, Any]) -> list[Any]:
-    """A method, argument or key that happens to be named `unset` is a table, not a list."""
+    """Return the key names in a table's `unset` list. A method, argument or key that happens to be named `unset` is
+    a table, not a list."""
     names = table.get(UNSET)
     return names if isinstance(names, list) else []
 

@@ -24,10 +24,12 @@ from nodegate.common.settings import Section
 PLACEHOLDERS = ("{number}", "{limit}", "{blocks}", "{first}", "{last}")
 
 MAX_PATTERN_BYTES = 200
-"""An entry with all its patterns must fit into one command on HAProxy's runtime socket."""
+"""Maximum size of one error pattern in bytes. An entry with all its patterns must fit into one command on HAProxy's
+runtime socket."""
 
 MIN_FLOATING_CHARS = 3
-"""Letters and digits in a pattern that may match anywhere in a text."""
+"""Minimum number of letters and digits in a pattern that begins and ends with `*`, and so may match anywhere in a
+text."""
 
 _PLACEHOLDER = re.compile(r"\{[A-Za-z_]+\}")
 
@@ -65,7 +67,8 @@ Code = Annotated[StrictInt, Field(ge=-(2**53), le=2**53)]
 
 
 class ErrorSample(Section):
-    """An error as a node has returned it. The policy is refused if it does not get the entry's class."""
+    """An example of an error, as a node has returned it. The policy is refused unless the error table gives the
+    example the class of its entry."""
 
     code: Code | None = None
     """The error's `code`."""
@@ -96,7 +99,7 @@ class ErrorRule(Section):
     message: Patterns = Field((), max_length=16)
     """[Pattern](reference/node-errors.md#patterns) for the whole message, or a list of alternatives."""
     data: Patterns = Field((), max_length=16)
-    """The same for the error's `data`."""
+    """Pattern for the error's `data`, or a list of alternatives, written like `message`."""
     quotes_client: bool = False
     """The error may quote text that the client controls, like a revert reason. Such entries are checked before all
     others. Only for the class `client`."""
@@ -104,7 +107,7 @@ class ErrorRule(Section):
     """Check the entry after all others, and still list the errors that it matches as unmatched."""
     sample: ErrorSample | None = None
     source: str = Field("", max_length=300)
-    """Where the sample comes from."""
+    """Where the entry's sample error comes from."""
 
     @field_validator("quotes_client")
     @classmethod
@@ -120,7 +123,7 @@ class ErrorRule(Section):
         return self
 
     def __str__(self) -> str:
-        """The conditions and the class, for messages."""
+        """Describe the entry's conditions and error class, for messages to the operator."""
         conditions = {"code": self.code, "message": self.message, "data": self.data}
         parts = [f"{key} {' or '.join(map(repr, values))}" for key, values in conditions.items() if values]
         if self.status:
@@ -129,5 +132,5 @@ class ErrorRule(Section):
 
 
 def in_matching_order(rules: Sequence[ErrorRule]) -> list[tuple[int, ErrorRule]]:
-    """The entries with their indexes, in the order in which they are checked."""
+    """Return the error table's entries with their indexes, in the order in which the guard checks them."""
     return sorted(enumerate(rules), key=lambda each: (not each[1].quotes_client, each[1].catch_all))

@@ -9,18 +9,20 @@ from nodegate.core.policy.active import ActivePolicy
 from nodegate.core.policy.values import Policy
 
 MAX_NAMED_POOLS = 20
-"""Pools that a note names; a service catalogue may have thousands."""
+"""Maximum number of pool names in one note to the operator; a service catalogue may have thousands."""
 
 
 def with_key_required(policy: Policy) -> Policy:
-    """The policy as it acts in a pool under `gateway.key_required`, for dry runs."""
+    """Return the policy with an API key required, so that a dry run acts as a pool under `gateway.key_required`
+    does."""
     return policy.model_copy(update={"client": policy.client.model_copy(update={"key_required": True})})
 
 
 def key_notes(
     gateway: GatewaySettings, in_use: Sequence[ActivePolicy], pools_with_nodes: Iterable[str]
 ) -> tuple[str, ...]:
-    """Notes on the pools whose access is probably not what the operator intends."""
+    """Return warnings about pools that need no API key while others do, or that require one but have no policy to
+    check it."""
     guarded = {pool for policy in in_use for pool in policy.pools}
     unguarded = set(pools_with_nodes) - guarded
     if gateway.key_required:

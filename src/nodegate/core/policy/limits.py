@@ -21,10 +21,12 @@ from nodegate.core.policy.values import ClassLimits, Method, Policy
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limit:
-    """`text` is the rule with its limit (None if it would repeat the refusal), `key` its policy key, if it has one."""
+    """An explanation of the rule that refused a request."""
 
     text: str | None
+    """The rule and its limit in words; None if that would only repeat the refusal's message."""
     key: str | None = None
+    """The policy key that changes the limit, if there is one."""
 
 
 def limit_of(policy: Policy, rule: str, *, method: str | None, key: str | None) -> Limit | None:
@@ -63,7 +65,11 @@ def _describe(policy: Policy, rule: str, method: str | None) -> str | None:
 
 
 def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: str | None) -> Limit:
-    """Describe one of `GATEWAY_RULES`. `name` is the method's name, `key` the name of the client's API key."""
+    """Describe a rule that is enforced outside the guard, such as a rate limit or timeout.
+
+    - `name`: the method's name.
+    - `key`: the name of the client's API key.
+    """
     who = f"the key {key}" if key is not None else "one client"
     match rule:
         case "banned":
@@ -86,7 +92,8 @@ def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: st
             field, window = ("per_10s", "10 s") if rule == "budget-10s" else ("per_1m", "1 min")
             units = getattr(policy.budget_of(key), field)
             text = f"{who} may spend {units} units in {window}"
-            if units is None:  # the policy has changed since
+            # The limit has been removed from the policy since the request was refused.
+            if units is None:
                 text = f"{who} currently has no budget limit for {window}"
             stored = f"{who} has the rate limit that `nodegate keys show {key}` shows"
             own = Limit(text=text, key=f"{f'keys.{key}' if key else 'budget'}.{field}")
@@ -126,7 +133,7 @@ GATEWAY_RULES = frozenset({*LIMITS, "connections", "queue", "timeout", *_RULES_W
 
 
 CLOSED_METHOD_RULES = frozenset({"method-denied", "method-unknown"})
-"""Rules that no longer apply once the method is opened."""
+"""The rules that refuse a call because the policy does not allow its method."""
 CLIENT_RULES = frozenset(
     {"banned", "budget-10s", "budget-1m", "concurrent", "network-denied", "network-not-allowed", "rate"}
 )
@@ -134,21 +141,24 @@ CLIENT_RULES = frozenset(
 
 
 def remedy(policy: Policy, rule: str, *, method: str | None, client: str) -> Mapping[str, Any] | None:
-    """The policy values that would allow the request; None if that would affect more than this method or client.
-    `client` is an address, or the first address of an IPv6 /64."""
+    """Return the policy values that would allow a refused request; None if that would affect more than this method
+    or client. `client` is an address, or the first address of an IPv6 /64."""
     if rule in CLOSED_METHOD_RULES and method:
         known = policy.methods.get(method)
         if known is not None and known.class_ == "admin":
-            return None  # no policy may open these to everybody
+            # No policy may open an admin method to everybody.
+            return None
         opened: dict[str, Any] = {"deny": False}
         if known is None or not known.args:
-            opened["unknown_args"] = "allow"  # the policy does not list its arguments yet
+            # The policy does not list the method's arguments yet, so it would refuse them all.
+            opened["unknown_args"] = "allow"
         return {"methods": {method: opened}}
     if rule in CLIENT_RULES:
         try:
             network = ip_network(limit_key_of(client))
         except ValueError:
-            return None  # an API key, which has a budget of its own
+            # The client is an API key instead of an address, and has a rate limit of its own.
+            return None
         return {"client": {"trusted": [*policy.client.trusted, str(network)]}}
     return None
 

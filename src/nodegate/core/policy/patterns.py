@@ -24,27 +24,32 @@ UNBOUNDED = 0
 
 @dataclass(frozen=True, slots=True)
 class Atom:
-    """`least` to `most` bytes from `chars`; `most` may be `UNBOUNDED`."""
+    """One element of a value pattern: a character class with its repetition, such as `[a-f]{2,4}`."""
 
     chars: frozenset[int]
     least: int
+    """The minimum number of repetitions."""
     most: int
+    """The maximum number of repetitions, or `UNBOUNDED`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """A path segment: a `literal`, or else any string that matches `atoms`."""
+    """One segment of a path pattern: fixed text or a variable."""
 
     literal: str | None
+    """The segment's fixed text; None for a variable."""
     atoms: tuple[Atom, ...] | None = None
+    """The pattern that a variable's value must match; None if it has none."""
 
 
 @dataclass(frozen=True, slots=True)
 class PathRule:
-    """A path pattern; `rest` lets any further segments follow."""
+    """A parsed path pattern, such as `/api/blocks/{id}`."""
 
     segments: tuple[Segment, ...]
     rest: bool
+    """True if the pattern ends in `/**`, so that any further segments may follow."""
 
     @property
     def literal(self) -> bool:
@@ -53,7 +58,7 @@ class PathRule:
 
 
 def parse_pattern(text: str) -> tuple[Atom, ...]:
-    """Parse a class pattern. Raises ValueError with the reason and the position."""
+    """Parse a value pattern, such as `0x[0-9a-f]+`. Raises ValueError with the reason and the position."""
     atoms: list[Atom] = []
     offset = 0
     while offset < len(text):
@@ -74,7 +79,8 @@ def parse_pattern(text: str) -> tuple[Atom, ...]:
 
 
 def _refuse_starved(atoms: list[Atom], chars: frozenset[int], minimum: int, text: str) -> None:
-    """Refuse a required atom that overlaps a variable-length atom before it, since it would never match."""
+    """Raise ValueError if a repetition would consume the characters that the next element requires, as in `[0-9]+0`.
+    Repetitions do not backtrack."""
     for before in reversed(atoms):
         if before.most != UNBOUNDED and before.least == before.most:
             return
@@ -169,8 +175,8 @@ def _segment(part: str, text: str) -> Segment:
 
 
 def intersection(first: PathRule, second: PathRule) -> PathRule | None:
-    """The paths that match both rules, or None. Two variables with patterns are compared only by their first
-    characters, and the one in `first` is kept, so the result may match too much."""
+    """Return a pattern for the paths that match both patterns, or None if no path does. Two variables with patterns
+    are compared only by their first characters, and the one in `first` is kept, so the result may match too much."""
     shorter = min(first, second, key=lambda rule: len(rule.segments))
     if len(first.segments) != len(second.segments) and not shorter.rest:
         return None

@@ -24,16 +24,19 @@ from nodegate.core.policy.values import ArgRule, Form, ItemRule, Policy
 
 
 class Rule(NamedTuple):
-    """A guard rule's HTTP `status`, client message, JSON-RPC `code` and policy `key` (empty if not configurable).
-
-    `of_call`: the request is valid, but one call in it is not. JSON-RPC then uses status 200, as nodes do: client
-    libraries treat any other status as a network error and never read the code."""
+    """How the guard responds when one of its rules refuses a request."""
 
     status: int
+    """The refusal's HTTP status."""
     text: str
+    """The message for the client, in which `{}` stands for a name or a limit."""
     code: int = SERVER_ERROR
+    """The JSON-RPC error code."""
     of_call: bool = False
+    """True if the rule refuses a call within a valid HTTP request. JSON-RPC then uses status 200, as nodes do:
+    client libraries treat any other status as a network error and never read the code."""
     key: str = ""
+    """The policy key that configures the rule; empty if there is none."""
 
 
 def _call(status: int, text: str, code: int, key: str = "") -> Rule:
@@ -68,7 +71,7 @@ RULES: Mapping[str, Rule] = {
     "key-expired": Rule(401, "the API key has expired"),
     "key-pool": Rule(403, "the API key is not valid for this pool"),
     "key-origin": Rule(403, "the API key is not valid for this origin"),
-    # After "the method ... does not exist", ethers polls for logs instead of using a filter.
+    # The wording matters: after "the method ... does not exist", ethers.js polls for logs instead of using a filter.
     "trusted-only": _call(
         403,
         "the method for a subscription or filter does not exist with trusted nodes only, poll instead",
@@ -132,11 +135,11 @@ RULES: Mapping[str, Rule] = {
     ),
     "range-size": _call(403, "{}", INVALID_PARAMS, "methods.METHOD.range.max"),
     "old-state": _call(404, "no node here has the state of blocks before {}", SERVER_ERROR),
-    # Not 404, which the beacon API returns for a slot without a block.
+    # The status is not 404, because the beacon API returns that for a slot without a block.
     "old-blocks": _call(503, "no node here has blocks before {}", SERVER_ERROR),
     "old-receipts": _call(404, "no node here has receipts and logs of blocks before {}", SERVER_ERROR),
     "cost": _call(403, "the request costs more than {} units", INVALID_PARAMS, "body.max_cost"),
-    # Neither 429 nor LIMIT_EXCEEDED, which client libraries retry.
+    # This refusal uses neither status 429 nor the code LIMIT_EXCEEDED, because client libraries retry both.
     "cost-over-limit": _call(
         413, "the request costs {}, so a retry cannot succeed", INVALID_PARAMS, "budget"
     ),
@@ -154,7 +157,7 @@ def refusal_message(rule: str, about: str = "") -> str:
 
 
 REFUSED_UNITS = 20
-"""The cost of a request that the guard refused: parsing it costs the gateway as much as a valid call."""
+"""Compute units charged for a request that the guard refused: parsing it costs the gateway as much as a valid call."""
 
 BANNABLE_RULES = (
     "banned", "concurrent", "budget-10s", "budget-1m", "rate", "key-unknown", "body-utf8",
@@ -194,7 +197,8 @@ LIMITS: Mapping[str, GatewayResponse] = {
     "rate": GatewayResponse(429, "rate limit exceeded for this method", 10),
     "rate-overall": GatewayResponse(429, "global rate limit exceeded for this method", 10),
 }
-"""Rules that only HAProxy can enforce, because it has the counters."""
+"""The responses for rate limits, concurrency limits and bans, by rule. HAProxy enforces these, because it has the
+counters."""
 
 
 GATEWAY_RESPONSES = {
@@ -226,7 +230,8 @@ _TYPES = {
 
 
 def format_arg_path(path: str) -> str:
-    """An argument path for clients: `params[0].topics[1]` instead of `0.topics.1`, which looks like a value."""
+    """Format an argument's path for an error message: `params[0].topics[1]` instead of `0.topics.1`, which looks
+    like a value."""
     return re.sub(r"\.(\d+)", r"[\1]", re.sub(r"^(\d+)", r"params[\1]", path))
 
 

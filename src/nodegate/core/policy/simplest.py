@@ -1,4 +1,5 @@
-"""The simplest call of a method that its rules describe: only the required arguments, each with the least value. Pure."""
+"""Builds the simplest call that a method's policy rules describe: only the required arguments, with minimal values.
+Pure."""
 
 from __future__ import annotations
 
@@ -14,20 +15,22 @@ _ZERO = ord("0")
 
 
 def is_cheap_read(method: Method) -> bool:
-    """True if a node can get any number of such calls without harm, and responds to each with one document."""
+    """True if the method is an allowed read that can be repeated without harm, and has one response instead of a
+    stream."""
     is_open_ended = method.subscription or method.websocket
     return method.class_ == "read" and method.idempotent and not method.deny and not is_open_ended
 
 
 def simplest_path(method: Method) -> str:
-    """For REST."""
+    """Return a minimal path that matches a REST method's path pattern."""
     segments = parse_path(method.path or "/").segments
     parts = (each.literal if each.literal is not None else _shortest(each.atoms or ()) for each in segments)
     return "/" + "/".join(parts)
 
 
 def simplest_params(method: Method) -> list[Any] | dict[str, Any]:
-    """For JSON-RPC and commands: a list if the arguments have positions, otherwise an object."""
+    """Return minimal arguments for a JSON-RPC method or IRI command: a list if they are positional, otherwise an
+    object."""
     values = _fields(method.args, "")
     if not all(name.partition(".")[0].isdecimal() for name in method.args):
         return values
@@ -36,7 +39,7 @@ def simplest_params(method: Method) -> list[Any] | dict[str, Any]:
 
 
 def _fields(args: Mapping[str, ArgRule], prefix: str) -> dict[str, Any]:
-    """The required arguments whose names begin with `prefix`, and have no further part."""
+    """Return minimal values for the required arguments directly below a path prefix, such as `0.`."""
     return {
         name.removeprefix(prefix): _fields(args, f"{name}.") if rule.type == "object" else _argument(rule)
         for name, rule in args.items()
@@ -58,7 +61,8 @@ def _item(rule: ItemRule, number: int) -> object:
         return _shortest(parse_pattern(rule.pattern))
     match rule.type:
         case "string" | "text":
-            return "0" * (rule.min_length or min(2, rule.max_length or 2))  # one byte, if it is hex
+            # Two digits are the default, because a hex string needs them for one byte.
+            return "0" * (rule.min_length or min(2, rule.max_length or 2))
         case "quantity":
             return hex(number)
         case "decimal":

@@ -1,4 +1,5 @@
-"""The WebSockets that a policy passes to nodes as they are, so that a client can call anything inside them."""
+"""Finds tunnels: WebSockets that a policy passes to nodes unvalidated, so that a client can call anything inside
+them."""
 
 from __future__ import annotations
 
@@ -12,7 +13,7 @@ ADVICE = "declare the subscriptions (docs/reference/kind-files.md), or turn WebS
 
 
 def tunnel_keys(policy: Policy) -> list[tuple[str, ...]]:
-    """The keys that open such a tunnel."""
+    """Return the policy keys that let WebSockets reach a node without their messages being validated."""
     keys: list[tuple[str, ...]] = []
     if policy.has_tunnel:
         keys.append(("head", "websocket"))
@@ -21,6 +22,7 @@ def tunnel_keys(policy: Policy) -> list[tuple[str, ...]]:
 
 
 def tunnel_notes(policies: Iterable[Policy]) -> tuple[str, ...]:
-    """For the status. A route's own `websocket` is left out: it exists for protocols without calls, such as MQTT."""
+    """Return a warning for `nodegate status` for each kind whose WebSocket calls bypass the guard. A route's own
+    `websocket` is left out: it exists for protocols without calls, such as MQTT."""
     kinds = sorted({each.kind for each in policies if each.has_tunnel})
     return tuple(f"{kind}: head.websocket: {UNCHECKED}; {ADVICE}" for kind in kinds)

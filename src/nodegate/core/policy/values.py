@@ -44,13 +44,14 @@ ArgType = Literal[
 ]
 
 CLASS_ORDER: tuple[Class, ...] = ("read", "heavy", "write", "pow", "admin")
-"""From harmless to dangerous: a batch has the class of its worst element."""
+"""The classes of methods, from harmless to dangerous. A batch has the class of its most dangerous call."""
 
 UNLISTED = "unlisted"
 """The name under which all unlisted methods are counted, so that clients cannot create counters."""
 
 MAX_INTEGER = 2**53
-"""JSON integers beyond this lose digits in nodes that read numbers as doubles (gson, JavaScript)."""
+"""The largest integer that a policy may use as a bound. Larger JSON integers lose digits in nodes that read numbers
+as doubles (gson, JavaScript)."""
 
 _RATE = re.compile(r"([1-9][0-9]{0,8})/(10s|1m)")
 _METHOD = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}")
@@ -174,7 +175,7 @@ class ArgRule(ItemRule):
     """Minimum of an integer or a quantity, or of a duration in seconds. With the type `any`, it allows only integers
     and quantities."""
     max: int | None = Field(None, ge=-MAX_INTEGER, le=MAX_INTEGER)
-    """Maximum, like `min`."""
+    """Maximum of an integer or a quantity, or of a duration in seconds. It restricts the type `any` as `min` does."""
     one_of: tuple[Glob, ...] | None = None
     """The only strings that are allowed."""
     fields: tuple[FieldName, ...] | None = None
@@ -214,7 +215,7 @@ class Price(Section):
     """A cost in compute units that depends on the arguments. It is the sum of the following parts."""
 
     base: int = Field(1, ge=0, le=1_000_000)
-    """Units for every call."""
+    """Compute units that every call costs, whatever its arguments."""
     per_item: Mapping[ArgPath, Annotated[int, Field(ge=1, le=100_000)]] = Field(default_factory=dict)
     """Units for each item of a list argument, such as `{ hashes = 2 }`."""
     per_value: Mapping[ArgPath, Annotated[int, Field(ge=1, le=100_000)]] = Field(default_factory=dict)
@@ -230,33 +231,39 @@ def _parse_price(value: Any) -> Any:
 
 
 class Partial(Section):
-    """For a method whose result may lack parts without an error, anywhere in its text. The relay reads the whole
-    response, and asks [nodes that have more](concepts/missing-data.md). Strings are written as in the
-    method's `not_found`, which it looks for too. JSON-RPC over HTTP only."""
+    """How to recognise a result from which a node has omitted parts without an error, anywhere in its text. The
+    relay reads the whole response, and asks [nodes that have more](concepts/missing-data.md). Strings are written as
+    in the method's `not_found`, which it looks for too. JSON-RPC over HTTP only."""
 
     options: tuple[ArgPath, ...] = ()
-    """Arguments of which one must be `true` for the result to have such parts. If empty, every result may have them."""
+    """Arguments that request parts which a node may omit. The result is checked only if one of them is `true`, or if
+    this list is empty."""
     texts: tuple[Text, ...] = ()
-    """Strings which show that the node has pruned a part."""
+    """Strings in a result which show that the node has pruned a part of it."""
     index_texts: tuple[Text, ...] = ()
-    """Strings that may be right, or may come from an index that begins too late."""
+    """Strings in a result which mean either that an entry does not exist, or that the node's index begins too late
+    to have it."""
     cursor: ArgPath | None = None
-    """The result is a page of a list, and this argument names the item before it. A page that may begin before a
-    node's data starts at the least-pruned nodes."""
+    """For a paginated result, the argument that names the item before the page. A page that may begin before a
+    node's oldest data is requested from the least-pruned nodes first."""
     cursor_is_height: bool = False
-    """The list is of blocks. Otherwise it comes from the node's indexes, and the cursor is an id."""
+    """The pagination cursor is a block height. Otherwise it is an id, and the list comes from the node's indexes."""
     descending: ArgPath | None = None
     """Argument that is `true` if the page lists newer items first."""
     last_page: Text | None = None
-    """Text of a list's last page. A descending one may end only because the node's data does."""
+    """String that marks a result as a list's last page. A descending list may end early because the node has pruned
+    older items."""
     current: bool = False
-    """The result changes with new blocks, so a node with more history must first have the client's newest one."""
+    """The result changes with new blocks, so a node with more history must first have the newest block that the
+    client has seen."""
     dated: bool = False
-    """Each item has the method's `height` once it is in a block, so one without it may be pruned."""
+    """Each item of the result has the method's `height` field once it is in a block, so an item without that field
+    may have been pruned."""
 
 
 class Fill(Section):
-    """For a `resend` method. A node that knows the transaction already may omit parts of its result, which the relay then
+    """How to complete the result of a transaction that a `resend` method has submitted again. A node that knows the
+    transaction already may omit parts of its result, which the relay then
     [fetches](concepts/failover.md#transactions)."""
 
     method: MethodName
@@ -264,9 +271,9 @@ class Fill(Section):
     id: FieldName
     """Field of the result that holds the transaction's id."""
     options: ArgPath
-    """Argument that holds the client's options."""
+    """Argument that holds the client's options, which select the fields of the result."""
     fields: Mapping[FieldName, FieldName] = Field(min_length=1)
-    """The field of the result that each of these options asks for."""
+    """For each of the client's options, the field of the result that the option requests."""
 
 
 Quorum = Annotated[int, Field(ge=1, le=5)]
@@ -310,17 +317,20 @@ class Method(Section):
     """How to compute the hash of the transaction in a `resend` method's first argument. The client gets it as the result
     if the next node already has the transaction. If unset, it gets the node's error."""
     transaction_result: Mapping[FieldName, int | str] = Field(default_factory=dict)
-    """The fields of that result, if it is an object. The value `"{hash}"` stands for the hash."""
+    """The fields of the result that the client gets if a node already has a resent transaction, for results that are
+    objects. The value `"{hash}"` stands for the hash."""
     transaction_lookup: MethodName | None = None
-    """The method that finds a transaction by that hash. It decides if the next node's error is `maybe-known`. For a read,
-    it finds the transaction in `since`."""
+    """The method that finds a transaction by its hash. If a resent transaction gets an error of the class
+    `maybe-known`, it shows whether the node has the transaction. For a read, it finds the transaction that `since`
+    names."""
     fill: Fill | None = None
     null_is_missing: Literal["always", "known-block"] | None = None
     """A `null` result means that the node lacks the data, so the call is retried: `always`, or only for a `known-block`,
     which is given by number and is not beyond the pool's head. JSON-RPC only."""
     nonce: bool = False
-    """The result is an account's nonce in hex. At `pending`, a client whose node is behind gets the greater one of that
-    node's and of a node that has [the client's newest block](concepts/consistency.md#read-your-writes)."""
+    """The result is an account's nonce in hex. At `pending`, a client whose node is behind gets the greater of two
+    nonces: its own node's, and that of a node with [the client's newest
+    block](concepts/consistency.md#read-your-writes)."""
     small: bool = False
     """The result has at most about 100 bytes. A batch of such calls fits into HAProxy's buffer, so the relay need not
     [hold it back](concepts/failover.md#sizes)."""
@@ -346,7 +356,7 @@ class Method(Section):
     """Field of the response that holds the node's height, such as `result` for `eth_blockNumber`. `PARENT.NAME` is a
     field within another, and commas separate alternatives. A response from below the pool's head is not cached, and one from above it expires all older entries."""
     hash: HeightFields | None = None
-    """Field of the response that holds the hash of the block at `height`, written in the same way. It reveals a reorg
+    """Field of the response that holds the hash of the block at `height`, written like `height`. It reveals a reorg
     that keeps the height. Without `height`, it shows that the node may be ahead, so that lookups are retried there.
     `evm` needs none, because its fields `blockHash` and `hash` are known."""
     block: ArgPath | None = None
@@ -360,13 +370,14 @@ class Method(Section):
     new that some nodes lack them, go to nodes that have them. For REST, it is the number of the path segment, counted
     from 0, and only old blocks that are given by number are routed."""
     epoch_length: int = Field(1, ge=1, le=100_000)
-    """Set it if the segment in `blocks` names an epoch instead of a block: the number of slots in an epoch. REST only."""
+    """Number of slots in an epoch. Set it if the path segment in `blocks` names an epoch instead of a block. REST
+    only."""
     receipts: ArgPath | None = None
-    """Like `blocks`, for the argument that names the transaction or block whose receipts, logs or transactions are
-    read."""
+    """Argument that names the transaction or block whose receipts, logs or transactions are read. Calls are routed
+    as with `blocks`."""
     search_height: Text | None = None
-    """The argument in `blocks` or `receipts` is an event query, and this is its name for the block's height, such as
-    `tx.height`. The call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have."""
+    """Name of the block height in an event query, such as `tx.height`, if the argument in `blocks` or `receipts` is
+    such a query. The call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have."""
     variant: MethodName | None = None
     """The method whose cost, limits and routing apply instead if the call also satisfies its `args`. Clients cannot call
     that one by its own name, and it is never sent in a batch. JSON-RPC only."""
@@ -375,10 +386,11 @@ class Method(Section):
     segment, counted from 0. Once that is finalized, the result is stored in the [persistent
     cache](guides/caching.md)."""
     persist_if: Mapping[ArgPath, tuple[bool | int | FieldName, ...]] = Field(default_factory=dict)
-    """Store the result only if each of these arguments is given with one of these values. With `{ 1 = [0, false] }`,
-    Bitcoin's raw blocks are stored, but not the verbose ones, whose `confirmations` change. JSON-RPC only."""
+    """Store the result in the persistent cache only if each of these arguments is given with one of these values.
+    With `{ 1 = [0, false] }`, Bitcoin's raw blocks are stored, but not the verbose ones, whose `confirmations`
+    change. JSON-RPC only."""
     persist_depth: int = Field(0, ge=0, le=1_000_000)
-    """Store the result only once this many later blocks are finalized too. JSON-RPC only."""
+    """Store the result in the persistent cache only once this many later blocks are finalized too. JSON-RPC only."""
     batch: bool | None = None
     """Whether the call may be sent to a node together with other calls of its batch, instead of separately. If
     unset, it may, unless the method has a rate limit."""
@@ -420,20 +432,20 @@ class Method(Section):
     """After a "not found", ask the nodes for their heads, and retry on the highest. Set it if other responses show this
     method's ids without a height, so that the gateway cannot know which node is ahead."""
     history: bool = False
-    """A "not found" counts only from a node that [has the old data](concepts/missing-data.md), so such a node is asked.
-    While it is down, the call fails."""
+    """Accept a "not found" only from a node that [has the old data](concepts/missing-data.md), and retry the call
+    there. While that node is down, the call fails."""
     since: tuple[ArgPath, ...] = ()
     """With `history`: arguments (for REST, the path segment) that name the height or the transaction with which the
-    call's data begins. If a node has that, its empty result counts."""
+    call's data begins. An empty result is accepted from any node that has this height or transaction."""
     live: bool = False
-    """With `history`: the call reads current objects, which every node has, so any node's "not found" counts."""
+    """With `history`: the call reads current objects, which every node has, so any node's "not found" is accepted."""
     state_index: bool = False
-    """The result comes from the [indexes of current state](concepts/missing-data.md#indexes-of-current-state), so it counts
-    only from a node whose indexes are complete. JSON-RPC only."""
+    """The result comes from the [indexes of current state](concepts/missing-data.md#indexes-of-current-state), so it
+    is accepted only from a node whose indexes are complete. JSON-RPC only."""
     partial: Partial | None = None
     oldest_first: tuple[FieldName, ...] = ()
-    """With `history`: a request whose body has one of these words starts at the least-pruned nodes. Use it for the names
-    of lists in a query language. REST only."""
+    """With `history`: a request whose body has one of these words goes to the least-pruned nodes first. Use it for
+    the names of lists in a query language. REST only."""
     retry_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = ()
     """HTTP statuses, such as `[400, 404]`, after which an idempotent call is retried on other nodes. Those below 500
     do not count against the first node, which may simply lack the data."""
@@ -464,7 +476,8 @@ class Method(Section):
         return tuple(lane for lane, argument in arguments.items() if argument is not None)
 
     def spellings(self, path: str) -> tuple[str, ...]:
-        """The position and the names of the argument that `path` begins with; empty if `params` lacks it."""
+        """Return all ways to refer to the argument with which a path begins: its position and its names. The result
+        is empty if the method's `params` does not list the argument."""
         for position, names in enumerate(self.params):
             spellings = (str(position), *names.split("|"))
             if path.partition(".")[0] in spellings:
@@ -472,13 +485,14 @@ class Method(Section):
         return ()
 
     def by_position(self, path: str) -> str:
-        """`path` for a call with positional arguments."""
+        """Return an argument path with its leading name replaced by the argument's position, as in `0.fromBlock`."""
         first, dot, rest = path.partition(".")
         return next(iter(self.spellings(path)), first) + dot + rest
 
     @property
     def takes_names(self) -> bool:
-        """False if arguments that are given by name would escape all of its rules."""
+        """Whether a call may give its arguments by name. It may not if the method's rules know only positions,
+        because named arguments would bypass them."""
         if self.params or not self.args or not all(path[0].isdigit() for path in self.args):
             return True
         restricts_values = any(rule != ArgRule() for rule in self.args.values())
@@ -486,8 +500,8 @@ class Method(Section):
 
     @property
     def held_if(self) -> tuple[str, ...] | None:
-        """The arguments of which one must be `true` for the relay to read the whole response; empty if it always does,
-        and None if it has no reason to."""
+        """The arguments of which one must be `true` for the relay to check the whole response for missing parts.
+        Empty means that the relay always checks, and None that it never does."""
         if self.fill is not None:
             return tuple(f"{self.fill.options}.{option}" for option in self.fill.fields)
         if self.partial is None:
@@ -500,6 +514,7 @@ class Method(Section):
 
     @property
     def preferring_words(self) -> tuple[str, ...]:
+        """The words in a request body that make the call prefer a trusted node."""
         return () if isinstance(self.prefer_trusted, bool) else self.prefer_trusted
 
     @property
@@ -508,7 +523,7 @@ class Method(Section):
 
     @property
     def lookup_ids(self) -> tuple[str, ...]:
-        """The arguments that `lookup` names."""
+        """The arguments that hold the ids which the call looks up, as listed in the key `lookup`."""
         if isinstance(self.lookup, bool):
             return ()
         if isinstance(self.lookup, str):
@@ -578,8 +593,9 @@ class HeadRules(Section):
     password. The gateway then removes the client's `Authorization` header, which would otherwise reach the nodes and
     bypass the caches. It also does not take a node for a provider just because it has a password."""
     sized_responses: bool = False
-    """Clients parse HTTP by hand, [as Bitcoin's do](guides/bitcoin.md#indexers-and-other-consumers). The gateway then
-    spells `Content-Length` so, does not chunk the responses that it assembles, and ends them with a newline."""
+    """Clients parse HTTP by hand, [as Bitcoin's do](guides/bitcoin.md#indexers-and-other-consumers). The gateway
+    then writes `Content-Length` with these capitals, does not chunk the responses that it assembles, and ends them
+    with a newline."""
     headers: Mapping[Token, HeaderRule] = Field(default_factory=dict)
     user_agents_denied: tuple[Glob, ...] = ()
     """Denylist of patterns for the whole `User-Agent` header. `*` matches any text, and case is ignored."""
@@ -636,8 +652,8 @@ class MonotonicRules(Section):
     height: HeightFields | None = None
     """Field of the response that holds the height, written like a method's `height`. Set either this or `header`."""
     header: Token | None = None
-    """For gRPC: the header with the node's height, which every response has. Methods then need no `height`, and `ask` gets an
-    empty message."""
+    """For gRPC: the header with the node's height, which every response has. Methods then need no `height`, and the
+    request in `ask` is sent with an empty message."""
     hash: HeightFields | None = None
     """Field of the response that holds the head's hash, like a method's `hash`. Without it, a kind file's
     blocks are told apart by height alone."""
@@ -654,10 +670,10 @@ class BlockRequest(Section):
     chain](concepts/caching.md#chains-and-forks)."""
 
     method: MethodName
-    """Method to call."""
+    """JSON-RPC method that returns the block at a height, or its hash."""
     params: tuple[JsonValue, ...] | Mapping[str, JsonValue]
-    """Its arguments. The string `"{height}"` stands for the height as a JSON number, `"{height:decimal}"` for a decimal
-    string, and `"{height:hex}"` for a string such as `"0x1a"`."""
+    """Arguments of the call for a block. The string `"{height}"` stands for the height as a JSON number,
+    `"{height:decimal}"` for a decimal string, and `"{height:hex}"` for a string such as `"0x1a"`."""
     hash: ArgPath | Literal[""] = ""
     """Path of the block's hash in the result; empty if the result is the hash."""
     height: HeightFields | None = None
@@ -670,27 +686,28 @@ class HeaderRequest(Section):
     needs it for results that do not state their height, such as raw blocks."""
 
     method: MethodName
-    """Method to call."""
+    """JSON-RPC method that returns a block's header, given the block's hash."""
     further_params: tuple[JsonValue, ...] = ()
-    """Its arguments after the hash, such as one that selects JSON."""
+    """Arguments that follow the block's hash in the call, such as one that selects JSON."""
     height: HeightFields
     """Field of the result that holds the height, written like a method's `height`."""
 
 
 class TypeEntries(Section):
-    """An entry that nodes look up in their indexes by an object's type, such as IOTA's display. Once a node with the longest
-    index has found none for a type, other nodes' `partial.index_texts` for that type count too."""
+    """Describes metadata that nodes look up in their indexes by an object's type, such as IOTA's display. Once a
+    node with the longest index has found no entry for a type, the same result (`partial.index_texts`) is accepted
+    from other nodes too."""
 
     field: FieldName
-    """Field of an object that holds the entry. All its values are `null` if there is none."""
+    """Field of an object that holds its type's metadata. All its values are `null` if the node has found none."""
     id: FieldName
     """Field of an object that holds its id."""
     type: FieldName
     """Field of an object that holds its type."""
     option: FieldName
-    """The option, beside those in `partial.options`, that makes a node return the type."""
+    """The call's option, beside those in `partial.options`, that makes a node return each object's type."""
     never: tuple[Text, ...] = ()
-    """Beginnings of the types that cannot have an entry."""
+    """Prefixes of the object types that never have metadata in the index."""
 
 
 class ChainRules(Section):
@@ -710,7 +727,7 @@ class ChainRules(Section):
     """Strings near the start of a result which mean that the node has pruned the data, for nodes that report this without a
     JSON-RPC error. For REST, they apply to responses with status 500. The call is then retried as after an error of the class `pruned`."""
     id_methods: tuple[MethodName, ...] = ()
-    """Methods whose result is the numeric chain id. The head cache does not store another one."""
+    """Methods whose result is the numeric chain id. The head cache does not store a result with another chain's id."""
     subject_fields: Mapping[MethodName, FieldName] = Field(default_factory=dict)
     """By method, the field of the result that must repeat the first argument, if that begins with `0x`. The head cache
     does not store a result about another block or transaction."""
@@ -768,7 +785,8 @@ class ClientRules(Section):
 
     @property
     def max_in_flight(self) -> int:
-        """Requests in flight per client. The default bounds memory: a queued request uses 9 KiB, up to 67 with its body."""
+        """The effective limit on one client's concurrent requests. The default bounds memory: a queued request uses
+        9 KiB, up to 67 with its body."""
         return self.max_concurrent or DEFAULT_MAX_CONCURRENT
 
 
@@ -862,13 +880,13 @@ class Policy(Section):
 
     @property
     def variants(self) -> frozenset[str]:
-        """The methods that calls of others count as."""
+        """The names of the methods that are another method's `variant`, and so cannot be called directly."""
         return frozenset(method.variant for method in self.methods.values() if method.variant)
 
     @property
     def hash_lookups(self) -> tuple[str, ...]:
-        """The lookups that start at any node if they name a hash, although some nodes are pruned. EVM nodes may omit what
-        they have pruned without a sign, so that kind has none."""
+        """The methods whose lookups by hash may go to any node first, although some nodes are pruned. The kind `evm`
+        has none, because its nodes may omit pruned data without a sign."""
         if not self.describes_blocks:
             return ()
         return tuple(
@@ -882,7 +900,7 @@ class Policy(Section):
         return self.methods.get(name, self.unlisted)
 
     def is_named(self, name: str, names: Collection[str]) -> bool:
-        """True if `names` has the method, or the one that it is part of."""
+        """True if a list of method names has this method, or the method that it was split from (`part_of`)."""
         return name in names or self.method(name).part_of in names
 
     def budget_of(self, key: str | None) -> Rate:
@@ -905,7 +923,8 @@ class Policy(Section):
         return lane
 
     def old_lane(self, name: str, method: Method) -> str | None:
-        """The lane for old data of a method with a feature, because the pool's least-pruned nodes may lack that feature."""
+        """Return the separate lane for a method's calls for old data if it requires a node feature, otherwise None.
+        The pool's usual lane for old data does not fit, because its nodes may lack the feature."""
         if method.feature is None or not method.history_lanes:
             return None
         return f"{self.lane(name, method)}.{method.history_lanes[0]}"
@@ -919,7 +938,8 @@ class Policy(Section):
         return 0
 
     def persisted(self, method: Method) -> str | None:
-        """A method's `persist`, if that has an effect: it is an idempotent read from one node."""
+        """Return the argument whose block must be finalized before a result enters the persistent cache, or None if
+        the method is not stored there. Only idempotent reads from one node are."""
         is_plain = self.is_read(method) and method.idempotent and method.nodes == 1
         if method.persist and is_plain:
             return method.persist
@@ -933,7 +953,8 @@ class Policy(Section):
 
     @property
     def describes_blocks(self) -> bool:
-        """True if JSON-RPC calls name blocks, and responses have block hashes only where the key `hash` says so."""
+        """True if the policy itself says where JSON-RPC calls and responses name blocks, instead of relying on EVM's
+        conventions. Block hashes are then read only from the fields that a `hash` key names."""
         if self.chain.is_decimal:
             return True
         request = self.chain.block_request

@@ -16,7 +16,7 @@ from nodegate.core.policy.values import Policy, Rate
 SHORT_WINDOW_SECONDS = 10.0
 LONG_WINDOW_SECONDS = 60.0
 MAX_COUNTERS = 100_000
-"""Maximum number of counters. HAProxy's stick tables have their own limits."""
+"""Maximum number of rate counters that the simulation keeps in memory. HAProxy's stick tables have their own limits."""
 
 
 @dataclass(slots=True)
@@ -29,7 +29,7 @@ class Window:
     past: float = 0.0
 
     def total(self, now: float) -> float:
-        """The total within one period before `now`."""
+        """Return the estimated sum over the sliding window that ends now."""
         self._rotate(now)
         return self.current + self.past * min(1.0, 1 - (now - self.start) / self.period)
 
@@ -77,7 +77,7 @@ def _account(client: str, key: str | None) -> str:
 
 
 class LimitSimulator:
-    """The counters of one policy. Calls must be fed in chronological order."""
+    """Simulates the rate limits and bans of one policy. Calls must be fed in chronological order."""
 
     def __init__(self, policy: Policy) -> None:
         self._policy = policy
@@ -93,8 +93,14 @@ class LimitSimulator:
         return until is not None
 
     def check(self, at: Instant, client: str, key: str | None, name: str, cost: int) -> str | None:
-        """Apply the limits to a call that the guard allowed. Return the refusing rule, or count the call and return
-        None. `client` is normalised as HAProxy counts it, `cost` is in units. A refused call spends nothing."""
+        """Apply the rate limits to a call that the guard allowed. Return the refusing rule, or count the call and
+        return None. A refused call spends nothing.
+
+        - `client`: the address, normalised as HAProxy counts it.
+        - `key`: the name of the client's API key.
+        - `name`: the method's name.
+        - `cost`: the call's cost in compute units.
+        """
         account = _account(client, key)
         method = self._policy.method(name)
         budget = self._policy.budget_of(key)
@@ -147,6 +153,7 @@ class LimitSimulator:
         return counter
 
     def _evict(self) -> None:
-        """Evict the older half, like HAProxy evicts its oldest entries. Evicting fewer would mean sorting again soon."""
+        """Drop the less recently used half of the counters, as HAProxy evicts its oldest entries. Evicting fewer
+        would mean sorting again soon."""
         order = sorted(self._counters.items(), key=lambda item: item[1].used)
         self._counters = dict(order[len(order) // 2 :])

@@ -21,21 +21,28 @@ from nodegate.core.scaling.values import (
 from nodegate.core.views.formats import plural
 
 MAX_BACKOFF = Seconds(3600.0)
+"""Upper limit, in seconds, on the exponential backoff after failed scaling actions."""
 MIN_BACKOFF = Seconds(1.0)
-"""Applies even with `cooldown = 0`, so that a provider that fails immediately is not called in a tight loop."""
+"""Lowest base, in seconds, of the backoff after a failed scaling action. It applies even with `cooldown = 0`, so
+that a command that fails immediately is not run in a tight loop."""
 MAX_UTILISATION = 0.8
 """Maximum load of the remaining nodes after scaling down, as a share. The margin prevents flapping."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Situation:
+    """A pool's state as the scaling rules read it."""
+
     facts: ScalingFacts
     ledger: Ledger
     healthy: tuple[Member, ...]
     starting: int
     broken: tuple[ManagedNode, ...]
+    """The nodes started by nodegate that did not become healthy in time, or have been down too long."""
     wanted: int
+    """The number of healthy nodes below which the pool scales up."""
     enough: int
+    """The number of healthy nodes above which the pool scales down."""
 
     def decision(self, action: Action, why: str, node: str = "") -> ScalingDecision:
         return ScalingDecision(
@@ -50,7 +57,7 @@ class _Situation:
 
 
 def decide(facts: ScalingFacts, ledger: Ledger) -> ScalingDecision:
-    """Decide the pool's next action. `ledger` must be up to date (see `settle`)."""
+    """Decide the pool's next scaling action. `ledger` must be up to date (see `settle`)."""
     situation = _situation(facts, ledger)
     for rule in _RULES:
         if (decision := rule(situation)) is not None:
@@ -59,7 +66,11 @@ def decide(facts: ScalingFacts, ledger: Ledger) -> ScalingDecision:
 
 
 def wanted(rules: ScalingSettings, rate: float | None, *, utilisation: float = 1.0) -> int:
-    """The healthy nodes needed for the configured size and the load, with each loaded up to the share `utilisation`."""
+    """Return the number of healthy nodes that the pool's configured size and its load require.
+
+    - `rate`: the pool's requests per second; None if unknown.
+    - `utilisation`: the share of `load_per_node` that each node may carry.
+    """
     if rules.load_per_node is None or rate is None:
         return rules.size
     needed = math.ceil(rate / (rules.load_per_node * utilisation))
@@ -195,7 +206,8 @@ def _surplus(situation: _Situation) -> ScalingDecision | None:
 
 
 def _stoppable(situation: _Situation) -> list[Member]:
-    """The managed nodes of which one could be stopped now. Never the last healthy one: the minimum size is 1."""
+    """Return the candidates for scaling down: the healthy nodes that nodegate started, if the pool has more than
+    enough. The last healthy node is never one, because the minimum size is 1."""
     running = {own.id for own in situation.ledger.own.values() if own.phase is Phase.RUNNING}
     candidates = [member for member in situation.healthy if member.id in running]
     if len(situation.healthy) > situation.enough:
@@ -223,6 +235,7 @@ _RULES: tuple[Callable[[_Situation], ScalingDecision | None], ...] = (
 
 
 def with_surplus_noted(facts: ScalingFacts, ledger: Ledger) -> Ledger:
+    """Record in the ledger since when the pool has had a node too many, or that it has none."""
     has_surplus = bool(_stoppable(_situation(facts, ledger)))
     if has_surplus and ledger.surplus_since is None:
         return replace(ledger, surplus_since=facts.now)
@@ -232,12 +245,12 @@ def with_surplus_noted(facts: ScalingFacts, ledger: Ledger) -> Ledger:
 
 
 RATE_WINDOW = Seconds(30.0)
-"""The request rate's window: longer than a burst, shorter than the default cooldown."""
+"""Seconds over which a pool's request rate is averaged: longer than a burst, shorter than the default cooldown."""
 MIN_RATE_WINDOW = Seconds(5.0)
 
 
 class RateMeter:
-    """One pool's requests per second. It has no clock: feed it the counters of each reconciliation."""
+    """Measures one pool's requests per second. It has no clock: feed it the counters of each reconciliation."""
 
     def __init__(self) -> None:
         self._last: dict[str, int] = {}

@@ -1,4 +1,5 @@
-"""The scaling ledger: the managed nodes and their phases. Updated in every reconciliation, stored as JSON."""
+"""The scaling ledger: the nodes that nodegate has started, and their lifecycle phases. It is updated in every
+reconciliation, and stored as JSON."""
 
 from __future__ import annotations
 
@@ -17,18 +18,18 @@ from nodegate.core.scaling.values import Ledger, ManagedNode, Member, Phase, Sca
 _FORMAT = 1
 _LEDGERS = TypeAdapter(dict[str, Ledger])
 RECORD_TIMEOUT = Seconds(15.0)
-"""How long a drained node's record may remain before the node is stopped anyway."""
+"""Seconds that a drained node's registry record may remain before the node is stopped anyway."""
 _MAX_POOL_CHARS = 46
 """Characters of the pool name used in a node id, to stay within the maximum id length."""
 
 
 def own_id(pool: str, suffix: str) -> str:
-    """The id of a new node; `ending` is six characters of a-z and 0-9, chosen at random."""
+    """Return the id for a node that autoscaling starts. `suffix` is six random characters of a-z and 0-9."""
     return f"{pool[:_MAX_POOL_CHARS]}-auto-{suffix}"
 
 
 def is_own(pool: str, node_id: str) -> bool:
-    """True if the id shows that nodegate started the node, in whichever registry."""
+    """True if the id has the form that autoscaling gives to the pool's nodes. This works with any registry."""
     return re.fullmatch(rf"{re.escape(pool[:_MAX_POOL_CHARS])}-auto-[a-z0-9]{{6}}", node_id) is not None
 
 
@@ -64,7 +65,8 @@ def _settled(own: ManagedNode, member: Member | None, now: Instant, timeout: Sec
     if phase is not own.phase:
         settled = replace(own, phase=phase, at=now)
     if member is None:
-        waits = phase is Phase.RUNNING and bool(own.url)  # without a URL it has yet to register itself
+        # A node without a URL has yet to register itself, so its record does not count as missing.
+        waits = phase is Phase.RUNNING and bool(own.url)
         if not waits:
             return replace(settled, missing_since=None)
         if own.missing_since is None:

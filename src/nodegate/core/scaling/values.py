@@ -11,91 +11,108 @@ from nodegate.common.settings import ScalingSettings
 
 
 class Action(StrEnum):
-    START = "start"  # call the start command
-    DRAIN = "drain"  # give the record the intent remove; the stop command comes when the record is gone
-    STOP = "stop"  # call the stop command
+    START = "start"
+    """Run the configured command that starts a node."""
+    DRAIN = "drain"
+    """Set a node's intent to `remove`. The stop command follows when its registry record is gone."""
+    STOP = "stop"
+    """Run the configured command that stops a node."""
     NOTHING = "nothing"
 
 
 class Phase(StrEnum):
-    """The lifecycle phase of a managed node."""
+    """The lifecycle phase of a node that autoscaling has started."""
 
-    STARTING = "starting"  # the start command is due, or has not returned yet
-    RUNNING = "running"  # it has a record, or will register itself
-    DRAINING = "draining"  # its record has the intent remove
-    GONE = "gone"  # its record is gone; the stop command is due
+    STARTING = "starting"
+    """The node's start command is due, or has not returned yet."""
+    RUNNING = "running"
+    """The node is in the registry, or will register itself."""
+    DRAINING = "draining"
+    """The node's registry record has the intent `remove`."""
+    GONE = "gone"
+    """The node has left the pool, and its stop command is due."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """A node of the pool. `since` is when its status began, `sessions` its requests in flight, `routed` whether HAProxy
-    has a server for it. A `reserve` node is in a backup tier and does not count towards the pool's size."""
+    """A node of a pool as autoscaling sees it, whoever has started it."""
 
     id: str
     url: str
     kind: str
     status: Status
     since: Instant
+    """When the node's current health status began."""
     intent: Intent = Intent.SERVE
     sessions: int = 0
+    """The node's requests in flight."""
     routed: bool = True
+    """Whether HAProxy has a server for the node."""
     reserve: bool = False
+    """True for a node in a backup tier that autoscaling did not start. It does not count towards the pool's size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScalingFacts:
-    """A pool's state at `now`, and its scaling `rules`.
-
-    `rate` is in requests per second (None: unknown). `blind` is the reason why no decision is possible, and `in_charge`
-    the other gateway that decides for this pool; both are normally empty.
-    """
+    """The inputs of one scaling decision: a pool's current state and its scaling settings."""
 
     pool: str
     rules: ScalingSettings
     now: Instant
     members: tuple[Member, ...] = ()
     rate: float | None = None
+    """The pool's requests per second; None if unknown."""
     blind: str = ""
+    """Why too little is known for a scaling decision; normally empty."""
     in_charge: str = ""
+    """The name of another gateway that scales this pool; empty if this gateway does."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManagedNode:
-    """A node that nodegate started. `at` is when its phase began, `started_at` when it was first requested. `joined`
-    is set once it has been healthy. `missing_since` is when its record first went missing unexpectedly."""
+    """A node that autoscaling has started."""
 
     id: str
     kind: str
     started_at: Instant
+    """When the node's start was first requested."""
     at: Instant
+    """When the node's current lifecycle phase began."""
     phase: Phase = Phase.STARTING
     url: str = ""
     joined: bool = False
+    """True once the node has been healthy."""
     missing_since: Instant | None = None
+    """When the node's registry record went missing unexpectedly; None if it has not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ledger:
-    """One pool's scaling state. `own` has the managed nodes by id, `failures` counts consecutive failed actions, and
-    `failure` is the latest error. `surplus_since` is when the pool first had a node too many."""
+    """One pool's autoscaling state, which is stored on disk."""
 
     own: Mapping[str, ManagedNode] = field(default_factory=dict)
+    """The nodes that autoscaling has started, by id."""
     acted_at: Instant | None = None
     acted: str = ""
+    """A description of the last scaling action."""
     failures: int = 0
+    """The number of consecutive scaling actions that have failed."""
     failure: str = ""
+    """The error of the latest failed scaling action."""
     surplus_since: Instant | None = None
+    """Since when the pool has had a node too many; None if it has none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScalingDecision:
-    """The next action and its reason. `node` is empty when starting a new node (it has no id yet) or doing nothing.
-    `healthy`, `starting` and `broken` count nodes; `wanted` is the target number of healthy ones."""
+    """The next scaling action, with its reason and the node counts behind it."""
 
     action: Action
     why: str
     node: str = ""
+    """The id of the node to act on; empty when doing nothing, or when starting a new node, which has no id yet."""
     wanted: int = 0
+    """The target number of healthy nodes."""
     healthy: int = 0
     starting: int = 0
     broken: int = 0
