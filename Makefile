@@ -6,13 +6,11 @@ VENV := .venv/bin
 INPUTS := pyproject.toml constraints.txt scripts/setup tests/js/package-lock.json src/nodegate/__init__.py
 
 GUARD := src/nodegate/haproxy/guard
-LIBRARY := $(GUARD)/libguard-$(shell uname -m).so
-SOURCES := scripts/build_guard.py $(wildcard $(GUARD)/*.zig $(GUARD)/*/*.zig $(GUARD)/*.c)
 
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo setup setup-core test test-core test-changed test-extended test-consistency test-haproxy test-system test-released test-all explore check docs bench dist fuzz image clean format
+.PHONY: help demo guard setup setup-core test test-core test-changed test-extended test-consistency test-haproxy test-system test-released test-all explore check docs bench dist fuzz image clean format
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -35,15 +33,15 @@ help: ## show this list
 .venv/.ready-system: $(INPUTS) .venv/.ready-dev
 	@scripts/setup system
 
-setup-core: .venv/.ready-core $(LIBRARY)
+setup-core: .venv/.ready-core guard
 
-setup: .venv/.ready-dev $(LIBRARY) ## install what the extended suite needs, including Debian packages
+setup: .venv/.ready-dev guard ## install what the extended suite needs, including Debian packages
 
-# The set-up has made it already, but where the sources have changed since.
-$(LIBRARY): $(SOURCES)
+# The script does nothing if the library matches its sources.
+guard:
 	@$(VENV)/python scripts/build_guard.py
 
-demo: .venv/.ready-run $(LIBRARY) ## five simulated nodes behind a gateway, and what happens to them
+demo: .venv/.ready-run guard ## five simulated nodes behind a gateway, and what happens to them
 	@$(VENV)/nodegate demo
 
 # With PYTHONDONTWRITEBYTECODE set, each of the many processes of the tests would compile nodegate again.
@@ -56,7 +54,7 @@ PYTEST = $(TEST_ENV) $(VENV)/pytest $(TEST_OPTIONS)
 # These tests have time limits, so they run one at a time.
 CONSISTENCY := --suite consistency -n 0
 
-test: .venv/.ready-check $(LIBRARY) ## the quick suite: no root, no system packages
+test: .venv/.ready-check guard ## the quick suite: no root, no system packages
 	@$(PYTEST) --suite quick --max-examples 10 $(ARGS)
 
 test-core: setup-core ## the scenarios of CI, a short run of the checker, and an upgrade
@@ -79,7 +77,7 @@ test-haproxy: setup ## the core and the data plane's scenarios on HAPROXY=NAME; 
 	@$(PYTEST) --haproxy $(HAPROXY) --core --suite extended $(ARGS)
 	@$(PYTEST) --haproxy $(HAPROXY) --suite extended tests/scenarios/dataplane tests/scenarios/distance/test_{connections,half_close}.py $(ARGS)
 
-test-system: .venv/.ready-system $(LIBRARY) ## whole systems: hosts, OpenStack, images, long outages, geth and CometBFT
+test-system: .venv/.ready-system guard ## whole systems: hosts, OpenStack, images, long outages, geth and CometBFT
 	@$(PYTEST) --suite system --strict-skips --durations=15 $(ARGS)
 
 test-released: setup ## the last release's own scenarios, or those of RELEASE=X.Y.Z, against today's code
@@ -88,7 +86,7 @@ test-released: setup ## the last release's own scenarios, or those of RELEASE=X.
 test-all: test test-extended test-consistency test-system ## all four suites
 
 explore: SEED := $(shell echo $$((RANDOM * 32768 + RANDOM)))
-explore: .venv/.ready-system $(LIBRARY) ## the randomised tests with a new seed, or SEED=N, and 20 times the examples
+explore: .venv/.ready-system guard ## the randomised tests with a new seed, or SEED=N, and 20 times the examples
 	@echo "To repeat this run: make explore SEED=$(SEED)"
 	@$(PYTEST) --explore=20 --timeout=0 $(ARGS)
 
@@ -112,10 +110,10 @@ format: .venv/.ready-check ## put the code into its form, the references into th
 docs: .venv/.ready-docs ## the manual as a site with search, in build/site
 	@$(VENV)/python scripts/site/build.py && echo "Open $(CURDIR)/build/site/index.html"
 
-bench: .venv/.ready-bench $(LIBRARY) ## figures, as a table and in bench/results/
+bench: .venv/.ready-bench guard ## figures, as a table and in bench/results/
 	@$(VENV)/python -m bench $(ARGS)
 
-fuzz: .venv/.ready-dev $(LIBRARY) ## look for input that the guard fails on, for an hour or ARGS seconds
+fuzz: .venv/.ready-dev guard ## look for input that the guard fails on, for an hour or ARGS seconds
 	@$(VENV)/python scripts/fuzz_guard.py $(ARGS)
 
 dist: .venv/.ready-check ## the files of a release, in dist/: a wheel for each architecture, and the sdist

@@ -43,10 +43,8 @@ class NativeGuard(BuildHookInterface[Any]):
         if not machine and sys.platform != "linux":
             return
         machine = machine or platform.machine()
-        library = sources / f"libguard-{machine}.so"
-        if not _is_current(library):
-            folder = sources if os.access(sources, os.W_OK) else Path(self._temporary.name)
-            library = build(sources, machine, folder)
+        folder = sources if os.access(sources, os.W_OK) else Path(self._temporary.name)
+        library = build(sources, machine, folder)
         if version != "editable":
             build_data["force_include"][str(library)] = f"{SOURCES.removeprefix('src/')}/{library.name}"
             # The library is loaded with ctypes, so it fits every Python version.
@@ -58,26 +56,30 @@ class NativeGuard(BuildHookInterface[Any]):
         self._temporary.cleanup()
 
 
-def _source_files(sources: Path) -> list[Path]:
-    return sorted((*sources.rglob("*.zig"), *sources.glob("*.c")))
+def _library_in(folder: Path, machine: str) -> Path:
+    return folder / f"libguard-{machine}.so"
 
 
-def _is_current(library: Path) -> bool:
-    """True if the library is newer than the sources beside it, and than this file."""
-    inputs = (Path(__file__), *_source_files(library.parent))
-    return library.exists() and library.stat().st_mtime > max(each.stat().st_mtime for each in inputs)
+def is_current(sources: Path, machine: str) -> bool:
+    """True if the library beside the sources was compiled from them, as its build id shows."""
+    library = _library_in(sources, machine)
+    return library.exists() and bytes.fromhex(_digest(sources, machine)) in library.read_bytes()
 
 
 def build(sources: Path, machine: str, folder: Path) -> Path:
-    """Put the library for `machine` into `folder`. A running HAProxy keeps the file that it has loaded."""
-    library = folder / f"libguard-{machine}.so"
+    """Return the library for `machine`: the one beside the sources if it is current, or else a new one in `folder`.
+
+    A running HAProxy keeps the file that it has loaded."""
+    if is_current(sources, machine):
+        return _library_in(sources, machine)
+    library = _library_in(folder, machine)
     draft = library.with_suffix(f".{os.getpid()}.new")
-    options = _compiler_options(sources, machine)
-    cached = _cache_folder() / f"{_digest(sources, options)}.so"
+    digest = _digest(sources, machine)
+    cached = _cache_folder() / f"libguard-{digest}.so"
     try:
         shutil.copy(cached, draft)
     except OSError:
-        _compile(sources, options, draft)
+        _compile(sources, [*_compiler_options(sources, machine), f"--build-id=0x{digest}"], draft)
         with suppress(OSError):  # a build user may have no home directory
             _store(draft, cached)
     draft.replace(library)
@@ -124,9 +126,11 @@ def _cache_folder() -> Path:
     return Path(home) / "nodegate" / "guard"
 
 
-def _digest(sources: Path, options: list[str]) -> str:
-    """Covers everything that the library depends on."""
-    files = [(path.relative_to(sources).as_posix(), path.read_bytes()) for path in _source_files(sources)]
+def _digest(sources: Path, machine: str) -> str:
+    """A hash of everything that the library depends on. It is the library's build id, and its key in the cache."""
+    paths = sorted((*sources.rglob("*.zig"), *sources.glob("*.c")))
+    files = [(path.relative_to(sources).as_posix(), path.read_bytes()) for path in paths]
+    options = _compiler_options(sources, machine)
     return hashlib.sha256(repr((metadata.version("ziglang"), options, files)).encode()).hexdigest()
 
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+import platform
+import runpy
 import signal
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis.configuration import set_hypothesis_home_dir
@@ -65,8 +68,8 @@ def pytest_configure() -> None:
     the native guard as its sources are."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    sources = [path.stat().st_mtime for path in library.FILE.parent.rglob("*.zig")]
-    if not library.FILE.exists() or library.FILE.stat().st_mtime < max(sources):
+    script = runpy.run_path(str(Path(__file__).parents[1] / "scripts/build_guard.py"))
+    if not script["is_current"](library.FILE.parent, platform.machine()):
         raise pytest.UsageError("build the guard first: .venv/bin/python scripts/build_guard.py")
 
 

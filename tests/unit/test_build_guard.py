@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import runpy
 import shutil
 import subprocess
@@ -9,6 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+
+from nodegate.haproxy.guard import library
 
 SCRIPT = runpy.run_path(str(Path(__file__).parents[2] / "scripts/build_guard.py"))
 
@@ -57,6 +60,20 @@ def test_a_change_is_compiled_and_its_reversal_is_not(build: Build, sources: Pat
     assert build(sources) == "library 2"
     (sources / name).write_text(name)
     assert build(sources) == "library 1"
+
+
+@pytest.mark.parametrize("name", ["guard.zig", "shim.c"])
+@pytest.mark.usefixtures("build")
+def test_a_library_is_kept_until_the_content_of_a_source_changes(tmp_path: Path, name: str) -> None:
+    sources = shutil.copytree(library.FILE.parent, tmp_path / "guard")
+    built = sources / library.FILE.name
+    inode = built.stat().st_ino
+    (sources / name).touch()
+    for folder in (sources, tmp_path):
+        assert SCRIPT["build"](sources, platform.machine(), folder) == built
+        assert built.stat().st_ino == inode
+    (sources / name).write_text("changed")
+    assert not SCRIPT["is_current"](sources, platform.machine())
 
 
 def test_the_cache_is_bounded(build: Build, sources: Path, tmp_path: Path) -> None:
