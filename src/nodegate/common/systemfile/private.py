@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import pwd
 import re
@@ -13,7 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.systemfile.reserve import NO_SPACE, Purpose, replace_with_spare
+from nodegate.common.systemfile.reserve import NO_SPACE, Purpose, directory_lock, replace_with_spare
 
 DAMAGED = ".damaged-"
 """In the name of a file that was set aside, between its former name and a number."""
@@ -92,9 +91,7 @@ def locked(directory: Path) -> Iterator[None]:
     because its files are replaced. Raises Unavailable."""
     with ExitStack() as stack:
         try:
-            handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-            stack.callback(os.close, handle)
-            fcntl.flock(handle, fcntl.LOCK_EX)
+            stack.enter_context(directory_lock(directory))
         except OSError as error:
             raise Unavailable(f"{directory} cannot be locked: {error.strerror}") from error
         yield
@@ -134,7 +131,7 @@ class TokenFile:
     known to nobody else. Raises Unavailable if the file is unreadable."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self.path = path
         self._seen: object = None
         self._token = read_token(path)
         if not self._token:
@@ -147,18 +144,18 @@ class TokenFile:
     def fault(self) -> str | None:
         """Why commands cannot read the token, if its file is damaged."""
         with suppress(Unavailable):
-            if read_token(self._path) or not self._path.exists():
+            if read_token(self.path) or not self.path.exists():
                 return None
-        return f"{self._path} is damaged, and its last token stays valid; `nodegate token --help` shows how to renew it"
+        return f"{self.path} is damaged, and its last token stays valid; `nodegate token --help` shows how to renew it"
 
     @property
     def token(self) -> str:
         """The active token: the last one that could be read."""
         try:
-            stat = self._path.stat()
+            stat = self.path.stat()
             seen = (stat.st_mtime_ns, stat.st_ino, stat.st_size)
             if seen != self._seen:
-                self._token = read_token(self._path) or self._token
+                self._token = read_token(self.path) or self._token
                 self._seen = seen
         except (OSError, Unavailable):
             pass  # to revoke a token, write a new one

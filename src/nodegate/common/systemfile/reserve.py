@@ -57,7 +57,7 @@ def refill(state: Path, sizes: Mapping[Purpose, Mapping[str, int]]) -> None:
     for purpose, spares in sizes.items():
         pool = state / FOLDER / purpose
         pool.mkdir(mode=0o700, exist_ok=True)
-        with _locked(pool):
+        with directory_lock(pool):
             for name, size in spares.items():
                 if _capacity(pool / name) < size and not shortage(state, size):
                     _allocate(pool / name, size)
@@ -83,7 +83,7 @@ def replace_with_spare(path: Path, content: bytes, purpose: Purpose) -> bool:
     if (folder := _folder_for(path)) is None:
         return False
     pool = folder / purpose
-    with suppress(OSError), _locked(pool):
+    with suppress(OSError), directory_lock(pool):
         # The oldest of equal ones comes first, because a reader may still have a file open that was just replaced.
         spares = sorted((_capacity(each), each.stat().st_ctime_ns, each) for each in pool.iterdir())
         for capacity, _, spare in spares:
@@ -136,8 +136,9 @@ def _folder_for(path: Path) -> Path | None:
 
 
 @contextmanager
-def _locked(pool: Path) -> Iterator[None]:
-    handle = os.open(pool, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def directory_lock(directory: Path) -> Iterator[None]:
+    """Hold an exclusive lock on `directory`, against other processes and threads. Raises OSError."""
+    handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(handle, fcntl.LOCK_EX)
         yield

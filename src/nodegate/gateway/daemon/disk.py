@@ -13,7 +13,7 @@ from pathlib import Path
 from nodegate.common.errors import Unavailable
 from nodegate.common.pace import Sleep
 from nodegate.common.systemfile import kept, reserve
-from nodegate.common.systemfile.private import DAMAGED, TokenFile, delete_drafts
+from nodegate.common.systemfile.private import DAMAGED, Fingerprint, TokenFile, delete_drafts, fingerprint
 from nodegate.common.systemfile.reserve import Purpose
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.contract.paths import GUARD, NODES, Paths
@@ -55,14 +55,15 @@ class DiskWatch:
         self._paths = paths
         self._tokens = tokens
         self._upkeep_at = 0.0
+        self._fingerprints: list[Fingerprint | None] = []
         self._set_aside: list[Path] = []
         self.faults: tuple[str, ...] = ()
         self.notes: tuple[str, ...] = ()
 
     async def run(self, sleep: Sleep) -> None:
         while True:
-            faults = await asyncio.to_thread(self._look, time.monotonic())
-            for database in self._databases:
+            faults, databases = await asyncio.to_thread(self._look, time.monotonic())
+            for database in databases:
                 try:
                     await database.check()
                 except Unavailable as error:
@@ -70,8 +71,10 @@ class DiskWatch:
             self.faults = tuple(faults)
             await sleep(CHECK_INTERVAL)
 
-    def _look(self, now: float) -> list[str]:
-        """Repair what can be repaired, update `notes`, and return the faults. Blocks."""
+    def _look(self, now: float) -> tuple[list[str], Sequence[ReplicatedKeys]]:
+        """Repair what can be repaired, and update `notes`. Return the faults, and the databases to check now. Blocks."""
+        # Unchanged files are still read at each upkeep, because a failing disk changes no metadata.
+        must_read = self._have_files_changed() or bool(self.faults) or now >= self._upkeep_at
         faults = list(self._restore())
         if now >= self._upkeep_at:
             self._upkeep_at = now + UPKEEP_INTERVAL
@@ -82,17 +85,28 @@ class DiskWatch:
                     f"the disk of {self._state.path} is full: it is out of {lacking}. "
                     "Revocations, drains and bans use a small reserve"
                 )
-        faults += filter(None, (token.fault() for token in self._tokens()))
+        if must_read:
+            self._state.repair_lock()
+            faults += filter(None, (token.fault() for token in self._tokens()))
         notes: list[str] = []
         for path in self._set_aside:
             with suppress(OSError):  # an operator has deleted it meanwhile
                 is_fault, text = report_damaged(path, age=time.time() - path.stat().st_ctime)
                 (faults if is_fault else notes).append(text)
         self.notes = tuple(notes)
-        return faults
+        return faults, self._databases if must_read else ()
+
+    def _have_files_changed(self) -> bool:
+        """True if the metadata of the lock file, a token or a database may have changed since the previous call."""
+        paths = [token.path for token in self._tokens()] + [database.path for database in self._databases]
+        previous = self._fingerprints
+        try:
+            self._fingerprints = [fingerprint(path) for path in (self._state.lock, *paths)]
+        except OSError:
+            return True
+        return self._fingerprints != previous
 
     def _restore(self) -> Iterator[str]:
-        self._state.repair_lock()
         for path, error in kept.restore(self._state.path).items():
             if error is None:
                 log.warning("%s was damaged or changed by another program, and has been rewritten", path)

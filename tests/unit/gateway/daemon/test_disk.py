@@ -1,10 +1,14 @@
-"""What `status` says about a damaged file that was set aside."""
+"""When damaged files are noticed, and what `status` says about them."""
 
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
-from nodegate.gateway.daemon.disk import report_damaged
+from nodegate.common.systemfile.private import TokenFile
+from nodegate.gateway.daemon.disk import UPKEEP_INTERVAL, DiskWatch, report_damaged
+from nodegate.gateway.daemon.state import StateDir
+from nodegate.haproxy.contract.paths import Paths
 
 DAY = 86_400
 
@@ -21,3 +25,17 @@ def test_a_file_that_the_gateway_has_rebuilt_is_no_fault():
     is_fault, text = report_damaged(Path("/state/consensus.json.damaged-1"), age=0)
     assert not is_fault
     assert text.endswith("which you can delete")
+
+
+def test_a_token_is_read_only_at_an_upkeep_after_a_change_and_while_it_is_damaged(tmp_path):
+    state = StateDir(tmp_path)
+    token = TokenFile(state.token)
+    watch = DiskWatch(state, Paths(directory=tmp_path / "haproxy"), lambda: [token], ())
+    with patch.object(token, "fault", wraps=token.fault) as read:
+        for now, reads in ((0, 1), (1, 1), (UPKEEP_INTERVAL, 2)):
+            watch._look(now)
+            assert read.call_count == reads
+    state.token.write_text("")
+    for seconds in (1, 2):
+        watch.faults, _ = watch._look(UPKEEP_INTERVAL + seconds)
+        assert "is damaged" in watch.faults[0]

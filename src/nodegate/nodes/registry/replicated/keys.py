@@ -96,8 +96,8 @@ class ReplicatedKeys(SqliteStore):
     write, and `on_lost` each overwritten concurrent change."""
 
     def __init__(self, path: Path, clock: Clock) -> None:
-        self._path = path.absolute()
-        super().__init__(DatabaseFile(self._path, _FORM, "state, keys"), "registry")
+        self.path = path.absolute()
+        super().__init__(DatabaseFile(self.path, _FORM, "state, keys"), "registry")
         self._clock = system_clock(clock)
         self.on_write: Callable[[Sequence[str]], None] = lambda keys: None
         self.on_lost: Callable[[LostChange], None] = lambda change: None
@@ -108,7 +108,7 @@ class ReplicatedKeys(SqliteStore):
 
     async def check(self) -> None:
         """Raise Unavailable if the file is damaged, and otherwise restore its reserve. A missing one is not created."""
-        if self._path.exists():
+        if self.path.exists():
             await self.get("")
 
     async def below(
