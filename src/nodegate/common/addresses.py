@@ -12,6 +12,7 @@ from nodegate.common.memo import fleet_cache
 
 WILDCARDS = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 -- compared, not bound
 """Wildcard listen hosts, each with its loopback address."""
+DEFAULT_PORTS = {"http": 80, "https": 443}
 _XN = re.compile(r"xn--[a-z0-9-]+")
 _IPV6_HOST_PORT = re.compile(r"\[(?P<host>[^\]]*)\]:(?P<port>[0-9]+)")
 
@@ -109,7 +110,7 @@ def ipv4_part(listen: str) -> str:
 
 
 def url_port(url: SplitResult) -> int:
-    return url.port or (443 if url.scheme == "https" else 80)
+    return url.port or DEFAULT_PORTS.get(url.scheme, 80)
 
 
 @fleet_cache

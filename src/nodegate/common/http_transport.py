@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from urllib.parse import urlsplit
 
 import httpx
 
-from nodegate.common.addresses import has_both_families, is_address, url_port
+from nodegate.common.addresses import DEFAULT_PORTS, has_both_families, is_address
 from nodegate.common.dialing import first_reachable, resolve
 
 
@@ -24,7 +23,7 @@ class DualStackTransport(httpx.HTTPTransport):
         host = request.url.raw_host.decode()
         if is_address(host):
             return super().handle_request(request)
-        port = url_port(urlsplit(str(request.url)))
+        port = request.url.port or DEFAULT_PORTS.get(request.url.scheme, 80)
         address = self._chosen.pop((host, port), None)
         if address is None:
             with ThreadPoolExecutor(1) as thread:  # the caller may be in an event loop

@@ -18,7 +18,7 @@ from ipaddress import IPv6Address
 from itertools import count
 from urllib.parse import SplitResult, quote, quote_plus, unquote, urlsplit
 
-from nodegate.common.addresses import has_final_slash, without_final_slash
+from nodegate.common.addresses import DEFAULT_PORTS, has_final_slash, without_final_slash
 from nodegate.common.errors import Malformed
 from nodegate.common.memo import fleet_cache
 from nodegate.common.model import Node, Observation, Server
@@ -27,14 +27,12 @@ from nodegate.common.model.runtime_maps import REWRITE_HOST_SUFFIX
 from nodegate.common.redaction import MIN_KEY_CHARS, looks_secret
 from nodegate.common.settings.nodes import KEY
 
-_DEFAULT_PORTS = {"http": "80", "https": "443"}
-
 
 @fleet_cache
 def host_header(url: str) -> str:
     """The Host header that a browser would send for `url`: without the scheme's default port."""
     parts = urlsplit(url)
-    return parts.netloc.removesuffix(f":{_DEFAULT_PORTS.get(parts.scheme)}")
+    return parts.netloc.removesuffix(f":{DEFAULT_PORTS.get(parts.scheme)}")
 
 
 def spellings(url: str) -> Iterator[str]:
@@ -47,10 +45,10 @@ def spellings(url: str) -> Iterator[str]:
     """
     parts = urlsplit(url)
     host = parts.hostname or ""
-    port = str(parts.port or _DEFAULT_PORTS.get(parts.scheme, ""))
+    port = parts.port or DEFAULT_PORTS.get(parts.scheme) or ""
     if ":" in host:
         host = ".".join(["127", *map(str, sha256(IPv6Address(host).packed).digest()[:3])])
-    if port == _DEFAULT_PORTS.get(parts.scheme):
+    if port == DEFAULT_PORTS.get(parts.scheme):
         yield host
     for zeros in count():
         yield f"{host}:{'0' * zeros}{port}"
@@ -66,7 +64,7 @@ def is_spelling(name: str, url: str) -> bool:
 
 def _normalise(name: str, url: str) -> tuple[str, str]:
     host, _, port = name.partition(":")
-    return host, port.lstrip("0") or _DEFAULT_PORTS.get(urlsplit(url).scheme, "")
+    return host, port.lstrip("0") or str(DEFAULT_PORTS.get(urlsplit(url).scheme, ""))
 
 
 @dataclass(slots=True)
