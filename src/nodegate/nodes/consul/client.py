@@ -2,7 +2,8 @@
 
 It follows these rules of the API. A blocking query may take its wait time plus a sixteenth. Status 500 means "keep
 what you have". A server that has just started responds from a log that it is still replaying, unless the read is
-`consistent`. `X-Consul-Index` is at least 1. A write whose response was lost is not sent twice."""
+`consistent`. `X-Consul-Index` is at least 1. A write whose response was lost is not sent to another address,
+but aiohttp may repeat it at the same one: see `ConsulClient.put`."""
 
 from __future__ import annotations
 
