@@ -71,7 +71,7 @@ def without_ack_timeout(command: str) -> str:
     return re.sub(rf" {ACK_TIMEOUT_KEYWORD} \d+ms", "", command)
 
 
-def name_nodes(
+def update_node_map(
     servers: Iterable[Server], known: Mapping[str, str], key: str | None = None
 ) -> tuple[str, ...]:
     """Map the servers to their nodes. Entries already in `known`, the current map, are not sent again, because

@@ -218,7 +218,7 @@ class ServerChanges:
             return
         (reply,) = await self._runtime.send([wire.show_map(NODES)])
         if not wire.is_refusal(reply) and (
-            commands := wire.name_nodes(new, reports.parse_map(reply), self._alias_key())
+            commands := wire.update_node_map(new, reports.parse_map(reply), self._alias_key())
         ):
             await self._runtime.send(commands)
 

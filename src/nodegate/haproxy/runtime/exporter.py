@@ -39,7 +39,7 @@ class Exporter:
             ):
                 if response.status != 200:
                     raise Unavailable(f"HAProxy's exporter returned status {response.status}")
-                return await asyncio.to_thread(by_node, await response.read(), servers)
+                return await asyncio.to_thread(with_node_ids, await response.read(), servers)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise Unavailable(f"HAProxy's exporter does not respond: {str(error) or 'timeout'}") from error
 
@@ -62,7 +62,7 @@ class Exporter:
         return aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False)
 
 
-def by_node(text: bytes, servers: Collection[Server]) -> bytes:
+def with_node_ids(text: bytes, servers: Collection[Server]) -> bytes:
     ids = {
         f'proxy="{server.backend}",server="{server_name(server)}"'.encode(): (
             f'proxy="{server.backend}",server="{server.name}"'.encode()

@@ -55,7 +55,7 @@ def start_detached_writer(paths: Paths) -> int:
     return lines
 
 
-def is_held(lost: Path) -> bool | None:
+def has_writer(lost: Path) -> bool | None:
     """Whether a writer holds the lock on the lost-lines file; None if there is no such file. Blocks."""
     try:
         with lost.open("rb") as file:
@@ -185,7 +185,7 @@ class AccessLog:
             return False
         self._kill_frozen_writer()
         is_abandoned = self._pipe_has(select.POLLHUP)  # HAProxy has ended, and its writer with it
-        if is_held(self._lost) is not False or is_abandoned:
+        if has_writer(self._lost) is not False or is_abandoned:
             return False
         if self._writer is not None:
             alive(self._writer)  # reaps it
@@ -241,7 +241,7 @@ def rotate(log: Path, limit: int, lost: Path | None = None, *, keep: int = MAX_R
     try:
         if not log.exists() or log.stat().st_size <= limit:
             return False
-        follows = lost is not None and bool(is_held(lost))
+        follows = lost is not None and bool(has_writer(lost))
         if not follows:
             shutil.copyfile(log, draft)
             draft.chmod(0o600)

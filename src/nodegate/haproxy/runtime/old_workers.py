@@ -36,7 +36,7 @@ from nodegate.haproxy.protocol.streams import (
 )
 from nodegate.haproxy.runtime.alive import send_signal
 from nodegate.haproxy.runtime.changes import Key
-from nodegate.haproxy.runtime.retention import Access, WorkerLoad, surplus
+from nodegate.haproxy.runtime.retention import Access, WorkerLoad, workers_to_stop
 from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 
 log = logging.getLogger("nodegate.dataplane")
@@ -129,7 +129,7 @@ class OldWorkers:
             for each in self._workers.values()
             if not each.is_finishing(now)
         )
-        for pid in surplus(loads, self.granted_bytes):
+        for pid in workers_to_stop(loads, self.granted_bytes):
             _stop(self._workers[pid], "the old workers exceed their limit in number or memory")
 
     async def _supervise(self, worker: _OldWorker, now: float) -> None:

@@ -168,10 +168,10 @@ class HaproxyProcess:
         await until(partial(gone, pids), min(grace, IDLE_GRACE))
         await end_processes(pids, [signal.SIGTERM, signal.SIGKILL], TERM_TIMEOUT)
 
-        async def written() -> bool:
-            return not logpipe.is_held(self.paths.lost_lines)
+        async def is_log_written() -> bool:
+            return not logpipe.has_writer(self.paths.lost_lines)
 
-        await until(written, TERM_TIMEOUT)
+        await until(is_log_written, TERM_TIMEOUT)
         return True
 
     async def _busy(self, workers: Iterable[int]) -> bool:

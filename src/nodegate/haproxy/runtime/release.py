@@ -38,9 +38,9 @@ class StreamReleaser:
         self._settings = settings
         self._drained: dict[Key, Instant] = {}
         self._routing: Routing | None = None
-        self._replaced: Set[Key] = frozenset()
+        self._hung: Set[Key] = frozenset()
         self._suspects: Set[str] = frozenset()
-        self._hung: Set[str] | None = None
+        self._sent_names: Set[str] | None = None
         self._map_lock = asyncio.Lock()
         self._moved: deque[str] = deque(maxlen=MAX_REMEMBERED_MOVES)
 
@@ -58,7 +58,7 @@ class StreamReleaser:
         drained = (key_of(server) for server in out.values() if server.state is ServerState.DRAIN)
         self._drained = {key: self._drained.get(key, now) for key in drained}
         self._routing = routing
-        self._replaced = _replaced(routing, fleet_health, topology) if out else frozenset()
+        self._hung = _hung_servers(routing, fleet_health, topology) if out else frozenset()
         await self._update_hung_map()
         if not any(server.sessions for server in out.values()):
             return {}
@@ -90,24 +90,24 @@ class StreamReleaser:
     async def _update_hung_map(self) -> None:
         """Update the map of hung servers, whose requests the main lane fails over itself (`config.retries.hedging`)."""
         async with self._map_lock:
-            servers = self._routing.servers if self._routing and (self._replaced or self._suspects) else {}
+            servers = self._routing.servers if self._routing and (self._hung or self._suspects) else {}
             names = {
                 server_name(server)
                 for key, server in servers.items()
-                if key in self._replaced or server.node_id in self._suspects
+                if key in self._hung or server.node_id in self._suspects
             }
-            if names == self._hung:
+            if names == self._sent_names:
                 return
             (prepared,) = await self._runtime.send([wire.prepare_map(HUNG_SERVERS)])
             if not wire.is_refusal(prepared):
                 entries = dict.fromkeys(sorted(names), "1")
                 await self._runtime.send(wire.fill_map(HUNG_SERVERS, wire.map_version(prepared), entries))
-            self._hung = names
+            self._sent_names = names
 
     def _move(self, stream: Stream, server: Server, version: str) -> str | None:
         """The command that moves a request, if its node does not respond and it has a retry left."""
         has_retry = stream.retries < self._pool_of(server).retries
-        if stream.movable and has_retry and key_of(server) in self._replaced:
+        if stream.movable and has_retry and key_of(server) in self._hung:
             return move_request(stream, version)
         return None
 
@@ -120,7 +120,7 @@ class StreamReleaser:
         return self._settings.pool(pool_and_lane(server.backend)[0])
 
 
-def _replaced(routing: Routing, fleet_health: FleetHealth, topology: Topology) -> frozenset[Key]:
+def _hung_servers(routing: Routing, fleet_health: FleetHealth, topology: Topology) -> frozenset[Key]:
     """The servers of unresponsive nodes whose backend has another serving node, and would retry there."""
     down = Status.DOWN
     silent = {

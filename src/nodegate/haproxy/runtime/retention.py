@@ -30,7 +30,7 @@ class WorkerLoad(NamedTuple):
     memory: int
 
 
-def surplus(workers: Iterable[WorkerLoad], granted_bytes: int) -> list[int]:
+def workers_to_stop(workers: Iterable[WorkerLoad], granted_bytes: int) -> list[int]:
     """The workers that exceed the bounds: those with the fewest streams, and among equals the last. The busiest one may
     exceed the memory limit alone, because its clients would need as much in the current worker."""
     spare = (granted_bytes - BASE_BYTES) * SPARE_SHARE

@@ -23,6 +23,7 @@ from pathlib import Path
 
 from nodegate.common.pace import until_tick
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.runtime.alive import send_signal
 
 CHECK_INTERVAL = 1.0
 """Seconds between requests. A pending request delays the next one."""
@@ -219,8 +220,7 @@ def kill(pid: int, config: Path) -> None:
         # State and parent follow the name, which can contain anything.
         stat = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2]
         parent = int(stat.split()[1])
-    with suppress(ProcessLookupError):
-        os.kill(pid, signal.SIGKILL)
+    send_signal([pid], signal.SIGKILL)
     with suppress(OSError):
         if parent is not None and os.fsencode(config) in Path(f"/proc/{parent}/cmdline").read_bytes().split(
             b"\0"

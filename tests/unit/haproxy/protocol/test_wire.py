@@ -168,8 +168,10 @@ def test_the_nodes_map_has_one_entry_for_all_lanes_and_is_updated_in_place() -> 
     )
     servers = (named, replace(named, backend="pool_main:heavy"))
     entries = {"n.example:1/main": "n", "n.example:1": "n"}
-    assert wire.name_nodes(servers, {}) == ("add map maps/nodes.map <<\nn.example:1/main n\nn.example:1 n\n",)
-    assert wire.name_nodes(servers, entries) == ()
-    assert wire.name_nodes(servers, {**entries, "n.example:1": "other"}) == (
+    assert wire.update_node_map(servers, {}) == (
+        "add map maps/nodes.map <<\nn.example:1/main n\nn.example:1 n\n",
+    )
+    assert wire.update_node_map(servers, entries) == ()
+    assert wire.update_node_map(servers, {**entries, "n.example:1": "other"}) == (
         "set map maps/nodes.map n.example:1 n",
     )

@@ -11,7 +11,7 @@ from aiohttp import web
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Server, ServerState
 from nodegate.haproxy.runtime import exporter
-from nodegate.haproxy.runtime.exporter import Exporter, by_node
+from nodegate.haproxy.runtime.exporter import Exporter, with_node_ids
 from support.dataplane.haproxy_double import HaproxyDouble
 
 
@@ -40,14 +40,14 @@ def test_metrics_name_nodes_by_id_whatever_their_servers_are_called() -> None:
         b'haproxy_server_weight{proxy="pool_main",server="two"} 8\n'
         b'haproxy_server_weight{proxy="registration",server="page1"} 1\n'
     )
-    lines = by_node(text, servers).decode().splitlines()
+    lines = with_node_ids(text, servers).decode().splitlines()
     assert lines[1:] == [
         'haproxy_server_status{proxy="pool_main",server="one",state="UP"} 1',
         'haproxy_server_weight{proxy="pool_other",server="three"} 7',
         'haproxy_server_weight{proxy="pool_main",server="two"} 8',
         'haproxy_server_weight{proxy="registration",server="page1"} 1',
     ]
-    assert by_node(text, [a_server("two", None)]) == text
+    assert with_node_ids(text, [a_server("two", None)]) == text
 
 
 @asynccontextmanager

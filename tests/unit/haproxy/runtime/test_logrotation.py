@@ -14,7 +14,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive
-from nodegate.haproxy.runtime.logpipe import AccessLog, is_held, rotate
+from nodegate.haproxy.runtime.logpipe import AccessLog, has_writer, rotate
 from nodegate.haproxy.runtime.logwriter import Log
 from support import freeze, until_sync
 
@@ -112,7 +112,7 @@ def test_lines_dropped_by_a_full_pipe_count_as_lost_too(paths: Paths) -> None:
 def test_a_writer_that_was_killed_is_replaced_and_no_line_is_lost(paths: Paths) -> None:
     log = AccessLog(paths, 1_000_000)
     lines, writer = logpipe.start_child_writer(paths)  # `lines` is HAProxy's end
-    assert is_held(paths.lost_lines), "it is known from its first moment on"
+    assert has_writer(paths.lost_lines), "it is known from its first moment on"
     assert not log.look()
     os.kill(writer, signal.SIGKILL)
     until_sync(lambda: not alive(writer), what="the writer is gone")
@@ -121,7 +121,7 @@ def test_a_writer_that_was_killed_is_replaced_and_no_line_is_lost(paths: Paths) 
     until_sync(lambda: older(paths.access_log, "access.log") == [LINE * 3], what="the lines are written")
     assert not log.look()
     os.close(lines)
-    until_sync(lambda: not is_held(paths.lost_lines), what="the new writer ends with HAProxy")
+    until_sync(lambda: not has_writer(paths.lost_lines), what="the new writer ends with HAProxy")
     assert not log.look()
 
 

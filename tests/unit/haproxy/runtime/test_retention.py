@@ -5,7 +5,13 @@ from dataclasses import replace
 import pytest
 
 from nodegate.common.settings import Settings
-from nodegate.haproxy.runtime.retention import MAX_OLD_WORKERS, MAX_RETIRED_BYTES, Access, WorkerLoad, surplus
+from nodegate.haproxy.runtime.retention import (
+    MAX_OLD_WORKERS,
+    MAX_RETIRED_BYTES,
+    Access,
+    WorkerLoad,
+    workers_to_stop,
+)
 
 LARGE = 64 * 2**30
 
@@ -20,14 +26,16 @@ def access(**settings: object) -> Access:
 
 def test_the_workers_with_the_fewest_streams_are_stopped_beyond_the_limit() -> None:
     busy = [worker(pid, streams=5) for pid in range(MAX_OLD_WORKERS)]
-    assert surplus(busy, LARGE) == []
-    assert surplus([worker(100, streams=1), *busy], LARGE) == [100]
+    assert workers_to_stop(busy, LARGE) == []
+    assert workers_to_stop([worker(100, streams=1), *busy], LARGE) == [100]
 
 
 def test_the_memory_limit_spares_the_busiest_worker_and_those_that_still_finish_requests() -> None:
-    assert surplus([worker(pid, streams=pid, share=0.4) for pid in (1, 2, 3)], LARGE) == [1]
+    assert workers_to_stop([worker(pid, streams=pid, share=0.4) for pid in (1, 2, 3)], LARGE) == [1]
     recent = worker(3, streams=1, share=1, is_retired=False)
-    assert surplus([worker(1, streams=9, share=2), worker(2, streams=2, share=0.1), recent], LARGE) == [2]
+    assert workers_to_stop(
+        [worker(1, streams=9, share=2), worker(2, streams=2, share=0.1), recent], LARGE
+    ) == [2]
 
 
 @pytest.mark.parametrize(("granted_mib", "kept"), [(256, 1), (1024, 4), (2048, 12), (4096, MAX_OLD_WORKERS)])
@@ -35,7 +43,7 @@ def test_a_small_machine_keeps_fewer_workers_with_only_streams(granted_mib: int,
     quiet = [
         WorkerLoad(pid, is_retired=False, is_quiet=True, streams=2, memory=16 * 2**20) for pid in range(30)
     ]
-    assert surplus(quiet, granted_mib * 2**20) == list(range(kept, 30))
+    assert workers_to_stop(quiet, granted_mib * 2**20) == list(range(kept, 30))
 
 
 @pytest.mark.parametrize(
