@@ -19,9 +19,9 @@ PREPENDED = ("Var", "Header", "USERS")
 @pytest.mark.skipif(not shutil.which("luacheck"), reason="needs luacheck (Debian: lua-check)")
 def test_the_programs_have_no_undefined_unused_or_shadowed_names(tmp_path: Path) -> None:
     guard = tmp_path / "guard.lua"
-    guard.write_text(program.source())
+    guard.write_text(program.PROGRAM.source)
     files = Path(haproxy.__file__).parent.rglob("*.lua")
-    others = [each for each in files if each.read_text() not in program.source()]
+    others = [each for each in files if each.read_text() not in program.PROGRAM.source]
     options = (
         "--std",
         "lua53",

@@ -19,6 +19,7 @@ from nodegate.common.model import PoolView, Seconds
 from nodegate.common.model.lanes import backend_name
 from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.config.firewall import program
+from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import until
@@ -152,8 +153,8 @@ async def test_a_cached_response_is_equivalent_to_the_original() -> None:
 async def test_cached_responses_are_the_same_through_the_lua_binding(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    text = program.source().replace("guard.register()", "false")
-    monkeypatch.setattr(program, "source", lambda: text)
+    text = program.PROGRAM.source.replace("guard.register()", "false")
+    monkeypatch.setattr(program, "PROGRAM", LuaProgram("guard", (), preamble=text))
     async with PolicyRig("", kind="evm") as rig:
         node = await rig.serve(answer=result(lambda _: "0x5"))
         await see(rig, 5)

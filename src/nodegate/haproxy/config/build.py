@@ -118,7 +118,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("ssl-default-bind-options", "ssl-min-ver", "TLSv1.2"),
         *program.BEFORE_LUA,
         # Always loaded, so that the first node with a key needs no reload.
-        words("lua-load-per-thread", gateway.paths.directory / key_mask.file_name()),
+        words("lua-load-per-thread", gateway.paths.directory / key_mask.PROGRAM.file_name),
         *screening.process_lines(gateway),
         *log_format.process_lines(gateway),
         *program.process_lines(gateway),

@@ -68,13 +68,12 @@ class Store:
         write_text(self.paths.map_file(HUNG_SERVERS), "")
         # Keep the previous servers' entries, but update their quotas.
         self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})
-        write_text(self.paths.directory / program.file_name(), program.source())
-        write_text(self.paths.directory / key_mask.file_name(), key_mask.source())
-        write_text(self.paths.directory / screening.file_name(), screening.source())
-        write_text(self.paths.directory / log_format.file_name(), log_format.source())
+        for lua in (program.PROGRAM, key_mask.PROGRAM, screening.PROGRAM, log_format.PROGRAM):
+            write_text(self.paths.directory / lua.file_name, lua.source)
         write_text(self.paths.directory / program.library_name(), library.content())
         if access.has_program(self._users):
-            write_text(self.paths.directory / access.program_name(self._users), access.program(self._users))
+            lua = access.program(self._users)
+            write_text(self.paths.directory / lua.file_name, lua.source)
 
     def alias_key(self) -> str | None:
         """The secret for node aliases, None if they are off. It is persisted, so that aliases never change."""

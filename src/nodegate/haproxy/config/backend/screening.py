@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from functools import cache
-from hashlib import sha256
-from importlib import resources
 
 from nodegate.common.model.responses import ERROR_STATUSES, ERROR_TYPES
 from nodegate.common.model.runtime_maps import SECRETS, UNSCREENED, VOLUNTEER
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found
+from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.retries.failover import INSPECT_DELAY, RETRIED_STATUS
@@ -23,7 +21,7 @@ from nodegate.haproxy.config.retries.referrals import has_referrals
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
-PARTS = (("nodegate.haproxy.guard", "contract.lua"), ("nodegate.haproxy.config.backend", "screening.lua"))
+PROGRAM = LuaProgram("screening", ("guard/contract.lua", "config/backend/screening.lua"))
 
 _CREDENTIALS = ("cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc")
 """Parts of the names of headers with credentials, also those that a proxy in front of the gateway adds."""
@@ -41,7 +39,7 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """The program is not part of the guard's, because pools without a policy need it too."""
     if not gateway.screened:
         return ()
-    return (words("lua-load-per-thread", gateway.paths.directory / file_name()),)
+    return (words("lua-load-per-thread", gateway.paths.directory / PROGRAM.file_name),)
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
@@ -145,14 +143,3 @@ def _arguments(gateway: GatewaySpec, pool: str) -> Words:
     rules = quotas.REFUSAL_RULES if traffic.metered else ()
     lists = (statuses, responses.content_types, ERROR_TYPES, headers, rules)
     return words("|".join(",".join(map(str, each)) for each in lists))
-
-
-@cache
-def source() -> str:
-    return "".join((resources.files(package) / name).read_text(encoding="utf-8") for package, name in PARTS)
-
-
-@cache
-def file_name() -> str:
-    """The name of the program's file beside the configuration. Its digest makes an upgrade reload HAProxy."""
-    return f"screening-{sha256(source().encode()).hexdigest()[:12]}.lua"

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from functools import cache
-from hashlib import sha256
-from importlib import resources
 
 from nodegate.haproxy.config.firewall.counters import CLUSTER_COUNTERS, COUNTERS
 from nodegate.haproxy.config.firewall.sharing import localpeer_line
 from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.lua import LuaProgram, hashed_file_name
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.paths import GUARD, map_reference
 from nodegate.haproxy.guard import library
@@ -25,35 +24,37 @@ BEFORE_LUA = (
 """Must precede all Lua programs in `global`. HAProxy 3.1 and newer want this setting, which 2.8 does not know."""
 
 PARTS = (
-    ("nodegate.haproxy.guard", "contract.lua"),
-    ("nodegate.haproxy.guard", "guard.lua"),
-    ("nodegate.haproxy.guard", "keys/binding.lua"),
-    ("nodegate.haproxy.guard", "cache/binding.lua"),
-    ("nodegate.haproxy.config.firewall", "batch.lua"),
-    ("nodegate.haproxy.config.firewall", "connections.lua"),
-    ("nodegate.haproxy.config.backend", "timeouts.lua"),
-    ("nodegate.haproxy.guard", "routing/binding.lua"),
-    ("nodegate.haproxy.config.retries", "attempts.lua"),
-    ("nodegate.haproxy.config.retries", "servers.lua"),
-    ("nodegate.haproxy.config.retries", "record.lua"),
-    ("nodegate.haproxy.config.retries", "preference.lua"),
-    ("nodegate.haproxy.config.backend", "writers.lua"),
-    ("nodegate.haproxy.config.retries", "failover.lua"),
-    ("nodegate.haproxy.config.retries", "referrals.lua"),
-    ("nodegate.haproxy.config.retries", "reviews.lua"),
-    ("nodegate.haproxy.guard", "latency/binding.lua"),
-    ("nodegate.haproxy.config.firewall", "provider_terms.lua"),
-    ("nodegate.haproxy.config.relay", "audits.lua"),
-    ("nodegate.haproxy.config.relay", "restarts.lua"),
-    ("nodegate.haproxy.config.cluster", "forwarding.lua"),
+    "guard/contract.lua",
+    "guard/guard.lua",
+    "guard/keys/binding.lua",
+    "guard/cache/binding.lua",
+    "config/firewall/batch.lua",
+    "config/firewall/connections.lua",
+    "config/backend/timeouts.lua",
+    "guard/routing/binding.lua",
+    "config/retries/attempts.lua",
+    "config/retries/servers.lua",
+    "config/retries/record.lua",
+    "config/retries/preference.lua",
+    "config/backend/writers.lua",
+    "config/retries/failover.lua",
+    "config/retries/referrals.lua",
+    "config/retries/reviews.lua",
+    "guard/latency/binding.lua",
+    "config/firewall/provider_terms.lua",
+    "config/relay/audits.lua",
+    "config/relay/restarts.lua",
+    "config/cluster/forwarding.lua",
 )
+
+PROGRAM = LuaProgram("guard", PARTS)
 
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """The guard's `global` lines. Paths are absolute: releases before July 2025 do not find a Lua file by a relative one."""
     if not gateway.policies:
         return ()
-    program, native = (gateway.paths.directory / name for name in (file_name(), library_name()))
+    program, native = (gateway.paths.directory / name for name in (PROGRAM.file_name, library_name()))
     pools = ",".join(f"{pool}={policy}" for pool, policy in sorted(gateway.guarded.names.items()))
     binding = ("lua",) if gateway.settings.gateway.guard_binding == "lua" else ()
     return (
@@ -69,23 +70,6 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
 
 
 @cache
-def source() -> str:
-    """The Lua source: all parts, concatenated."""
-    return "".join((resources.files(package) / name).read_text(encoding="utf-8") for package, name in PARTS)
-
-
-@cache
-def file_name() -> str:
-    """The name of the Lua file next to the configuration. Its digest makes an upgrade reload HAProxy, and lets an HAProxy
-    that re-executes itself still find its old file."""
-    return f"guard-{_digest(source().encode())}.lua"
-
-
-@cache
 def library_name() -> str:
     """The name of the library's copy next to the configuration. Raises GuardUnavailable."""
-    return f"guard-{_digest(library.content())}.so"
-
-
-def _digest(content: bytes) -> str:
-    return sha256(content).hexdigest()[:12]
+    return hashed_file_name("guard", library.content(), ".so")

@@ -7,16 +7,16 @@ reached is -1.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from functools import cache
-from hashlib import sha256
-from importlib import resources
 
 from nodegate.haproxy.config.backend.unvalidated import UNKNOWN_CALL, call_fields
 from nodegate.haproxy.config.firewall.program import library_name
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import from_guard, set_var, unless_found
+from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.contract.variables import Var
+
+PROGRAM = LuaProgram("log", ("guard/access_log.lua",))
 
 DESCRIPTOR = 3
 """The file descriptor that HAProxy inherits. It survives reloads, because the master re-executes itself."""
@@ -94,19 +94,8 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     directory = gateway.paths.directory
     return (
         words("unsetenv", _TARGET_VARIABLE),  # the master keeps its environment across reloads
-        words("lua-load", directory / file_name(), directory / library_name(), DESCRIPTOR),
+        words("lua-load", directory / PROGRAM.file_name, directory / library_name(), DESCRIPTOR),
     )
-
-
-@cache
-def source() -> str:
-    return (resources.files("nodegate.haproxy.guard") / "access_log.lua").read_text(encoding="utf-8")
-
-
-@cache
-def file_name() -> str:
-    """The name of the Lua file beside the configuration. Its digest makes an upgrade reload HAProxy."""
-    return f"log-{sha256(source().encode()).hexdigest()[:12]}.lua"
 
 
 def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:

@@ -6,19 +6,16 @@ Only requests to nodes with a key pass through it.
 
 from __future__ import annotations
 
-from functools import cache
-from hashlib import sha256
-from importlib import resources
-
 from nodegate.common.model.runtime_maps import MASK_KEY
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
+from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
 
 MASKED = ":masked"
 """The suffix of the backends that have the filter."""
 
-PARTS = (("nodegate.haproxy.guard", "contract.lua"), ("nodegate.haproxy.config.providers", "key_mask.lua"))
+PROGRAM = LuaProgram("mask", ("guard/contract.lua", "config/providers/key_mask.lua"))
 
 FILTER = words("filter", "lua.nodegate_key_mask")
 
@@ -34,14 +31,3 @@ def frontend_lines(secrets_map: str) -> tuple[Words, ...]:
         words("http-request", "set-header", "Accept-Encoding", "identity", "if", *keyed),
         words("http-response", "deny", "if", *keyed, *compressed),
     )
-
-
-@cache
-def source() -> str:
-    return "".join((resources.files(package) / name).read_text(encoding="utf-8") for package, name in PARTS)
-
-
-@cache
-def file_name() -> str:
-    """The name of the filter's file beside the configuration. Its digest makes an upgrade reload HAProxy."""
-    return f"mask-{sha256(source().encode()).hexdigest()[:12]}.lua"

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from functools import cache
-from hashlib import sha256
-from importlib import resources
 
 from nodegate.common.settings import FabioSettings
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
+from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.config.language.syntax import Userlist, Words, words
 from nodegate.haproxy.config.service_routes import maps
 from nodegate.haproxy.config.service_routes.maps import Services, Users, treatment_of
@@ -39,7 +38,7 @@ def has_program(users: Users) -> bool:
 
 
 @cache
-def program(users: Users) -> str:
+def program(users: Users) -> LuaProgram:
     """The Lua source, with the hashes of these users."""
     lines = [
         f"  [{_quoted(f'{scheme}/{user}')}] = {_quoted(secret)},"
@@ -47,13 +46,8 @@ def program(users: Users) -> str:
         for user, secret in each
         if secret.startswith(APR1)
     ]
-    source = resources.files("nodegate.haproxy.config.service_routes") / "apr1.lua"
-    return "\n".join(["local USERS = {", *lines, "}", source.read_text(encoding="utf-8")])
-
-
-def program_name(users: Users) -> str:
-    """The name of the Lua file next to the configuration. Its digest makes a change of users reload HAProxy."""
-    return f"secret-apr1-{sha256(program(users).encode()).hexdigest()[:12]}.lua"
+    preamble = "\n".join(["local USERS = {", *lines, "}", ""])
+    return LuaProgram("secret-apr1", ("config/service_routes/apr1.lua",), preamble)
 
 
 def _quoted(text: str) -> str:

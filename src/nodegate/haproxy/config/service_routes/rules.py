@@ -32,7 +32,7 @@ def process_lines(services: Services, paths: Paths) -> tuple[Words, ...]:
     """The `global` lines. Path normalisation is experimental in HAProxy."""
     lines = [words("expose-experimental-directives"), words("tune.http.maxhdr", MAX_HEADERS)]
     if access.has_program(services.users):
-        program = paths.directory / access.program_name(services.users)
+        program = paths.directory / access.program(services.users).file_name
         lines.append(words("lua-load-per-thread", str(program)))
     return tuple(lines)
 

@@ -17,11 +17,11 @@ MIXED = (("staff", (("anna", "$6$a$b"), ('o"]]=', APR1))),)
 
 
 def test_only_these_users_are_in_it_and_nothing_in_a_name_is_code() -> None:
-    text = access.program(MIXED)
+    text = access.program(MIXED).source
     assert text.startswith('local USERS = {\n  ["\\115\\116')
     assert text.partition("}")[0].count("\n") == 2
     assert 'o"]]=' not in text
-    assert access.program_name(MIXED) != access.program_name((("staff", (("anna", APR1),)),))
+    assert access.program(MIXED).file_name != access.program((("staff", (("anna", APR1),)),)).file_name
 
 
 def test_it_is_loaded_only_where_there_are_such_passwords(tmp_path: Path) -> None:
