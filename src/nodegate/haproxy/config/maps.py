@@ -54,7 +54,7 @@ def route_entries(gateway: GatewaySpec) -> dict[str, str]:
                 target += f"/{policy.kind}"
             if services is None or route != "/" or pool.paths is not None:
                 entries.setdefault(route.rstrip("/") + "/", target)
-            elif services.rest:
+            elif services.has_catch_all:
                 entries.setdefault(CATCH_ALL, target)
     return dict(sorted(entries.items()))
 

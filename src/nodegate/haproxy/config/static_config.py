@@ -169,4 +169,4 @@ class StaticConfigBuilder:
     def _services_of(self, names: Sequence[str], routes: Sequence[PlacedRoute]) -> Services:
         if self._services is None or self._services.routes != tuple(routes):
             self._services = services_of(routes, self._settings, self._users)
-        return replace(self._services, rest="main" in {*names, *pools.declared(self._settings)})
+        return replace(self._services, has_catch_all="main" in {*names, *pools.declared(self._settings)})

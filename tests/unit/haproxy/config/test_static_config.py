@@ -47,7 +47,7 @@ def test_building_one_static_config_does_not_affect_another() -> None:
     assert shaper.get(["main"], {"main": IRI}) is first
     with_routes = shaper.get(["web"], {}, routes=routes)
     assert with_routes.services is not None
-    assert with_routes.services.rest is False
+    assert with_routes.services.has_catch_all is False
     assert shaper.get(["main"], {"main": IRI}) == first
     assert shaper.get(["web"], {}, routes=routes) == with_routes
 

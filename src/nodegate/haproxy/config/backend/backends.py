@@ -102,17 +102,17 @@ class _LaneRules:
         self.sticky = has_affinity(gateway.settings.pool(name), self.traffic)
         self.once = self.config is not None and self.config.once
         # A pool without lanes spares its requests that check, except those that depend on its few trusted nodes.
-        self.resends_by_trust = (
+        self.resends_trusted_calls = (
             name in gateway.guarded.crowded and name in gateway.mixed and self.traffic.method_key is not None
         )
-        self.resends = self.resends_by_trust or _resends_transactions(self.config, self.traffic)
-        self.historic = history.methods_of(gateway, name, lane)
+        self.resends = self.resends_trusted_calls or _resends_transactions(self.config, self.traffic)
+        self.history_methods = history.methods_of(gateway, name, lane)
         self.repeatable = self._repeatable()
-        self.refers = has_referrals(gateway, name, lane)
+        self.has_referrals = has_referrals(gateway, name, lane)
         self.is_monotonic = self.sticky and monotonic.applies(gateway, name, lane)
         self.streams = _has_streams(gateway, name, lane)
         # A correct node may respond with 503, and HAProxy's own retry could take that call to any third party.
-        self.retries_503_by_rule = self.traffic.third_parties and self.refers
+        self.retries_503_by_rule = self.traffic.third_parties and self.has_referrals
         self.retries = status_retries.retries(self.pool.retries, self.config)
         self.balance = _balance(gateway, name, lane, affinity=self.sticky)
         self.hedging = hedging_of(gateway, name, lane, self.repeatable)
@@ -139,7 +139,7 @@ class _LaneRules:
         if not self.is_trusted:
             yield from sampling_lines(self.gateway, self.name, self.lane)
         # Last, because most requests skip the rules after its first.
-        if self.refers:
+        if self.has_referrals:
             yield from shedding_lines(error_responses.style_of(self.traffic), self.name, self.queue_timeout)
 
     def _repeatable(self) -> tuple[Words, ...]:
@@ -148,7 +148,7 @@ class _LaneRules:
             conditions = _retry_conditions(self.name, self.traffic)
         else:
             conditions = rules.retry_conditions(self.lane)
-        if self.historic:
+        if self.history_methods:
             conditions = (*conditions, history.IS_HISTORIC)
         if self.resends:
             return (*conditions, transactions.IS_TRANSACTION)
@@ -174,7 +174,7 @@ class _LaneRules:
             streams=self.streams,
         )
         has_delay = any(line[:2] == ("tcp-response", "inspect-delay") for line in checks)
-        holds_back = self.refers and not self.streams and not self.traffic.grpc
+        holds_back = self.has_referrals and not self.streams and not self.traffic.grpc
         if holds_back:
             yield deadline_line(self.gateway, self.name, is_hurried=bool(self.hedging.check))
         yield from screening.inspection_lines(self.gateway, self.name, self.lane, has_delay=has_delay)
@@ -183,7 +183,7 @@ class _LaneRules:
         yield from self.hedging.latency
         if self.is_monotonic and self.streams and not self.traffic.grpc:
             yield from monotonic.stream_lines()
-        if self.refers:
+        if self.has_referrals:
             yield failover.finishing_line(self.referrals)
         if self.is_monotonic and self.traffic.grpc:
             yield monotonic.grpc_line()
@@ -193,7 +193,7 @@ class _LaneRules:
 
     def _last_checks(self) -> Iterator[Words]:
         """For a response that is no fault of its node."""
-        if self.historic and self.config is not None:
+        if self.history_methods and self.config is not None:
             yield from history.review_rules(self.name, self.config, self.referrals)
         if self.resends:
             yield transactions.review_rule(self.referrals)
@@ -225,8 +225,8 @@ class _LaneRules:
             yield from _method_lines(self.traffic)
         yield from rules.lane_lines(self.policy, self.lane)
         if self.resends:
-            yield transactions.request_line(*(if_found(Var.TRUST) if self.resends_by_trust else ()))
-        if self.historic and self.config is not None:
+            yield transactions.request_line(*(if_found(Var.TRUST) if self.resends_trusted_calls else ()))
+        if self.history_methods and self.config is not None:
             yield from history.request_lines(self.name, self.config, is_rest=self.traffic.method_key is None)
         yield from _retry_lines(self.repeatable)
         if self.traffic.metered:
@@ -271,7 +271,7 @@ class _LaneRules:
 
     def _routing(self) -> Iterator[Words]:
         """The node that a request goes to, and its path and host there."""
-        if self.refers:
+        if self.has_referrals:
             yield from keeping_lines(self.gateway, self.name)
             yield from credentials.keeping_lines(self.gateway, self.name)
         yield from _upstream(self.pool, self.traffic)
@@ -280,7 +280,7 @@ class _LaneRules:
         if self.traffic.tells_server:
             yield words("http-send-name-header", SERVER)
         yield from tokens.server_lines(self.lane)
-        if self.refers:
+        if self.has_referrals:
             yield from self._selection()
         if self.policy is not None:
             yield words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD))
@@ -295,7 +295,7 @@ class _LaneRules:
             yield from failover.partial_lane_lines(self.gateway, self.name, self.lane, self.referrals)
         yield from log_index_lines(self.gateway, self.name)
         undecided = [monotonic.IS_UNDECIDED] if self.is_monotonic else []
-        if self.historic and self.config is not None and self.config.partial:
+        if self.history_methods and self.config is not None and self.config.partial:
             undecided.append(if_found(Var.MAY_HIDE_GAP))
         yield from selection_lines(self.gateway, self.name, self.referrals, undecided)
         if not self.is_trusted:

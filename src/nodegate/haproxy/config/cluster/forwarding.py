@@ -21,6 +21,7 @@ from nodegate.haproxy.config.firewall import bans
 from nodegate.haproxy.config.firewall.counters import TRACK_HOME
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.firewall.sharing import HOMES, PeerGateway, gateway_number
+from nodegate.haproxy.config.frontend.client_address import mark_proxied
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -269,7 +270,7 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     from_peer = if_found(Var.HOME_KEY)
     yield set_var(Var.SENDER_VERSION, f"req.hdr_val({POLICY_VERSION})", *from_peer)
     # The guard never counts such a request as local, whatever address the other gateway reports.
-    yield words("http-request", "add-header", "Via", "1.1 nodegate", "if", *from_peer)
+    yield mark_proxied(*from_peer)
     yield set_var(Var.POOL, f"req.hdr({ROUTE}),field(1,/)")
     is_full = cond("fe_conn", "gt", int(gateway.settings.gateway.maxconn * MAX_CONNECTION_SHARE))
     yield from _decline(_HAS_NO_NODES, is_full)

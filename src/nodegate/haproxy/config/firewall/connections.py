@@ -46,7 +46,7 @@ def kept_of(limit: float) -> int:
 
 
 def kept_per_address(limit: int, total: int, maxconn: int) -> int | None:
-    """The connections that an address keeps alive, as `_is_crowded` decides it; None for all. `limit` is the policies', and
+    """The connections that an address keeps alive, as `_is_near_limit` decides it; None for all. `limit` is the policies', and
     `total` counts all clients' connections."""
     if limit < UNLIMITED:
         return (limit * KEPT_PERCENT + 99) // 100
@@ -66,7 +66,7 @@ def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield words(*rule, "accept", "if", *is_exempt)
     yield words(*rule, f"track-sc{TRACK_CONNECTIONS}", address, "table", CONNECTIONS)
     yield words(*rule, f"set-var({Var.SESS_CONNECTIONS})", f"sc_conn_cur({TRACK_CONNECTIONS})")
-    yield words(*rule, "accept", "unless", *_is_crowded(options.maxconn))
+    yield words(*rule, "accept", "unless", *_is_near_limit(options.maxconn))
     yield words(*rule, f"set-var({Var.SESS_CROWDED})", "bool(1)")
     yield words(*rule, "accept", "unless", *_is_over_limit(options.maxconn))
     yield words(*rule, f"track-sc{TRACK_REFUSED_CONNECTION}", address, "table", REFUSED_CONNECTIONS)
@@ -91,7 +91,7 @@ def _exemptions(gateway: GatewaySpec) -> Iterator[Words]:
         yield is_trusted_proxy(source)
 
 
-def _is_crowded(maxconn: int) -> Words:
+def _is_near_limit(maxconn: int) -> Words:
     kept = f"{_LIMIT},mul({KEPT_PERCENT}),add(99),div(100)"  # rounded up
     is_busy = cond("fe_conn", "gt", kept_of(maxconn * ADDRESS_SHARE))
     by_default = (*_has_more_than(kept_of(GUARANTEED_CONNECTIONS)), *is_busy, *_HAS_NO_LIMIT)

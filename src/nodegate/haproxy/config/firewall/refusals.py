@@ -12,6 +12,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
     from_guard,
+    if_clause,
     if_equals,
     if_found,
     if_outcome,
@@ -206,7 +207,7 @@ def _response(style: errors.Style, status: int, text: str, *when: str) -> Words:
         *retry,
         "lf-string",
         text,
-        *(("if", *when) if when else ()),
+        *if_clause(when),
     )
 
 

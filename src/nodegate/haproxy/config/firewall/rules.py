@@ -26,11 +26,13 @@ from nodegate.haproxy.config.firewall.counters import (
 )
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy, policy_map
 from nodegate.haproxy.config.firewall.sharing import Sharing, own_key, spent_elsewhere
+from nodegate.haproxy.config.frontend.client_address import HAS_PROXY_HEADERS, mark_proxied
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
     from_guard,
     guard_flag,
+    if_clause,
     if_found,
     if_guard,
     if_outcome,
@@ -59,7 +61,7 @@ def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]
         yield set_var(Var.CLIENT_NETWORK, f"var({Var.CLIENT}),ipmask(32,64),concat()")
     yield from bans.acl_lines(gateway)
     if gateway.services is not None:  # then all requests are about to get forwarding headers
-        yield _mark_proxied()
+        yield _mark_proxied_for_relay()
 
 
 def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -99,7 +101,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from api_keys.removal_lines(gateway)
     yield from _password_removal_lines(gateway)
     if gateway.services is None:
-        yield _mark_proxied()
+        yield _mark_proxied_for_relay()
     yield from sanitize_headers(forwarded=gateway.services is not None)
     yield from trailers.refusal_lines(gateway)
     # The request counts for its method only if nothing else refuses it.
@@ -143,14 +145,13 @@ def _password_removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
     for policy in gateway.policies:
         if policy.basic_auth:
             here = gateway.under(policy)
-            yield words("http-request", "del-header", "Authorization", *(("if", *here) if here else ()))
+            yield words("http-request", "del-header", "Authorization", *if_clause(here))
 
 
-def _mark_proxied() -> Words:
+def _mark_proxied_for_relay() -> Words:
     """Add `Via` to proxied requests: the relay revalidates them without the proxy's headers, for restricted methods."""
     relayed = if_outcome(Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.UPGRADE)
-    proxied = cond("req.hdr_names", "-m", "sub", "forwarded", "x-real-ip")
-    return words("http-request", "add-header", "Via", "1.1 nodegate", "if", *relayed, *proxied)
+    return mark_proxied(*relayed, *HAS_PROXY_HEADERS)
 
 
 def _shared_budgets(sharing: Sharing) -> tuple[Words, ...]:
@@ -268,7 +269,7 @@ def cors_lines(gateway: GatewaySpec) -> Iterator[Words]:
     for policy in gateway.policies:
         origin = f"req.fhdr(origin),map_regm({map_reference(policy_map('cors', policy.name))})"
         yield set_var(Var.CORS, origin, *gateway.under(policy))
-    yield words("http-response", "del-header", header, *(("if", *here) if here else ()))
+    yield words("http-response", "del-header", header, *if_clause(here))
     yield words("http-after-response", "allow", "unless", *if_found(Var.CORS))
     yield words("http-after-response", "set-header", header, f"%[var({Var.CORS})]")
     yield words("http-after-response", "set-header", "Access-Control-Expose-Headers", EXPOSED_HEADERS)

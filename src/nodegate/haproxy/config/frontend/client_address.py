@@ -24,6 +24,9 @@ MAX_HOPS = 4
 UNMAPPED = r'regsub("^::ffff:([0-9.]+)$","\1")'
 """The converter that turns an IPv4-mapped IPv6 address (`::ffff:192.0.2.1`) into that IPv4 address, as text."""
 
+HAS_PROXY_HEADERS = cond("req.hdr_names", "-m", "sub", "forwarded", "x-real-ip")
+"""The condition that a request has a header that proxies add, such as X-Forwarded-For."""
+
 
 class Mark(StrEnum):
     """The values in these maps."""
@@ -92,7 +95,7 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
     name = options.client_header.lower()
     proxied = is_trusted_proxy("src")
     if gateway.policies:
-        yield _mark_proxied(*proxied)
+        yield mark_proxied(*proxied)
     scheme = "req.hdr(x-forwarded-proto,1),lower"
     yield set_var(Var.REPORTED_PROTO, scheme, *cond(scheme, "-m", "str", "http", "https"), *proxied)
     # HAProxy does not split at commas after a quote, so a client's quote would hide the entries that proxies append.
@@ -117,6 +120,6 @@ def may_be_banned(gateway: GatewaySpec) -> Words:
     return condition
 
 
-def _mark_proxied(*when: str) -> Words:
+def mark_proxied(*when: str) -> Words:
     """The guard never counts a request with `Via` as local, in HAProxy or in the relay."""
     return words("http-request", "add-header", "Via", "1.1 nodegate", "if", *when)

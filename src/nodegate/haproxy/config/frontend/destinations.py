@@ -55,7 +55,7 @@ def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool
     if gateway.policies:
         yield from _by_decision(gateway, pool, returned=returned)
     if gateway.guarded.plain:
-        yield from _once(gateway, pool)
+        yield from _to_once_lane(gateway, pool)
     yield from lane_rules(gateway, pool, MAIN_LANE)
 
 
@@ -73,7 +73,7 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
         yield from lane_rules(gateway, f"pool_{name}", MAIN_LANE, *if_outcome(Outcome.OTHER_LANE), *here)
     yield from pruned.destination_lines(gateway)
     yield from history.destination_lines(gateway)
-    for lane in _open_lanes(gateway):
+    for lane in _lanes_with_all_nodes(gateway):
         yield from lane_rules(gateway, pool, lane, *if_lane(lane))
     yield from lane_rules(gateway, pool, None, *if_outcome(Outcome.OTHER_LANE))
     # Requests for the relay, and the remaining refusals.
@@ -122,7 +122,7 @@ def _to_relay(policy: EnforcedPolicy, here: Words, *, returned: bool) -> Iterato
     yield _to(large_bodies.BACKEND + policy.name, *if_outcome(*large_bodies.OUTCOMES), *here)
 
 
-def _open_lanes(gateway: GatewaySpec) -> tuple[str, ...]:
+def _lanes_with_all_nodes(gateway: GatewaySpec) -> tuple[str, ...]:
     """On a single-pool gateway, the lanes that include all nodes and so get most calls, highest concurrency first.
     Comparing a lane's name costs a sixth of building a backend's name."""
     lanes = {
@@ -133,7 +133,7 @@ def _open_lanes(gateway: GatewaySpec) -> tuple[str, ...]:
     return tuple(sorted(lanes, key=lambda name: (-lanes[name], name)))
 
 
-def _once(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
+def _to_once_lane(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     """Send non-idempotent requests to their own lane, in pools that have no guard to do so."""
     known = f"var({Var.POOL}),concat(/,{Var.METHOD}),map_str({map_reference(METHODS)})"
     others = [name for name in gateway.pools if name not in gateway.guarded.plain]

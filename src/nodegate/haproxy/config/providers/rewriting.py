@@ -179,19 +179,19 @@ def _no_error_pages(statuses: Iterable[int] = (502, 503, 504)) -> Iterable[Words
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     """The backends of each transport (CA files are set per server): for nodes without a key, with one, and for volunteers."""
     settings = gateway.settings
-    ways = dict[str, Words]()
+    transports = dict[str, Words]()
     for http2 in sorted({False, *(each.http2 for each in gateway.traffic.values())}):
         protocol: Words = ()
         tls: Words = ("ssl", "sni", f"var({Var.TLS_NAME})")
         if http2:
             protocol = ("proto", "h2")
             tls += ("alpn", "h2")
-        ways[transport_name(tls=False, verify=False, pool=None, http2=http2)] = protocol
-        ways[transport_name(tls=True, verify=False, pool=None, http2=http2)] = (*tls, "verify", "none")
+        transports[transport_name(tls=False, verify=False, pool=None, http2=http2)] = protocol
+        transports[transport_name(tls=True, verify=False, pool=None, http2=http2)] = (*tls, "verify", "none")
         trusted = {None: gateway.paths.ca_bundle} | {
             name: pool.tls_ca for name, pool in settings.pools.items()
         }
-        ways |= {
+        transports |= {
             transport_name(tls=True, verify=True, pool=pool, http2=http2): (
                 *tls,
                 "verify",
@@ -210,7 +210,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
         variants[_VOLUNTEER] = (key_mask.FILTER, *_no_error_pages((502, 504)), *quotas.unreachable_lines())
     return tuple(
         _backend(name + suffix, options, slowest, lines)
-        for name, options in ways.items()
+        for name, options in transports.items()
         for suffix, lines in variants.items()
     )
 

@@ -13,6 +13,7 @@ from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall import api_keys
 from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_SHORT
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
+from nodegate.haproxy.config.frontend.client_address import HAS_PROXY_HEADERS, mark_proxied
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_outcome, set_var
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, words
@@ -52,7 +53,6 @@ def is_enabled(policy: EnforcedPolicy) -> bool:
 def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """Must follow the validation, and precede the rules that remove API keys and forwarding headers."""
     is_allowed = if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES)
-    is_proxied = cond("req.hdr_names", "-m", "sub", "forwarded", "x-real-ip")
     for policy in filter(is_enabled, gateway.policies):
         here = gateway.under(policy)
         yield set_var(
@@ -65,9 +65,7 @@ def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
             *(_IS_RECHECK if returned else finalized.IF_ROOM),
         )
         if not returned:  # or a recheck would take a proxy's client for a local one
-            yield words(
-                "http-request", "add-header", "Via", "1.1 nodegate", "if", *IF_HANDED_OVER, *here, *is_proxied
-            )
+            yield mark_proxied(*IF_HANDED_OVER, *here, *HAS_PROXY_HEADERS)
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:

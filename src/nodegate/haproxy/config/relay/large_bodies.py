@@ -43,7 +43,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     plain = [_backend(gateway, policy) for policy in gateway.policies]
     pairs = zip(gateway.policies, plain, strict=True)
     return (
-        *(restarts.outlasting(gateway, relay, restarts.repeat_lines_for_reads()) for relay in plain),
+        *(restarts.surviving_restart(gateway, relay, restarts.repeat_lines_for_reads()) for relay in plain),
         *(finalized.with_fallback(gateway, policy, relay) for policy, relay in pairs),
     )
 

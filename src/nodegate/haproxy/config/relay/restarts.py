@@ -32,7 +32,7 @@ _FAILED = "relay-failed"
 """The rule of those responses. No client sees it."""
 
 
-def outlasting(gateway: GatewaySpec, relay: Backend, repeat_lines: tuple[Words, ...]) -> Backend:
+def surviving_restart(gateway: GatewaySpec, relay: Backend, repeat_lines: tuple[Words, ...]) -> Backend:
     """The `relay` backend, whose requests wait for a new relay if none listens. The `repeat_lines` select those that
     also do so if the relay has left them without a response."""
     has_failed = cond(f"res.hdr({RULE})", "-m", "str", _FAILED)

@@ -108,7 +108,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
     relay = relay_backend(BACKEND + policy.name, gateway, headers, *lines)
-    return restarts.outlasting(gateway, relay, restarts.repeat_lines_for_filters())
+    return restarts.surviving_restart(gateway, relay, restarts.repeat_lines_for_filters())
 
 
 def reads(gateway: GatewaySpec) -> Iterable[Frontend]:

@@ -66,10 +66,10 @@ class Services:
     globs: bool = False
     ports: bool = False
     treated: bool = False
-    guarded: bool = False
+    has_access_rules: bool = False
     redirects: bool = False
-    shared: bool = False
-    rest: bool = True
+    weighted: bool = False
+    has_catch_all: bool = True
     users: Users = ()
 
 
@@ -95,9 +95,9 @@ def services_of(routes: Sequence[PlacedRoute], settings: Settings, users: Users 
         globs=rules.matcher == "glob" or any(is_glob_host(host, rules) for host in hosts),
         ports=rules.exact_port or any(":" in host for host in hosts),
         treated=any(treatment.id for treatment in treatments),
-        guarded=any(t.closed or t.allow or t.deny for t in treatments),
+        has_access_rules=any(t.closed or t.allow or t.deny for t in treatments),
         redirects=any(map(_redirects, routes)),
-        shared=any(len(route.variants) > 1 for route in routes),
+        weighted=any(len(route.variants) > 1 for route in routes),
         users=users,
     )
 
@@ -119,7 +119,7 @@ def _maps(services: Services, kinds: tuple[tuple[str, str], ...]) -> Mapping[str
         maps[SERVICES] = builder.services
     if services.globs:
         maps[SERVICE_GLOBS] = builder.globs
-    if services.shared:
+    if services.weighted:
         maps[BUCKETS] = builder.buckets
     if services.treated:
         treatments = {v.treatment.id: v.treatment for route in services.routes for v in route.variants}
@@ -130,7 +130,7 @@ def _maps(services: Services, kinds: tuple[tuple[str, str], ...]) -> Mapping[str
         }
         stripped = [(name, each.strip) for name, each in sorted(treatments.items()) if each.strip]
         maps[STRIPS] = {f"{name}{prefix}": str(len(prefix)) for name, prefix in stripped}
-        if services.guarded:
+        if services.has_access_rules:
             maps[NETWORKS], maps[ACCESS] = access_entries(treatments)
     return maps
 
@@ -159,20 +159,20 @@ class _MapBuilder:
             elif host in patterns:
                 self._add_patterns(host, each, prefix, whole=False)
             else:
-                self._add_prefixes(host, self._with_greater(host, each, patterns, by_host), prefix)
+                self._add_prefixes(host, self._with_earlier_globs(host, each, patterns, by_host), prefix)
 
-    def _with_greater(
+    def _with_earlier_globs(
         self, host: str, own: list[PlacedRoute], patterns: list[str], by_host: Mapping[str, list[PlacedRoute]]
     ) -> list[PlacedRoute]:
         """The routes of a host and of the globs that are tried before it, most specific first."""
         if not host or (":" in host and not self.rules.exact_port):
             return own
-        greater = [
+        earlier = [
             pattern
             for pattern in patterns
             if host_key(pattern) > host_key(host) and host_matches(pattern, host, self.rules)
         ]
-        return [route for pattern in greater for route in by_host[pattern]] + own
+        return [route for pattern in earlier for route in by_host[pattern]] + own
 
     def _add_prefixes(self, host: str, routes: list[PlacedRoute], prefix: str) -> None:
         """Add routes for longest-prefix matching. Skip a path that an earlier route covers, as it would wrongly win."""

@@ -110,7 +110,7 @@ def treatment_lines(services: Services, settings: Settings) -> tuple[Words, ...]
     if not services.treated:
         return ()
     return (
-        *(access.access_lines() if services.guarded else ()),
+        *(access.access_lines() if services.has_access_rules else ()),
         *access.authentication_lines(services, settings.fabio),
         # Return the redirect, or continue with the new path.
         set_var_fmt(
@@ -262,7 +262,7 @@ def _lookups(services: Services, path: str, prefix: str = "") -> list[Words]:
 def _resolve(services: Services) -> list[Words]:
     """Resolve a lookup's result to one pool, one treatment and the rewritten path."""
     lines: list[Words] = []
-    if services.shared:
+    if services.weighted:
         weighted = cond(f"var({Var.ROUTE})", "-m", "beg", "~")
         buckets = f"var({Var.WEIGHTED}),concat(/,{Var.BUCKET}),map_str({map_reference(maps.BUCKETS)})"
         lines += [
