@@ -23,16 +23,17 @@ from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies,
 from nodegate.haproxy.config.service_routes import access, rules
 
 HEADER_BYTES = 17_408
-"""Buffer space that is not body: 16 KiB of request headers, and 1 KiB for rewriting."""
+"""Bytes of an HAProxy buffer that a request's body cannot use: 16 KiB for headers, and 1 KiB for rewriting them."""
 
 MIN_BUFFER_BYTES = 16_384
-"""HAProxy's default. Response headers must fit too."""
+"""The smallest size of HAProxy's buffers, which is also its default. A response's headers must fit into one buffer."""
 
 _ADMIN = ("mode", "600", "level", "admin", "expose-fd", "listeners")
 """Permissions of the runtime socket, including taking over the listeners."""
 
 MAX_RELOADS = 2**31 - 1
-"""Reloads that a worker may outlive. The daemon limits old workers instead (`runtime.old_workers`)."""
+"""Reloads that an HAProxy worker may outlive: in effect unlimited, because the daemon ends old workers itself
+(`runtime.old_workers`)."""
 
 KEEP_ALIVE_TIMEOUT = 60.0
 """Seconds that the internal listeners keep an idle connection. Clients have `gateway.keep_alive_timeout`."""
@@ -101,7 +102,7 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
 def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     settings = gateway.settings
     services = gateway.services
-    # Buffers need space for whole bodies only where those are validated.
+    # One buffer size applies to all of HAProxy, so it must suit both the pools and the service routes.
     buffers = [_buffer_size(gateway), rules.buffer_size(services, settings)]
     lines = [
         words("default-path", "config"),
@@ -112,18 +113,19 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("tune.bufsize", max(buffers)),
         # Disable the cache of pattern matches: a lookup in it is slower than nearly all of the matches.
         words("tune.pattern.cache-size", 0),
-        # Otherwise servers that are added together would always be checked together.
+        # Jitter the health checks, or servers that are added together would always be checked together.
         words("spread-checks", 50),
         words("ssl-server-verify", "required"),
         words("ssl-default-bind-options", "ssl-min-ver", "TLSv1.2"),
         *program.BEFORE_LUA,
-        # Always loaded, so that the first node with a key needs no reload.
+        # The filter that masks providers' keys is always loaded, so that the first node with a key needs no reload.
         words("lua-load-per-thread", gateway.paths.directory / key_mask.PROGRAM.file_name),
         *screening.process_lines(gateway),
         *log_format.process_lines(gateway),
         *program.process_lines(gateway),
     ]
-    if gateway.grpc:  # overrides the value set for policies
+    # gRPC needs more streams per connection, so this overrides the limit from `program.process_lines`.
+    if gateway.grpc:
         lines.append(words("tune.h2.fe.max-concurrent-streams", grpc.MAX_STREAMS))
     if services is not None:
         lines += rules.process_lines(services, gateway.paths)
@@ -131,8 +133,11 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
 
 
 def _buffer_size(gateway: GatewaySpec) -> int:
-    """The buffer size in bytes, for the largest request of any pool. Below a policy's buffer size, the guard could validate
-    a truncated body. Larger buffers cost CPU: HAProxy copies the whole buffer of a request that it may retry."""
+    """Return the size in bytes that HAProxy's buffers need for the requests of all pools, rounded up to KiB.
+
+    With smaller buffers than a policy requires, the guard could validate a truncated body. Larger ones cost CPU:
+    HAProxy copies the whole buffer of a request that it may retry.
+    """
     unguarded = 0 if gateway.all_guarded else gateway.settings.gateway.max_body + HEADER_BYTES
     validated = {name for pool, name in gateway.guarded.names.items() if pool not in gateway.grpc}
     size = max(MIN_BUFFER_BYTES, unguarded, *(gateway.guarded.policies[name].buffer for name in validated))
@@ -151,7 +156,7 @@ def _defaults(gateway: GatewaySettings) -> tuple[Words, ...]:
         words("timeout", "server", milliseconds(30.0)),
         # A reload must not close an idle connection just as its client sends the next request.
         words("option", "idle-close-on-response"),
-        # Only clients and HTTP/2-only nodes use HTTP/2 without TLS (`listeners.CLEAR_HTTP2`).
+        # HTTP/2 without TLS is off, except in the frontends that enable it with `listeners.CLEAR_HTTP2`.
         words("option", "disable-h2-upgrade"),
         # Browsers and connection pools open connections that they never use. Those are not bad requests.
         words("option", "http-ignore-probes"),

@@ -21,19 +21,23 @@ from nodegate.haproxy.contract.variables import Var
 
 @dataclass(frozen=True)
 class GatewaySpec:
-    """A gateway without its servers, which change at run time, and the derived properties that rules depend on."""
+    """The input for generating haproxy.cfg: settings, pools and policies, and properties derived from them.
+
+    Servers are left out, because they change at run time.
+    """
 
     settings: Settings
     others: Iterable[str]
     """The pools named by nodes in the registry, in addition to those in the settings."""
     traffic: Mapping[str, Traffic]
-    """By pool. The default is plain HTTP."""
+    """The protocol properties of each pool, by pool name. A pool without an entry speaks plain HTTP."""
     paths: Paths
     guarded: GuardedPools = field(default_factory=GuardedPools)
     services: Services | None = None
     """The routes declared by services, None if service routes are off."""
     dominant_client: Mapping[str, str] = field(default_factory=dict)
-    """The entries of the map `client_address.DOMINANT_CLIENT`."""
+    """The addresses that may be unconfigured proxies, and so are not banned automatically: the entries of the map
+    `client_address.DOMINANT_CLIENT`."""
     resources: Resources = field(default_factory=Resources)
 
     @cached_property
@@ -54,8 +58,11 @@ class GatewaySpec:
         return self.traffic.get(pool, Traffic())
 
     def pool(self, name: str) -> PoolSettings:
-        """A pool's settings. A pool that only services define defaults to round robin: their weights are shares of the
-        requests, which HAProxy's leastconn does not honour under light load. So does a pool that prefers near nodes."""
+        """Return a pool's settings, with the load balancing algorithm that HAProxy really uses.
+
+        A pool that only service routes define uses round robin: their weights are shares of the requests, which
+        leastconn does not honour under light load. Round robin also replaces leastconn in a pool with `prefer_near`.
+        """
         pool = self.settings.pool(name)
         is_of_services = self.services and name in self.services.pools and name not in self.settings.pools
         if is_of_services or (pool.prefer_near and pool.balance == "leastconn"):
@@ -64,15 +71,18 @@ class GatewaySpec:
 
     @cached_property
     def grpc(self) -> tuple[str, ...]:
+        """The names of the pools that speak gRPC."""
         return tuple(name for name in self.pools if self.traffic_of(name).grpc)
 
     @cached_property
     def metered(self) -> bool:
+        """Whether any pool has a node whose provider counts or limits calls."""
         return any(each.metered for each in self.traffic.values())
 
     @cached_property
     def screened(self) -> frozenset[str]:
-        """The pools whose third parties may return only the responses of their API."""
+        """The pools in which HAProxy checks the status, content type and headers of third parties' responses
+        (`backend.screening`)."""
         return frozenset(name for name, each in self.traffic.items() if each.third_parties and each.responses)
 
     @cached_property
@@ -82,19 +92,24 @@ class GatewaySpec:
 
     @cached_property
     def mixed(self) -> tuple[str, ...]:
-        """The pools that have both third parties and a policy, so that a call may need a trusted node. Sorted by name."""
+        """The pools that have both third parties and a policy, so that a call may need a trusted node. Sorted by
+        name."""
         return tuple(name for name in sorted(self.guarded.names) if self.traffic_of(name).third_parties)
 
     @cached_property
     def hiding_credentials(self) -> frozenset[str]:
-        """The pools that keep clients' credentials from their third parties. A plain HTTP service may need them on every
-        node, so its pool does that only if it has `credential_headers`."""
+        """The pools that hide clients' credentials from third parties.
+
+        A plain HTTP service may need credentials on every node, so its pool is included only if it sets
+        `credential_headers`.
+        """
         mixed = (name for name, each in self.traffic.items() if each.third_parties)
         return self.screened.union(name for name in mixed if self.pool(name).credential_headers)
 
     @cached_property
     def method_keys(self) -> Mapping[str, str]:
-        """For each pool in `guarded.plain` that has one: the JSON field that holds the method."""
+        """The JSON field with the method's name, by pool, for the pools that have no policy but choose a lane by method
+        (`GuardedPools.plain`)."""
         plain = sorted(self.guarded.plain)
         return {name: key for name in plain if (key := self.traffic_of(name).method_key)}
 
@@ -107,6 +122,7 @@ class GatewaySpec:
 
     @cached_property
     def node(self) -> str:
+        """The HAProxy sample expression for the id of the node that serves the request."""
         return node_sample(self.pools, self.named)
 
     # ---- policies ---------------------------------------------------------------------------------------
@@ -118,6 +134,7 @@ class GatewaySpec:
 
     @cached_property
     def all_guarded(self) -> bool:
+        """Whether every pool has a policy."""
         return all(pool in self.guarded.names for pool in self.pools)
 
     @cached_property
@@ -126,14 +143,14 @@ class GatewaySpec:
         return self.all_guarded and len(self.policies) == 1
 
     def under(self, policy: EnforcedPolicy) -> Words:
-        """The condition that a request is under this policy; empty if all are."""
+        """Return the HAProxy condition that `policy` applies to the request; empty if it applies to all requests."""
         if self.uniform:
             return ()
         return if_equals(Var.POLICY, policy.name)
 
     @property
     def under_any(self) -> Words:
-        """The condition that a request is under any policy; empty if all are under the same one."""
+        """The HAProxy condition that the request's pool has a policy; empty if all pools have the same policy."""
         if self.uniform:
             return ()
         return if_found(Var.POLICY)
@@ -142,24 +159,27 @@ class GatewaySpec:
 
     @property
     def forwards(self) -> bool:
-        """Whether clients may be forwarded to other gateways, and from them."""
+        """Whether this gateway forwards requests to their clients' home gateways, and accepts forwarded requests."""
         return bool(self.policies) and self.guarded.sharing.forwards
 
     @property
     def spelled_headers(self) -> tuple[str, ...]:
-        """The response headers that some clients find only in this spelling. HAProxy writes all others in lower case."""
+        """The response headers whose capitalisation HAProxy must keep, for clients that match names case-sensitively.
+        HAProxy writes all other names in lower case."""
         if any(policy.sized_responses for policy in self.policies):
             return ("Content-Length", "Content-Type")
         return ()
 
     @property
     def has_ipv6(self) -> bool:
-        """Whether a listener accepts IPv6. IPv4 clients then appear as `::ffff:192.0.2.1`, which no IPv4 network matches."""
+        """Whether client addresses may be IPv6, through a listener or the PROXY protocol. If so, IPv4 clients may
+        appear as `::ffff:192.0.2.1`, which no IPv4 network matches."""
         options = self.settings.gateway
         return bool(options.proxy_protocol) or any(each.startswith("[") for each in options.client_addresses)
 
     def by_scheme(self, https: object, http: object) -> str:
-        """The sample that is `https` on a connection with TLS, and `http` on one without."""
+        """Return an HAProxy sample expression that yields the argument `https` on a TLS connection, and `http`
+        otherwise."""
         options = self.settings.gateway
         if options.tls_listen:
             return f"ssl_fc,iif({https},{http})"
@@ -179,13 +199,15 @@ class GatewaySpec:
 
     @property
     def client_network(self) -> Var:
+        """The variable with the client's IPv4 address or IPv6 /64 network."""
         if self.proxied:
             return Var.CLIENT_NETWORK
         return Var.SESS_CLIENT_NETWORK
 
     @property
     def trusted_proxies(self) -> tuple[str, ...]:
-        """The networks trusted to report the scheme and request id; none without service routes."""
+        """The networks of the proxies that may report the scheme and request id (`fabio.trusted_proxies`); empty
+        without service routes."""
         if self.services is None:
             return ()
         return self.settings.fabio.trusted_proxies

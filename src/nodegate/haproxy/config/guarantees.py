@@ -13,10 +13,12 @@ MAX_NAMED_POOLS = 5
 
 
 def missing_guarantees(gateway: GatewaySpec) -> tuple[str, ...]:
-    """One sentence for each reason, with the pools that it applies to."""
+    """Describe the consistency guarantees that pools lack: one sentence for each cause, which names the affected
+    pools."""
     pools = defaultdict[str, list[str]](list)
     for pool in gateway.pools:
-        if gateway.traffic_of(pool).affinity:  # other kinds have no chain
+        # Only kinds that are sticky by default follow a chain, so the guarantees do not concern the others.
+        if gateway.traffic_of(pool).affinity:
             for gap in _gaps(gateway, pool):
                 pools[gap].append(pool)
     return tuple(f"{_subject(names)} {gap}" for gap, names in pools.items())

@@ -21,9 +21,11 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
     if any(gateway.traffic_of(name).method_key for name in gateway.pools if gateway.guarded.of(name) is None):
         maps[METHODS] = method_entries(gateway)
     if any(has_affinity(gateway.settings.pool(name), gateway.traffic_of(name)) for name in gateway.pools):
-        maps[STANDBY] = {}  # filled from the nodes (`planner.tiers`)
+        # The planner fills this map from the nodes' tiers (`planner.tiers`).
+        maps[STANDBY] = {}
     if tokens.is_enabled(gateway.guarded):
-        maps[ISSUERS] = {}  # filled from the nodes (`planner.features`)
+        # The planner fills this map with the nodes that issue tokens (`planner.features`).
+        maps[ISSUERS] = {}
     maps |= history.map_entries(gateway)
     maps |= screening.map_entries(gateway)
     maps |= client_address.map_entries(gateway)
@@ -35,9 +37,10 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
 def route_entries(gateway: GatewaySpec) -> dict[str, str]:
     """The routes map: `HOST/PATH/` → `POOL/DEPTH`, or `POOL/DEPTH/KIND` under a policy. DEPTH segments are stripped.
 
-    Keys end in `/` and are looked up as prefixes of `HOST PATH /`, so `/evm` never matches `/evmos`. The longest key wins.
-    A pool in the settings keeps a route that another pool would get by default. Pools of services have only their service
-    routes, and the catch-all comes after those: the pool `main`, if it has no paths of its own, gets a special key.
+    Keys end in `/` and are looked up as prefixes of `HOST PATH /`, so `/evm` never matches `/evmos`. The longest key
+    wins. A pool in the settings keeps a route that another pool would get by default. Pools of services have only their
+    service routes, and the catch-all comes after those: the pool `main`, if it has no paths of its own, gets a special
+    key.
     """
     settings = gateway.settings
     services = gateway.services

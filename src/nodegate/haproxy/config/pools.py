@@ -15,9 +15,11 @@ def other_lanes(guarded: GuardedPools, pool: str) -> tuple[str, ...]:
 
 
 def pool_names(settings: Settings, pools: Iterable[str]) -> tuple[str, ...]:
-    """The configured and the registry's `pools`, sorted; by default `main`, so the first node needs no reload."""
+    """Return the sorted names of the pools in the settings and in `pools`. If there are none, return `main`, so that
+    the first node needs no reload."""
     return tuple(sorted({*declared(settings), *pools} or {"main"}))
 
 
 def declared(settings: Settings) -> frozenset[str]:
+    """Return the pools that the settings name, directly or as the pool of a node."""
     return frozenset({*settings.pools, *(node.pool for node in settings.nodes)})

@@ -29,14 +29,15 @@ _BIND = re.compile(r"^    bind (\S+)", re.MULTILINE)
 
 
 def render(config: Config, servers: Iterable[Server], transports: Transports) -> str:
-    """Render the configuration file with its config hash and servers. Raises Unsafe as `server_line` does."""
+    """Render the configuration file with its config hash and servers. Raises Unsafe for a server with an invalid name,
+    address or TLS setting."""
     mark = words("description", HASH_PREFIX + hash_config(config))
     marked = replace(config, process=(mark, *config.process))
     return insert_servers(to_text(marked), server_lines(servers, transports))
 
 
 def server_lines(servers: Iterable[Server], transports: Transports) -> dict[str, list[str]]:
-    """The lines of the servers by backend, in order of name. Raises Unsafe as `server_line` does."""
+    """Render the `server` lines, grouped by backend and sorted by name. Raises Unsafe for an invalid server."""
     lines: dict[str, list[str]] = {}
     ordered = sorted(servers, key=lambda item: (item.backend, item.name))
     ids = server_ids(server.name for server in ordered)
@@ -47,7 +48,7 @@ def server_lines(servers: Iterable[Server], transports: Transports) -> dict[str,
 
 
 def is_writable(server: Server, transport: Transport) -> bool:
-    """Whether `render` can write the server; `server_line` explains why not."""
+    """Whether the server's name, address and TLS settings are valid for the configuration file."""
     try:
         _server_text(_without_state(server), transport)
     except Unsafe:
@@ -67,7 +68,11 @@ def parse_binds(text: str) -> tuple[str, ...]:
 
 
 def parse_node_map(servers: Mapping[str, Sequence[str]], key: str | None = None) -> dict[str, str]:
-    """The server-to-node map (`backend.server_names`) for server lines by backend. `key` is the alias secret, if any."""
+    """Derive the map from server names to node ids (`backend.server_names`) from rendered `server` lines.
+
+    - `servers`: the lines, by backend.
+    - `key`: the secret for node aliases, or None if aliases are off.
+    """
     return {
         map_key: node
         for backend, lines in servers.items()
@@ -86,6 +91,7 @@ def _without_state(server: Server) -> Server:
     return replace(server, sessions=0, marked_down=False)
 
 
-@fleet_cache  # the file is rewritten whenever a single server changes
+# The lines are cached, because the whole file is rendered again whenever a single server changes.
+@fleet_cache
 def _server_text(server: Server, transport: Transport) -> str:
     return line_text(("server", *server_line(server, transport)))

@@ -12,26 +12,29 @@ from nodegate.haproxy.config.language.syntax import Words, words
 MIB = 2**20
 
 MAX_THREADS = 64
-"""HAProxy's limit for one thread group."""
+"""The most threads that HAProxy supports in one thread group."""
 
 MEMORY_PER_THREAD = 128 * MIB
-"""Of the machine. A thread needs over 1 MiB in every worker, old ones included, and its cache of buffers."""
+"""Bytes of granted memory that are required for each HAProxy thread, when the number of threads is chosen
+automatically. A thread needs over 1 MiB in every worker, old ones included, plus its cache of buffers."""
 
 MAX_HOT_MIB = 8
-"""Size of each thread's cache of buffers. HAProxy's default of 512 KiB holds only ten of the size that a policy
-needs; beyond that, buffers move back and forth between threads."""
+"""The largest size of each HAProxy thread's cache of free buffers, in MiB. HAProxy's default of 512 KiB holds only ten
+buffers of the size that a policy needs; further ones move back and forth between threads."""
 
 HOT_SHARE = 1 / 128
-"""Of the memory, for these caches together."""
+"""The share of the granted memory that the buffer caches of all HAProxy threads may use together."""
 
 OWN_FILES = 60
 """Open files for HAProxy's listeners, pipes and runtime socket."""
 
 SPARE_FILE_SHARE = 1 / 5
-"""Of a limit that is too low for `gateway.maxconn`, this much is kept for health checks and idle connections to nodes."""
+"""The share of the open-file limit that is reserved for health checks and idle connections to nodes, if the limit is
+too low for `gateway.maxconn`."""
 
 LENIENT_LIMITS = "no strict-limits"
-"""Otherwise HAProxy exits unless it could check all servers at once while all connections are in use."""
+"""The directive that lets HAProxy start under a low open-file limit. Without it, HAProxy exits unless it could check
+all servers at once while all connections are in use."""
 
 
 def process_lines(options: GatewaySettings, resources: Resources) -> Iterator[Words]:
@@ -39,7 +42,7 @@ def process_lines(options: GatewaySettings, resources: Resources) -> Iterator[Wo
     yield words("maxconn", options.maxconn + RESERVED_CONNECTIONS)
     yield words(*LENIENT_LIMITS.split())
     threads = options.threads or min(resources.usable_cores, max(1, resources.memory // MEMORY_PER_THREAD))
-    # Where nothing limits them, HAProxy's own choice is better: it keeps to one NUMA node.
+    # Unless a setting or the resources limit the threads, HAProxy chooses their number: it keeps to one NUMA node.
     if options.threads or threads < min(resources.cores, MAX_THREADS):
         yield words("nbthread", threads)
     hot_mib = int(resources.memory * HOT_SHARE / threads / MIB)
@@ -47,19 +50,22 @@ def process_lines(options: GatewaySettings, resources: Resources) -> Iterator[Wo
 
 
 def with_lenient_limits(text: str) -> str:
-    """Make a configuration that an earlier release has left start under any limit of open files."""
+    """Add `no strict-limits` to a configuration from an earlier release, so that HAProxy starts under any open-file
+    limit."""
     if LENIENT_LIMITS in text:
         return text
     return text.replace("global\n", f"global\n    {LENIENT_LIMITS}\n", 1)
 
 
 def files_needed(maxconn: int, servers: int = 0) -> int:
-    """Two open files for each connection, and one for each server's health check."""
+    """Return the number of open files that HAProxy needs: two per connection, one per server's health check, and its
+    own."""
     return 2 * (maxconn + RESERVED_CONNECTIONS) + OWN_FILES + servers
 
 
 def fitted_maxconn(maxconn: int, open_files: int | None) -> int:
-    """The connections that the limit allows. Servers do not count, so that a change of nodes needs no reload."""
+    """Return `maxconn`, lowered if necessary to fit the open-file limit. Servers are not counted, so that a change of
+    nodes needs no reload."""
     if open_files is None or files_needed(maxconn) <= open_files:
         return maxconn
     usable = int(open_files * (1 - SPARE_FILE_SHARE)) - files_needed(0)
@@ -67,13 +73,14 @@ def fitted_maxconn(maxconn: int, open_files: int | None) -> int:
 
 
 def fitted(settings: Settings, resources: Resources) -> Settings:
-    """The settings with the `fitted_maxconn`, from which the limits for single clients are derived too."""
+    """Return the settings with `gateway.maxconn` lowered to fit the open-file limit. The connection limits of single
+    clients are derived from that value too."""
     maxconn = fitted_maxconn(settings.gateway.maxconn, resources.open_files)
     return settings.model_copy(update={"gateway": settings.gateway.model_copy(update={"maxconn": maxconn})})
 
 
 def file_warning(options: GatewaySettings, open_files: int | None, servers: int) -> str | None:
-    """What a limit of open files that is too low means, and how to raise it."""
+    """Return a warning with a remedy if HAProxy's open-file limit is too low, otherwise None."""
     needed = files_needed(options.maxconn, servers)
     if open_files is None or needed <= open_files:
         return None

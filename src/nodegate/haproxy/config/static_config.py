@@ -41,7 +41,8 @@ class StaticConfig(Topology):
         return render(self.config, self.writable(servers), self.transports)
 
     def writable(self, servers: Iterable[Server]) -> Sequence[Server]:
-        """The servers that can be written to the file. The others are refused when they are added."""
+        """Return the servers that are valid for the configuration file. An invalid one is reported later, when the
+        daemon tries to add it to HAProxy."""
         return [item for item in servers if is_writable(item, self.transports.get(item.backend, Transport()))]
 
 
@@ -56,7 +57,8 @@ def build_static_config(
     dominant_client: Mapping[str, str] | None = None,
     resources: Resources | None = None,
 ) -> StaticConfig:
-    """Build the static config for the pools of `settings` and `names`. Raises Unsafe as `build`."""
+    """Build the static config for the pools in `settings` and `names`. Raises Unsafe for a value that HAProxy would
+    reject or misread."""
     guarded = guarded or GuardedPools()
     resources = resources or Resources()
     settings = sizing.fitted(settings, resources)
@@ -117,13 +119,15 @@ class StaticConfigBuilder:
         self.resources = Resources()
 
     def set_resources(self, resources: Resources) -> None:
-        """Set what HAProxy is granted. If that changes its configuration, the next reconciliation reloads it."""
+        """Set the cores, memory and open files that HAProxy may use. If its configuration changes as a result, the next
+        reconciliation reloads HAProxy."""
         if resources != self.resources:
             self.resources = resources
             self._last = None
 
     def set_dominant_client(self, entries: Mapping[str, str]) -> None:
-        """Set the entries of the map `client_address.DOMINANT_CLIENT`; the next reconciliation applies them."""
+        """Set the addresses that are exempt from automatic bans because they may be unconfigured proxies. The next
+        reconciliation writes them to the map `client_address.DOMINANT_CLIENT`."""
         self._dominant_client = entries
         self._last = None
 
@@ -134,8 +138,13 @@ class StaticConfigBuilder:
         guarded: GuardedPools | None = None,
         routes: Sequence[PlacedRoute] | None = None,
     ) -> StaticConfig:
-        """The static config for the pools in the settings and `names`, for `HaproxyDriver.ensure` and `apply`. `traffic` is
-        by pool. `routes` are the service routes, None if the registry has no such concept. Raises Unsafe as `build`."""
+        """Return the static config, rebuilt only if an input has changed. Raises Unsafe for a value that HAProxy would
+        reject or misread.
+
+        - `names`: pools in addition to those in the settings.
+        - `traffic`: the protocol properties, by pool.
+        - `routes`: the service routes, or None if the registry does not support any.
+        """
         names = tuple(names)
         services = None if routes is None else self._services_of(names, routes)
         inputs = (pools.pool_names(self._settings, names), dict(traffic), guarded or GuardedPools(), services)
@@ -154,6 +163,7 @@ class StaticConfigBuilder:
         return self._last
 
     def with_policies(self, guarded: GuardedPools, static: StaticConfig) -> StaticConfig:
+        """Build a variant of `static` with other policies, without caching it."""
         guarded = replace(guarded, plain=static.guarded.plain, sharing=static.guarded.sharing)
         return build_static_config(
             self._settings,

@@ -32,10 +32,12 @@ from nodegate.haproxy.protocol import wire
 log = logging.getLogger("nodegate.dataplane")
 
 SEAL = "# sha256 "
-"""Starts a configuration's first line, which has the digest of the rest. HAProxy would accept some truncated ones."""
+"""The prefix of a stored configuration's first line, which holds a checksum of the rest. HAProxy alone would accept
+some truncated files."""
 
 UNUSED_FILE_LIFETIME = 3600.0
-"""Seconds for which a program or certificate stays although no configuration names it: the next one may be about to."""
+"""Seconds after its last write before a program or certificate that the configuration does not name may be deleted. A
+newer file may belong to the next configuration."""
 _REPLACED_FILES = re.compile(r".+-[0-9a-f]{12}\.(?:lua|so|so\.shm|pem)|certificate-[0-9]+\.pem")
 _ALIAS_KEY = re.compile(r"(?:[0-9a-f]{32}){1,2}\n?")
 
@@ -44,8 +46,12 @@ Lines = Mapping[str, Sequence[str]]
 
 
 class Store:
-    """Reads and writes the files in `paths.directory`. Methods block. On a disk failure they raise Unavailable and change
-    nothing. `users` are those of each authentication scheme; `aliases` turns on node aliases."""
+    """Reads and writes HAProxy's files in `paths.directory`. Methods block. On a disk failure they raise Unavailable
+    and change nothing.
+
+    - `users`: the users and password hashes of each basic authentication scheme.
+    - `aliases`: whether responses name nodes by an alias instead of their id.
+    """
 
     def __init__(self, paths: Paths, users: Users = (), *, aliases: bool = False) -> None:
         self.paths = paths
@@ -66,7 +72,7 @@ class Store:
 
     def _put_programs(self) -> None:
         write_text(self.paths.map_file(HUNG_SERVERS), "")
-        # Keep the previous servers' entries, but update their quotas.
+        # Rewriting the stored secrets map keeps its entries, but lowers the providers' quotas to what is left.
         self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})
         for lua in (program.PROGRAM, key_mask.PROGRAM, screening.PROGRAM, log_format.PROGRAM):
             write_text(self.paths.directory / lua.file_name, lua.source)
@@ -95,19 +101,26 @@ class Store:
         return _read_config(self.paths.config)
 
     def certificates(self) -> dict[Path, str]:
-        """The copies of the listeners' certificates."""
+        """Return the text of each stored copy of a listener's certificate, by path."""
         return {path: read_text(path) or "" for path in self.paths.directory.glob("certificate*.pem")}
 
     def candidates(
         self, text: str, maps: Mapping[str, Mapping[str, str]], *, unchanged: bool
     ) -> Iterable[str]:
-        """The configurations to try at a start, best first: the current one (unless `unchanged`, its servers merged into
-        `text`, with `maps`), `text` without servers, and the last one that HAProxy accepted. If the disk is too full
-        for the first of them, the only candidate is the one that the disk has."""
+        """Prepare the files for starting HAProxy, and return the configurations to try, best first.
+
+        The first is `text` with the stored servers, the second is `text` alone, and the third is the last one that
+        HAProxy accepted. If the disk is too full to write the first, the stored configuration is the only candidate.
+
+        - `text`: the desired configuration, without servers.
+        - `maps`: the entries of its maps.
+        - `unchanged`: try the stored configuration and maps first as they are, if they are intact.
+        """
         last = self.config()
         try:
             if self._drop_damaged_maps():
-                last = None  # without its maps it would serve by the wrong rules
+                # Without its maps, the stored configuration would serve by the wrong rules.
+                last = None
             if not unchanged or last is None:
                 self.put_maps(maps)
                 servers = {} if last is None else split_servers(last)[1]
@@ -140,26 +153,30 @@ class Store:
         return self.paths.new_config
 
     def put(self, text: str, servers: Lines | None = None) -> None:
-        """Make `text` the configuration that the next start reads; `servers` are those in it, if they are known."""
+        """Store the configuration that HAProxy reads at its next start. Passing its server lines as `servers` saves
+        parsing them."""
         if servers is None:
             servers = split_servers(text)[1]
         try:
             self._put_nodes(servers)
             write_text(self.paths.config, _sealed(text))
         except DiskFull:
-            if text != with_lenient_limits(self.config() or ""):  # an earlier release's will do as it is
+            # A full disk is harmless if the stored configuration differs at most by `no strict-limits`.
+            if text != with_lenient_limits(self.config() or ""):
                 raise
         self.paths.new_config.unlink(missing_ok=True)
 
     def put_for_start(self, text: str) -> None:
-        """Store a candidate so that HAProxy starts with it even under a low limit of open files."""
+        """Store a configuration, amended so that HAProxy starts with it even under a low open-file limit."""
         self.put(with_lenient_limits(text))
 
     def approve(self) -> None:
-        """Copy the configuration, which HAProxy has accepted, and delete the files that only earlier ones needed."""
+        """Back up the current configuration as the last one that HAProxy accepted, and delete the files that only
+        earlier ones needed."""
         if (text := self.config()) is None:
             return
-        with suppress(DiskFull):  # it is only a spare copy
+        # HAProxy can start without the backup, so a full disk is no error here.
+        with suppress(DiskFull):
             kept.keep(self.paths.good_config, text)
             _delete(self.paths.stopped_config)
             self._delete_unused(text)
@@ -195,8 +212,8 @@ class Store:
 
     def _put_map(self, name: str, entries: Mapping[str, str]) -> None:
         if name == SECRETS:
-            # The running process's quotas include the calls that it has counted. A new one counts from 0, and would spend
-            # that much again until nodegate corrects it.
+            # The quotas in the map include the calls that the running HAProxy has already counted. A new process counts
+            # from 0, so the file gets only what is left. Otherwise it would overspend until the daemon corrects it.
             left = _read_map(self.paths.quotas) or {}
             capped = {
                 key: min(value, left[key], key=int)
@@ -212,7 +229,8 @@ def _sealed(config: str) -> str:
 
 
 def _read_config(path: Path) -> str | None:
-    """The configuration without its seal; None if it is missing or damaged. Earlier releases wrote no seal."""
+    """Read a configuration without its checksum line; None if it is missing or damaged. Files of earlier releases have
+    no checksum, and are accepted too."""
     if (text := read_text(path)) is None:
         return None
     if text.startswith(SEAL):
@@ -226,7 +244,7 @@ def _read_config(path: Path) -> str | None:
 
 
 def _read_map(path: Path) -> dict[str, str] | None:
-    """The entries of a map file, which may be missing; None if it is damaged."""
+    """Read a map file's entries: empty if the file is missing, None if it is damaged."""
     *lines, rest = (read_text(path) or "").split("\n")
     entries = {key: value for key, _, value in (line.partition(" ") for line in lines)}
     try:
@@ -242,7 +260,8 @@ def _delete(path: Path) -> None:
 
 
 def write_text(path: Path, text: str | bytes) -> None:
-    """Give `path` this content, also on a full disk, and have it restored if it is damaged. Raises as `write_private`."""
+    """Write a private file, using reserved space if the disk is full, and register it to be restored after damage.
+    Raises Unavailable on failure."""
     kept.keep(path, text, reserve=Purpose.SERVING)
 
 

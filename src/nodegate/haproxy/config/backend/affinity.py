@@ -1,4 +1,5 @@
-"""Sticky sessions (affinity): a client stays with one node, so its head never goes backwards and it reads its own writes.
+"""Sticky sessions (affinity): a client stays with one node, so its head never goes backwards and it reads its own
+writes.
 
 HAProxy hashes the client's key onto a ring of nodes. Nothing is stored, so all lanes, a reloaded HAProxy and other
 gateways pick the same node. A node that leaves service loses its clients at once and gets them back when it returns.
@@ -39,7 +40,8 @@ MAX_IN_FLIGHT, MAX_REQUESTS_10S = 20, 1000
 thousands of users, and is spread over all nodes. A single burst of a hundred requests stays sticky."""
 
 MAX_QUEUED, MAX_QUEUED_READS = 2, 50
-"""Queued requests per node of a lane before further ones overflow to other nodes. Cheap reads finish quickly."""
+"""The average queue length per node above which requests overflow from their sticky node to others. The higher limit is
+for the main lane, whose cheap reads finish quickly."""
 
 BLOCK_UNAVAILABLE = "block-unavailable"
 """The rule reported for a request that needs a block which no node is known to have."""
@@ -50,7 +52,7 @@ GRPC_UNAVAILABLE = words(
 )
 
 _UNDECIDED = "?"
-"""In `txn.ahead`: the request requires a block, and no node with that block has been found yet."""
+"""The value of `txn.ahead` if the request requires a block, and no node with that block has been found yet."""
 
 _DEFAULT_BALANCE = PoolSettings().balance
 
@@ -71,13 +73,18 @@ def affinity_lines(
     guarded: bool = False,
     overflows: bool = True,
 ) -> tuple[Words, ...]:
-    """Load balancing for a sticky lane of `pool`; the variable `client_network` identifies the client. Under a policy (`guarded`),
-    a busy client's transactions and the reads that depend on them are not spread (read-your-writes).
-    Unless the lane `overflows`, load moves no other client: a third party could fill a queue to get other nodes' clients.
+    """Return the load balancing lines for a lane with sticky sessions.
 
-    Without `txn.hash_key`, HAProxy falls back to round robin over the ring and skips full nodes. It keeps its position even
-    while backups, which have their own ring, take over. Once the primaries return, it would first visit the remaining
-    backups, and then search for that position forever if all nodes are full. So pools with backups pick at random instead.
+    - `client_network`: the variable that identifies the client.
+    - `guarded`: the pool has a policy. Even a busy client's transactions, and the reads that depend on them, then stay
+      on its node (read-your-writes).
+    - `overflows`: long queues may move requests to other nodes. False in pools with third parties, which could fill a
+      queue to get other nodes' clients.
+
+    Without `txn.hash_key`, HAProxy falls back to round robin over the ring and skips full nodes. It keeps its position
+    even while backups, which have their own ring, take over. Once the primaries return, it would first visit the
+    remaining backups, and then search for that position forever if all nodes are full. So pools with backups pick at
+    random instead.
     """
     if lane_config is not None and lane_config.stateless and overflows:
         return (words("balance", "leastconn"),)
@@ -93,7 +100,7 @@ def affinity_lines(
     return (
         words("balance", "hash", f"var({Var.HASH_KEY})"),
         words("hash-type", "consistent"),
-        # For clients without an account, such as trusted ones. Accounts are already tracked.
+        # This table measures the load of the clients that the frontend does not track, such as exempt ones.
         stick_table(48, "100k", "1m", "conn_cur,http_req_rate(10s)"),
         words("http-request", f"track-sc{TRACK_SHORT}", f"var({client_network})"),
         (
@@ -127,12 +134,12 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
 
 
 def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
-    """Mark the calls for logs, for which the relay finds a node that has indexed them."""
+    """Mark the requests that read EVM logs, so that the relay picks a node which has indexed those logs."""
     method = _checked_logs_method(gateway, pool)
     if method is None:
         return ()
     for_logs = cond(from_guard("method"), "-m", "str", method)
-    # A batch has the name of its heaviest method.
+    # The decision on a batch names only its heaviest method, so the body is searched for the logs method.
     in_batch = (
         *if_guard("newest"),
         *cond(from_guard("batch_size"), "gt", 1),
@@ -153,12 +160,16 @@ def _checked_logs_method(gateway: GatewaySpec, pool: str) -> str | None:
 
 
 def routes_by_height(gateway: GatewaySpec, pool: str) -> bool:
-    """Only JSON-RPC calls do. A REST read of a block that its node still lacks is retried after the 404."""
+    """Whether the pool sends a call for a new block to a node that is known to have the block.
+
+    Only JSON-RPC pools do. A REST read of a block that its node still lacks is retried after the 404.
+    """
     return BLOCKS_LANE in gateway.guarded.lanes(pool) and gateway.traffic_of(pool).method_key is not None
 
 
 def _method_lines(pool: str) -> tuple[Words, ...]:
-    """Send a call to a node whose `provider.methods` has it. Retries alone could alternate between two that refuse it."""
+    """Send a call to a node whose provider serves its method (`provider.methods`). Retries alone could alternate
+    between two nodes that refuse the method."""
     key = f"str({METHOD_SERVERS}{pool}/),concat(,{Var.METHOD})"
     return (
         set_var(Var.METHOD, from_guard("method")),
@@ -170,8 +181,11 @@ def _method_lines(pool: str) -> tuple[Words, ...]:
 def selection_lines(
     gateway: GatewaySpec, pool: str, referrals: Referrals, undecided: Sequence[Words]
 ) -> tuple[Words, ...]:
-    """Have the relay choose the node for a repeat, a range of new blocks, or under a condition of `undecided`. Must
-    follow the other rules that set `Var.AHEAD`."""
+    """Return the rules that ask the relay to choose the node, and that respond with an error if no node suits.
+
+    The relay is asked for a repeated request, for one that needs new blocks or logs, and if any condition in
+    `undecided` holds. The rules must follow the others that set `Var.AHEAD`.
+    """
     causes = [if_found(Var.TRIED), *undecided]
     if routes_by_height(gateway, pool):
         causes += (if_found(Var.REQUIRED), if_found(Var.READS_LOGS))
@@ -180,7 +194,8 @@ def selection_lines(
 
 
 def range_rules(gateway: GatewaySpec, pool: str, referrals: Referrals) -> tuple[Words, ...]:
-    """After a retry or a reorg, the node of a range may lack its last block or that block's logs."""
+    """Return the rule that has the response for a block range reviewed. After a retry or a reorg, the responding node
+    may lack the range's last block, or that block's logs."""
     if not routes_by_height(gateway, pool):
         return ()
     is_range = [(*if_found(name), *cond("status", 200)) for name in (Var.INDEXED, Var.REQUIRED)]
@@ -188,7 +203,7 @@ def range_rules(gateway: GatewaySpec, pool: str, referrals: Referrals) -> tuple[
 
 
 def _unavailable(gateway: GatewaySpec, pool: str) -> Words:
-    """The action that responds with the errors in `Var.UNAVAILABLE`."""
+    """Return the HAProxy action that responds with an error because no node has the block that the request needs."""
     traffic = gateway.traffic_of(pool)
     if traffic.grpc:
         return GRPC_UNAVAILABLE

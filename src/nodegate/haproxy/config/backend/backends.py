@@ -59,12 +59,15 @@ from nodegate.haproxy.contract.variables import Var
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 RETRY_ON = ("conn-failure", "empty-response", "junk-response", "502", "503")
-"""Only failures which show that no node finished the request: it was not accepted, or the connection was lost. Never a
-timeout, including a node's own 504: a call that is too heavy must not hit one node after another. Never 500, which nodes
-return for bad parameters. A slow plain read fails over once, see `hedging`."""
+"""The failures after which HAProxy retries on another node: the request was not accepted, or the connection was lost.
+
+Timeouts are excluded, as is a node's own 504: a call that is too heavy must not hit one node after another. So is 500,
+which nodes return for bad parameters. A slow plain read still fails over once, see `retries.hedging`.
+"""
 
 _LATE_RULES = {"http-response": 1, "use-server": 2}
-"""The order in which these end a backend. HAProxy warns about a rule that follows one of a later phase."""
+"""The sort ranks of the directives that go to the end of a backend; all others have rank 0. HAProxy warns about a rule
+that follows one of a later phase."""
 
 _JSON_FIELD = re.compile(r"[A-Za-z0-9_]+")
 
@@ -79,7 +82,10 @@ def pool_ca_bundle(settings: Settings, pool: str, paths: Paths) -> CaBundle | No
 
 
 def pool_backend(gateway: GatewaySpec, name: str, lane: str, *, is_trusted: bool = False) -> Backend:
-    """The backend of one lane of the pool `name`. One that `is_trusted` has no third parties, and passes credentials on."""
+    """Build the backend for one lane of the pool `name`.
+
+    - `is_trusted`: build the lane's second backend, which has no third parties and passes clients' credentials on.
+    """
     lane_rules = _LaneRules(gateway, name, lane, is_trusted=is_trusted)
     lines = sorted(lane_rules.lines(), key=lambda line: _LATE_RULES.get(line[0], 0))
     suffix = TRUSTED_SUFFIX if is_trusted else ""
@@ -87,7 +93,8 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str, *, is_trusted: bool
 
 
 class _LaneRules:
-    """The lines of one lane's backend. Their order matters: HAProxy runs the rules of each phase as they are written."""
+    """The lines of one lane's backend. Their order matters: HAProxy runs the rules of each phase as they are
+    written."""
 
     def __init__(self, gateway: GatewaySpec, name: str, lane: str, *, is_trusted: bool) -> None:
         self.gateway = gateway
@@ -101,7 +108,8 @@ class _LaneRules:
         self.config = gateway.guarded.lanes(name).get(lane)
         self.sticky = has_affinity(gateway.settings.pool(name), self.traffic)
         self.once = self.config is not None and self.config.once
-        # A pool without lanes spares its requests that check, except those that depend on its few trusted nodes.
+        # In a pool that is too large for lanes, checking for a resendable transaction would slow down every request. So
+        # only the calls that depend on the pool's few trusted nodes are checked.
         self.resends_trusted_calls = (
             name in gateway.guarded.crowded and name in gateway.mixed and self.traffic.method_key is not None
         )
@@ -111,7 +119,8 @@ class _LaneRules:
         self.has_referrals = has_referrals(gateway, name, lane)
         self.is_monotonic = self.sticky and monotonic.applies(gateway, name, lane)
         self.streams = _has_streams(gateway, name, lane)
-        # A correct node may respond with 503, and HAProxy's own retry could take that call to any third party.
+        # With third parties, a rule handles 503 instead of `retry-on`: a correct node may respond with 503, and
+        # HAProxy's own retry could take the call to any third party.
         self.retries_503_by_rule = self.traffic.third_parties and self.has_referrals
         self.retries = status_retries.retries(self.pool.retries, self.config)
         self.balance = _balance(gateway, name, lane, affinity=self.sticky)
@@ -138,7 +147,7 @@ class _LaneRules:
         yield from self._response_headers()
         if not self.is_trusted:
             yield from sampling_lines(self.gateway, self.name, self.lane)
-        # Last, because most requests skip the rules after its first.
+        # Load shedding comes last, because its first rule lets most requests skip all later `http-request` rules.
         if self.has_referrals:
             yield from shedding_lines(error_responses.style_of(self.traffic), self.name, self.queue_timeout)
 
@@ -192,7 +201,8 @@ class _LaneRules:
             yield from tips.publishing_lines(self.gateway, "http-response")
 
     def _last_checks(self) -> Iterator[Words]:
-        """For a response that is no fault of its node."""
+        """Yield the rules that review a response in which the guard has found no node fault: for pruned data, resent
+        transactions, incomplete block ranges and monotonic reads."""
         if self.history_methods and self.config is not None:
             yield from history.review_rules(self.name, self.config, self.referrals)
         if self.resends:
@@ -205,7 +215,7 @@ class _LaneRules:
         yield words("option", "allbackups")  # by default HAProxy uses only the first node of a backup tier
         yield words("timeout", "connect", milliseconds(self.pool.connect_timeout))
         yield words("timeout", "check", milliseconds(self.pool.connect_timeout))
-        # Expiry returns 504. A policy sets a timeout per method.
+        # HAProxy responds with 504 after this timeout. A policy overrides it for each method.
         yield words("timeout", "server", milliseconds(self.pool.server_timeout))
         yield words("timeout", "queue", milliseconds(self.queue_timeout))
         yield words("timeout", "tunnel", milliseconds(self.pool.tunnel_timeout))
@@ -248,7 +258,7 @@ class _LaneRules:
             # A server added at run time can only use CA files that were loaded at startup.
             yield words("default-server", "ca-file", ca.file)
         if self.traffic.http2:
-            # Servers set this themselves. Here it changes the config hash when the pool's kind changes.
+            # Each server sets its own protocol. This line only makes the config hash change with the pool's kind.
             yield words("default-server", "proto", "h2")
 
     def _headers_and_cookies(self) -> Iterator[Words]:
@@ -270,7 +280,7 @@ class _LaneRules:
         yield _protect_cookies()
 
     def _routing(self) -> Iterator[Words]:
-        """The node that a request goes to, and its path and host there."""
+        """Yield the rules that choose the request's node, and set the path and Host header that the node gets."""
         if self.has_referrals:
             yield from keeping_lines(self.gateway, self.name)
             yield from credentials.keeping_lines(self.gateway, self.name)
@@ -319,20 +329,28 @@ class _LaneRules:
 
 
 def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
-    """A lane has one list of retry conditions. With providers, a write that must not be repeated needs a shorter one."""
+    """Whether the lane may resend a failed transaction to another node.
+
+    A backend has only one `retry-on` list. In a pool with provider limits, writes that must not be repeated need a
+    shorter list, so a send-once lane resends only if all its methods allow that.
+    """
     if lane is None or not lane.transactions:
         return False
     return not (lane.once and traffic.metered) or lane.transactions == lane.methods
 
 
 def is_never_repeated(lane: LaneConfig | None, traffic: Traffic) -> bool:
-    """True if no request of the lane is sent again once a node has it, although HAProxy keeps each for a retry: a
-    provider's limits may hold it back."""
+    """Whether the lane keeps HAProxy's retries enabled, but never repeats a request that a node has received.
+
+    This holds for send-once lanes in pools with provider limits: a request that a limit holds back must still go to
+    another node.
+    """
     return lane is not None and lane.once and traffic.metered and not _resends_transactions(lane, traffic)
 
 
 def _has_streams(gateway: GatewaySpec, name: str, lane: str) -> bool:
-    """Whether responses may be open-ended. APIs with the method in the body return one document."""
+    """Whether a lane's responses may be open-ended streams. APIs with the method in the body, such as JSON-RPC, always
+    return one document."""
     policy = gateway.guarded.of(name)
     if policy is None:
         return gateway.traffic_of(name).method_key is None
@@ -356,7 +374,7 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
 
 
 def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:
-    """How a lane of the pool `name` treats its connections to nodes."""
+    """Return the options for a lane's connections to nodes: reuse, keepalives and the acknowledgement timeout."""
     pool = gateway.pool(name)
     config = gateway.guarded.lanes(name).get(lane)
     if config is not None and config.once:
@@ -364,7 +382,7 @@ def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:
         if not (resends_all and pool.retries):
             return Connections(are_kept=False)
     has_one_lane = gateway.guarded.of(name) is None or name in gateway.guarded.crowded
-    # A WebSocket is not retried, so it must outlast a short outage of its link.
+    # A WebSocket is not retried, so it gets no acknowledgement timeout, which a short outage would trigger.
     if lane == UPGRADE_LANE or (has_one_lane and pool.websocket) or not pool.retries:
         return Connections()
     has_streams = _has_streams(gateway, name, lane) or gateway.traffic_of(name).http2
@@ -376,7 +394,10 @@ def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:
 
 
 def _retry_on(traffic: Traffic, *, once: bool) -> Words:
-    """Retry conditions. A request that must be sent only `once` is retried only if the first node did not receive it."""
+    """Return a lane's `retry-on` directive.
+
+    - `once`: the lane's requests may be retried only if the first node did not receive them.
+    """
     if not traffic.metered:
         return words("retry-on", *RETRY_ON)
     conditions = RETRY_ON[:1] if once else RETRY_ON
@@ -394,7 +415,8 @@ def _method_lines(traffic: Traffic) -> tuple[Words, ...]:
 
 
 def _retry_conditions(name: str, traffic: Traffic) -> tuple[Words, ...]:
-    """Conditions, any of which makes a request safe to retry. A JSON-RPC batch has no single method, so it is not."""
+    """Return the conditions, any of which makes a request safe to retry in a pool without a policy. JSON-RPC batches
+    are never retried, because they have no single method."""
     safe = cond("method", *SAFE_METHODS)
     if traffic.method_key is None:
         return (safe,)
@@ -438,8 +460,11 @@ def _protect_cookies() -> Words:
 
 
 def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
-    """Prepend the nodes' base path to the request path; a bare root adds no trailing slash. APIs with the method in the
-    body have a single path, which clients may also write as they would for a node."""
+    """Return the rules that set the path and Host header which the pool's nodes expect.
+
+    The nodes' base path is prepended to the request's path; `/` adds no trailing slash. An API with the method in the
+    body has a single path, so a client may send either `/` or the node's own path.
+    """
     lines: list[Words] = []
     path = pool.upstream_path or traffic.upstream_path
     socket = traffic.socket_path_of(path)
@@ -472,7 +497,7 @@ def _host_header_lines() -> tuple[Words, ...]:
     that, and otherwise send the client's."""
     return (
         words(".if", "!version_atleast(3.3)", "||", "defined(NODEGATE_HOST_HEADER)"),
-        # A host in the request target would take precedence.
+        # Strip the host from an absolute request URI, because the node would prefer it to the Host header.
         words("http-request", "set-uri", "%[pathq]", "if", *cond("url_beg", "-i", "http")),
         words("http-send-name-header", "Host"),
         words(".endif"),
@@ -480,20 +505,24 @@ def _host_header_lines() -> tuple[Words, ...]:
 
 
 def _forwards_host(pool: PoolSettings, traffic: Traffic) -> bool:
-    """Whether nodes get X-Forwarded-Host, for links. APIs with the method in the body have none, and headers cost CPU."""
+    """Whether nodes get X-Forwarded-Host, which they need to build links. APIs with the method in the body have no
+    links, and each header costs CPU."""
     return pool.upstream_host is not None or (not pool.preserve_host and traffic.method_key is None)
 
 
 def _request_id(gateway: GatewaySettings) -> tuple[Words, ...]:
-    """Forward the frontend's request id."""
+    """Return the rule that sends the request id to the node, if a header is configured for it."""
     if header := gateway.request_id_header:
         return (words("http-request", "set-header", header, "%[unique-id]"),)
     return ()
 
 
 def _forwarding(gateway: GatewaySpec, pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
-    """The X-Forwarded-* headers. With service routes the frontend has already set them, but nodes that count hops get only
-    the client's address, without the chain of trusted proxies."""
+    """Return the backend's rules that set the X-Forwarded-* headers.
+
+    With service routes, the frontend has already set them. Only nodes that count the hops in X-Forwarded-For then need
+    a rule: they get the client's address without the chain of trusted proxies.
+    """
     headers = {"X-Forwarded-For": f"%[var({gateway.client})]"}
     if gateway.services is not None:
         if not (traffic.counts_hops and gateway.trusted_proxies):

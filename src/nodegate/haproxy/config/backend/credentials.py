@@ -1,9 +1,9 @@
 """The backends without third parties, for requests that have a client's credentials or the option `trusted_only`.
 
-HAProxy cannot change headers between attempts, and may retry on any server of a backend. So in a pool with third parties,
-each lane has a second backend with only its trusted nodes. A request with credentials takes that one while it has a server.
-Otherwise it takes the lane's usual backend, which removes them. A request with `trusted_only` takes it in any case, so
-neither a retry nor the relay's choice of a node can reach a third party. See docs/concepts/trust.md.
+HAProxy cannot change headers between attempts, and may retry on any server of a backend. So in a pool with third
+parties, each lane has a second backend with only its trusted nodes. A request with credentials takes that one while it
+has a server. Otherwise it takes the lane's usual backend, which removes them. A request with `trusted_only` takes it in
+any case, so neither a retry nor the relay's choice of a node can reach a third party. See docs/concepts/trust.md.
 """
 
 from __future__ import annotations
@@ -43,22 +43,26 @@ _IS_TRUSTED_ONLY = if_equals(Var.TRUST, TrustNeed.ONLY)
 
 
 def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Read which nodes may serve a request. Must follow the client's limits, and precede the caches."""
+    """Yield the rules that read from the guard's decision whether a request needs a trusted node. They must follow the
+    client's limits, and precede the caches."""
     if not gateway.mixed:
         return
     for here in [()] if gateway.mixed == gateway.pools else if_pools(gateway.mixed):
         yield set_var(Var.TRUST, from_guard(Part.TRUST), *here)
-    # An entry of the head cache, or the identical call that this one would wait for, may be a third party's.
+    # A request that needs a trusted node bypasses the head cache: a cached or coalesced response may come from a third
+    # party.
     yield words("http-request", "set-header", "Cache-Control", "no-cache", "if", *if_found(Var.TRUST))
     if any(policy.subscriptions for policy in gateway.policies):
-        # All clients share one feed, which follows third parties while no trusted node serves.
+        # Subscriptions and filters with `trusted_only` are refused: all clients share one feed of blocks, which follows
+        # third parties while no trusted node serves.
         yield set_var(Var.RULE, "str(trusted-only)", *_IS_TRUSTED_ONLY, *if_lane(SUBSCRIPTIONS_LANE))
         yield set_var(Var.CODE, f"int({NO_SUCH_METHOD})", *if_found(Var.RULE))
         yield stop_if_refused()
 
 
 def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Declare the ACL of `lane_rules`. It is evaluated after the gateway has taken its own API keys out of the request."""
+    """Declare the ACL `has_credentials`, by which `lane_rules` choose a backend without third parties. HAProxy
+    evaluates it after the gateway's own API keys have been removed from the request."""
     all_hide = gateway.hiding_credentials == gateway.with_trusted_backends
     if gateway.hiding_credentials and all_hide:
         yield words("acl", _ACL, f"req.fhdr({_AUTHORIZATION})", "-m", "found")
@@ -68,9 +72,12 @@ def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def lane_rules(gateway: GatewaySpec, main_backend: str, lane: str | None, *when: str) -> Iterator[Words]:
-    """The `use_backend` rules that send a request to a lane of its pool, under a condition without `or`.
+    """Yield the `use_backend` rules that send a request to a lane, or to the lane's backend with only trusted nodes.
 
-    `main_backend` may be a dynamic name. A `lane` of None stands for the one in the guard's decision."""
+    - `main_backend`: the name of the pool's main backend, which may be a log-format string.
+    - `lane`: the lane's name, or None for the lane in the guard's decision.
+    - `when`: the rules' condition, which must not contain `or`.
+    """
     of_pool = f"str({BACKEND_PREFIX}),concat(,{Var.POOL})"
     if lane is None:
         suffix = f":%[{from_guard(Part.LANE)}]"
@@ -95,13 +102,13 @@ def removal_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]
     if pool not in gateway.hiding_credentials:
         return
     for name in _headers_of(gateway, pool):
-        # A token in the issuer's lane is for the node that it goes to.
+        # The issuer lane keeps Authorization, because it sends each token only to the node that issued it.
         if (lane, name) != (ISSUER_LANE, _AUTHORIZATION):
             yield words("http-request", "del-header", name)
 
 
 def keeping_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
-    """Keep the headers of a request with credentials, so that a referral sends it again with them."""
+    """Save the headers of a request that has credentials, so that the relay can resend the request with them."""
     for name in _headers_of(gateway, pool):
         yield set_var(Var.HEADERS, "req.hdrs", *_has_header(name))
 

@@ -2,8 +2,8 @@
 
 For example, the path of a 504 from `haproxy.cfg` to `nodegate why`:
 
-1. The backend's `timeout server` expires. It is the pool's `server_timeout` (`backends.pool_backend`) or, under a policy,
-   the method's timeout (`firewall.rules.lane_lines`).
+1. The backend's `timeout server` expires. It is the pool's `server_timeout` (`backends.pool_backend`) or, under a
+   policy, the method's timeout (`firewall.rules.lane_lines`).
 2. HAProxy returns the pool's `http-error status 504`, built by `http_errors`. Under a policy, a header names the rule.
 3. The access log records `"termination": "sH"` and, under a policy, `"rule": "timeout"`.
 4. `nodegate why ID` fetches that line from the gateway (`web.api.requests`), which explains the termination code
@@ -28,7 +28,7 @@ from nodegate.haproxy.contract.errors import (
 )
 
 _STYLES = {"method": Style.JSON_RPC}
-"""By the JSON field that holds the method. Anything else is plain."""
+"""The error format of an API, by the name of the JSON field that holds its method. Other APIs get `Style.PLAIN`."""
 
 
 _NODE_STATUSES = (502, 503, 504)
@@ -52,17 +52,18 @@ def style_of(traffic: Traffic) -> Style:
 
 
 def default_errors(traffic: Iterable[Traffic] = ()) -> tuple[Words, ...]:
-    """One directive for each status that HAProxy can return itself. The pool may still be unknown, so the errors use the
-    beacon API's format if any of the gateway's `traffic` needs it."""
+    """One directive for each status that HAProxy can return itself. The pool may still be unknown, so the errors use
+    the beacon API's format if any of the gateway's `traffic` needs it."""
     style = Style.BEACON if any(each.beacon_errors for each in traffic) else Style.PLAIN
     return tuple(_http_error(style, status) for status in MESSAGES)
 
 
 def http_errors(style: Style, pool: str = "", *, policy: str = "") -> tuple[Words, ...]:
-    """A backend's `http-error` directives, except those that would repeat the defaults.
+    """Return a backend's `http-error` directives, except those that would repeat the defaults.
 
-    With `pool`, node errors name the pool. With the name of its `policy`, they also name the rule and respond to each
-    call of a JSON-RPC request.
+    - `pool`: the pool's name, for the messages of 502, 503 and 504.
+    - `policy`: the name of the pool's policy. If set, these errors also name their rule, and have one response for each
+      call of a JSON-RPC request.
     """
     statuses = _NODE_STATUSES if style is Style.PLAIN else _BACKEND_STATUSES
     return tuple(_http_error(style, status, pool, policy) for status in statuses)
@@ -85,7 +86,8 @@ def _http_error(style: Style, status: int, pool: str = "", policy: str = "") -> 
 
 
 def overloaded(style: Style, pool: str, retry: str) -> Words:
-    """The arguments of `http-request deny` for a request that is shed. `retry` is the sample of the seconds for Retry-After."""
+    """The arguments of `http-request deny` for a request that is shed. `retry` is the sample of the seconds for
+    Retry-After."""
     text = f"pool {pool}: the nodes are overloaded, try again later"
     if style is Style.GRPC:
         pushback = ("hdr", "grpc-retry-pushback-ms", f"%[{retry},mul(1000)]")
@@ -109,15 +111,21 @@ def overloaded(style: Style, pool: str, retry: str) -> Words:
 
 
 def _retry_seconds(policy: str) -> str:
-    """Retry-After in seconds. Under a policy, a client that has been idle for 10 s gets priority in queues."""
+    """Return the Retry-After seconds of a 503, as a log-format string.
+
+    Under a policy the value is 10 while nodes are up, because a client that has been idle for 10 s gets priority in
+    queues. Otherwise it is 1.
+    """
     return "%[nbsrv,iif(10,1)]" if policy else "1"
 
 
 def _content(style: Style, status: int, text: str, *, of_pool: bool, by_call: bool) -> Words:
-    if style is Style.GRPC:  # `grpc.call_lines` completes the response
+    # The frontend's rules add the HTTP status and content type that gRPC requires (`grpc.call_lines`).
+    if style is Style.GRPC:
         code = str(GRPC_CODES[status])
         pushback: Words = ()
-        if of_pool and status == 503:  # if nodes are up, they are full: report a limit
+        # A 503 while nodes are up means that they are full, so the client gets the gRPC code for a rate limit.
+        if of_pool and status == 503:
             code = f"%[nbsrv,iif({GRPC_CODES[429]},{code})]"
             pushback = ("hdr", "grpc-retry-pushback-ms", "%[nbsrv,iif(10000,1000)]")
         return words("hdr", "grpc-status", code, "hdr", "grpc-message", text, *pushback)

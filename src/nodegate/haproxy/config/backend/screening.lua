@@ -1,7 +1,8 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Follows contract.lua: screens the responses of third parties. screening.py has the rules. API stands for five lists,
--- STATUSES|TYPES|ERROR_TYPES|HEADERS|RULES. The last has the prefixes of the rules that may hold a request back.
+-- Screens the responses of third parties. It is appended to contract.lua, and screening.py has the HAProxy rules. The
+-- argument API has five lists of what a response may contain: STATUSES|TYPES|ERROR_TYPES|HEADERS|RULES. RULES are the
+-- prefixes of the rules by which a volunteer's gateway may decline a request.
 --
 --   lua.nodegate_discard_invalid API   an action, while HAProxy can still retry: makes it retry an invalid response
 --   lua.nodegate_screen API            an action: refuses an invalid response, and filters the headers of a valid one
@@ -19,10 +20,12 @@ end
 local FRAMING = set_of("content-length,transfer-encoding,vary")
 local HANDSHAKE = set_of("connection,upgrade,sec-websocket-accept,sec-websocket-protocol,sec-websocket-extensions")
 
--- Headers that pass only with such a value. An id leads to no other site, and a client waits for less than two minutes.
+-- The patterns that the values of some headers must match to reach the client. Location may only be an id, which cannot
+-- lead to another site, and Retry-After stays under two minutes.
 local VALUES = { location = "^%w+$", ["retry-after"] = "^%d%d?$", ["content-encoding"] = "^[Gg][Zz][Ii][Pp]$" }
 
-local apis = {} -- by the argument, of which a configuration has a few for each pool
+-- The parsed API arguments of the actions, by their text. A configuration has only a few for each pool.
+local apis = {}
 
 local function api_of(text)
   if not apis[text] then
@@ -42,7 +45,8 @@ local function has_prefix(text, prefixes)
   return false
 end
 
--- A header's value in lower case, or `default` if it is absent. Clients differ in which of several they take, so those match nothing.
+-- Returns a header's only value in lower case, or `default` if the header is absent. A repeated header yields ",",
+-- which passes no check, because clients differ in which value they take.
 local function sole(values, default)
   if not values then return default end
   return values[1] and "," or string.lower(values[0])
@@ -60,13 +64,14 @@ local function is_empty(txn, status, headers)
   return (is_complete == true or is_complete == 1) and txn.f:res_body_len() == 0
 end
 
--- The request was beyond the capacity or the allowlist of a volunteer's gateway (providers/quotas.py).
+-- Whether the response says that the request exceeded the capacity or the allowlist of a volunteer's gateway
+-- (providers/quotas.py).
 local function is_held_back(txn, status) return status == HELD_BACK and txn:get_var(Var.HELD_BACK) == txn.f:srv_name() end
 
 local function has_type(api, status, name) return api.types[name] or (status >= 400 and api.error_types[name]) end
 
--- Some correct nodes and proxies give their JSON another type, or none. A compressed body cannot be read here, so it counts
--- as JSON unless it is declared as a page.
+-- Whether the body is JSON despite its content type: some correct nodes and proxies give JSON another type, or none. A
+-- compressed body cannot be read here, so it counts as JSON unless it is declared as HTML or XML.
 local function is_mislabelled_json(txn, api, headers)
   if not api.types[JSON] then return false end
   if sole(headers["content-encoding"]) == "gzip" then
@@ -80,12 +85,13 @@ local function is_mislabelled_json(txn, api, headers)
 end
 
 local function is_valid(txn, api, status, headers)
-  -- The relay opens its own WebSockets through the frontend `reads`.
+  -- Status 101 is valid only if the client offered an upgrade, or the relay did, through the frontend `reads`.
   if status == SWITCHING_PROTOCOLS then return txn:get_var(Var.OFFERED) ~= nil or txn.f:fe_name() == "reads" end
   if not (api.statuses[tostring(status)] or is_held_back(txn, status)) then return false end
   local coding = sole(headers["content-encoding"], "identity")
   if (coding ~= "identity" and coding ~= "gzip") or sole(headers["transfer-encoding"], "chunked") ~= "chunked" then return false end
-  if status == PARTIAL_CONTENT then return is_empty(txn, status, headers) end -- no audit could check a part of a document
+  -- A 206 must be empty, because no audit could check a part of a document.
+  if status == PARTIAL_CONTENT then return is_empty(txn, status, headers) end
   return has_type(api, status, media_type(headers)) or is_empty(txn, status, headers) or is_mislabelled_json(txn, api, headers)
 end
 
@@ -94,7 +100,8 @@ local function mark_invalid(txn, status)
   txn.http:res_set_status(BAD_GATEWAY)
 end
 
--- HAProxy retries on 502 by itself. A timeout is not retried, or a heavy call would hit one node after another.
+-- Gives an invalid response the status 502, on which HAProxy retries. A 504 is left alone, or a heavy call would hit
+-- one node after another.
 core.register_action("nodegate_discard_invalid", { "tcp-res" }, function(txn, text)
   local status = txn.f:status()
   if status == BAD_GATEWAY then return end
@@ -119,14 +126,15 @@ core.register_action("nodegate_screen", { "http-res" }, function(txn, text)
   local headers = http:res_get_headers()
   if not is_valid(txn, api, status, headers) then
     if txn:get_var(Var.IN_DOUBT) ~= server then return act.DENY end
-    -- It was too slow to be inspected. `nodegate_finish` has the relay replace it, or refuses it.
+    -- The response came too late to be inspected while HAProxy could retry. `nodegate_finish` has the relay replace it,
+    -- or refuses it.
     mark_invalid(txn, status)
     status = BAD_GATEWAY
   end
   for name, values in pairs(headers) do
     if not passes(txn, api, status, name, values) then http:res_del_header(name) end
   end
-  -- With another charset, a client would read something else than an audit does.
+  -- Drop any charset but UTF-8 from the content type, or a client could decode the body differently from an audit.
   local name = media_type(headers)
   if has_type(api, status, name) then
     local is_utf8 = string.find(sole(headers["content-type"]), "charset=utf-8", 1, true)
@@ -135,5 +143,6 @@ core.register_action("nodegate_screen", { "http-res" }, function(txn, text)
     http:res_set_header("content-type", JSON)
   end
   http:res_set_header("x-content-type-options", "nosniff")
-  http:res_set_status(status) -- replaces the node's reason phrase
+  -- Setting the status again replaces the node's reason phrase.
+  http:res_set_status(status)
 end, 1)

@@ -24,26 +24,31 @@ from nodegate.haproxy.contract.variables import Var
 PROGRAM = LuaProgram("screening", ("guard/contract.lua", "config/backend/screening.lua"))
 
 _CREDENTIALS = ("cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc")
-"""Parts of the names of headers with credentials, also those that a proxy in front of the gateway adds."""
+"""Substrings that identify a header with credentials by its name, including headers that a proxy in front of the
+gateway adds."""
 
 _CORS_HEADERS = tuple(
     f"access-control-{name}" for name in ("allow-origin", "allow-methods", "allow-headers", "expose-headers")
 )
-"""Without a policy the gateway sets none, so browsers need the node's. None of these allows credentials."""
+"""The CORS headers that a third party may set in a pool without a policy, where the gateway sets none itself. None of
+them allows credentials."""
 
 SNIFFED_BYTES = 32
-"""How much of a body is awaited to distinguish JSON from an error page, if its content type does not."""
+"""Bytes of a response's body that HAProxy waits for to tell JSON from an error page, if the content type is
+unexpected."""
 
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """The program is not part of the guard's, because pools without a policy need it too."""
+    """Return the `global` line that loads screening.lua, if any pool is screened. The program is separate from the
+    guard's, because pools without a policy need it too."""
     if not gateway.screened:
         return ()
     return (words("lua-load-per-thread", gateway.paths.directory / PROGRAM.file_name),)
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
-    """The map lists the exceptions, so that a new node is screened from its first response."""
+    """Return the map of the nodes whose responses are not screened. It lists the exceptions, so that a new node is
+    screened from its first response."""
     if not gateway.screened:
         return {}
     nodes = (node for pool in gateway.screened for node in gateway.traffic_of(pool).chosen_nodes)
@@ -55,32 +60,41 @@ def request_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     node after the last rule, and may retry on any other."""
     if pool not in gateway.screened:
         return
-    if gateway.guarded.of(pool) is None:  # this sends 100 Continue, as a policy's wait for the body does
+    # Waiting for the body makes HAProxy send 100 Continue itself. Under a policy, the frontend has already waited.
+    if gateway.guarded.of(pool) is None:
         expects = cond("req.hdr(expect)", "-m", "found")
         timeout = f"{round(gateway.settings.gateway.client_timeout * 1000)}ms"
         yield words("http-request", "wait-for-body", "time", timeout, "at-least", 1, "if", *expects)
-    kept = "sec-websocket-key|authorization"  # the module `credentials` decides about the latter
-    parts = (*_CREDENTIALS, "expect")  # with Expect, a correct node would send an interim response
-    # The regular expression costs several times as much as this search, and every browser sends a Referer.
+    # The WebSocket key is no credential, and `backend.credentials` decides whether Authorization is removed.
+    kept = "sec-websocket-key|authorization"
+    # Expect is removed too, because it would make a correct node send an interim response.
+    parts = (*_CREDENTIALS, "expect")
+    # A substring search spares most requests the regular expression, which costs several times as much. Referer has its
+    # own rule, because every browser sends it.
     has_any = cond("req.hdr_names", "-m", "sub", *parts)
     yield words("http-request", "del-header", "Referer")
     yield words(
         "http-request", "del-header", f"^(?!({kept})$).*({'|'.join(parts)})", "-m", "reg", "if", *has_any
     )
-    if gateway.traffic_of(pool).method_key is not None:  # such an API has one format
+    # An API with the method in the body has only one response format, so its nodes need no Accept header.
+    if gateway.traffic_of(pool).method_key is not None:
         yield words("http-request", "del-header", "Accept")
     yield words("http-request", "replace-value", "Accept-Encoding", "(?i)^(?!gzip|identity).+", "identity")
 
 
 def inspection_lines(gateway: GatewaySpec, pool: str, lane: str, *, has_delay: bool) -> Iterator[Words]:
-    """Have HAProxy retry after an invalid response. These must precede the lane's other checks of a response. `has_delay`:
-    its other rules set the time for which a response is awaited."""
+    """Yield the rules that make HAProxy retry after a third party's invalid response. They must precede the lane's
+    other checks of a response.
+
+    - `has_delay`: the lane's other rules already set `tcp-response inspect-delay`.
+    """
     if pool not in gateway.screened:
         return
     rule = ("tcp-response", "content")
     if not has_delay:
         yield words("tcp-response", "inspect-delay", INSPECT_DELAY)
-    elif gateway.guarded.of(pool) is None:  # `hedging` sets it only for later versions
+    # Without a policy, `retries.hedging` sets the inspect delay only for HAProxy 3.0 and newer.
+    elif gateway.guarded.of(pool) is None:
         yield words(".if", "!version_atleast(3.0)")
         yield words("tcp-response", "inspect-delay", INSPECT_DELAY)
         yield words(".endif")
@@ -90,13 +104,15 @@ def inspection_lines(gateway: GatewaySpec, pool: str, lane: str, *, has_delay: b
         )
         is_held_back = (*cond("status", quotas.REFUSED), *has_limits)
         yield words(*rule, f"set-var({Var.HELD_BACK})", "srv_name", "if", *is_held_back)
-    # HAProxy suspends the rules until it can decide this condition, so the next one sees the body's beginning.
+    # HAProxy suspends the rules until it can decide this condition, so the Lua action after it sees the start of the
+    # body.
     has_begun = cond("res.body", "-m", "len", "ge", SNIFFED_BYTES)
     for is_mislabelled in _if_mislabelled(gateway, pool):
         yield words(*rule, f"set-var({Var.STORED})", "int(1)", "if", *is_mislabelled, *has_begun)
     is_due = (*cond("status", "-m", "found"), *_if_third_party(gateway))
     yield words(*rule, "lua.nodegate_discard_invalid", *_arguments(gateway, pool), "if", *is_due)
-    if has_referrals(gateway, pool, lane):  # the other rules would take it for the node's own 502
+    # A discarded response skips the failover rules, which would mistake its status for the node's own 502.
+    if has_referrals(gateway, pool, lane):
         is_discarded = (*if_found(Var.INVALID), *cond("status", RETRIED_STATUS))
         yield words(*rule, "accept", "if", *is_discarded, *cond("lua.nodegate_record_invalid", "-m", "found"))
 
@@ -110,7 +126,8 @@ def response_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     yield words("http-response", "deny", "deny_status", 504, "if", *cond("status", 504), *is_third_party)
     timeout = f"{math.ceil(gateway.pool(pool).server_timeout)}s"
     wait = ("wait-for-body", "time", timeout, "at-least", SNIFFED_BYTES)
-    for is_mislabelled in _if_mislabelled(gateway, pool):  # a slow response has not been inspected
+    # A slow response has skipped the `tcp-response` rules, so the start of its body must be awaited here.
+    for is_mislabelled in _if_mislabelled(gateway, pool):
         yield words("http-response", *wait, "if", *is_mislabelled)
     yield words("http-response", "lua.nodegate_screen", *_arguments(gateway, pool), "if", *is_third_party)
 
@@ -133,7 +150,8 @@ def _if_third_party(gateway: GatewaySpec) -> Words:
 
 
 def _arguments(gateway: GatewaySpec, pool: str) -> Words:
-    """`API` of `screening.lua`."""
+    """Encode what the pool's third parties may return, as the argument for the actions in screening.lua:
+    `STATUSES|TYPES|ERROR_TYPES|HEADERS|RULES`."""
     traffic = gateway.traffic_of(pool)
     responses = traffic.responses
     assert responses is not None

@@ -3,8 +3,8 @@
 In pools that send each node its own Host header, that header is the server's name (`http-send-name-header`). In other
 pools the name is the node id. A map translates names to node ids.
 
-HAProxy hashes clients to numeric ids, so a node must keep its id regardless of its position: in all lanes, across reloads
-and restarts, and on other gateways.
+HAProxy hashes clients to numeric ids, so a node must keep its id regardless of its position: in all lanes, across
+reloads and restarts, and on other gateways.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ def server_name(server: Server) -> str:
 
 
 def node_keys(backend: str, name: str) -> tuple[str, str]:
-    """Map keys for the server `name`: with its pool, as pools may share names, and without, for single-pool gateways."""
+    """Return a server's two keys in the node map: `NAME/POOL`, because pools may share server names, and `NAME`, for
+    gateways with a single pool."""
     return f"{name}/{pool_and_lane(backend)[0]}", name
 
 
@@ -49,7 +50,8 @@ def has_aliases(gateway: GatewaySettings) -> bool:
 
 
 def node_entries(backend: str, name: str, node_id: str, key: str | None) -> dict[str, str]:
-    """The map's entries for the server `name`. With `key` the node has an alias."""
+    """Return the entries that map the server `name` to its node id. If the secret `key` is given, a further entry maps
+    it to the node's alias."""
     entries = dict.fromkeys(node_keys(backend, name), node_id)
     if key is None:
         return entries
@@ -61,16 +63,19 @@ def alias_sample(pool: str) -> str:
 
 
 def node_sample(pools: Sequence[str], named: Set[str]) -> str:
-    """The sample for the selected node's id. `named` are the `pools` that send each node its own Host header."""
+    """Return the sample expression for the id of the request's node.
+
+    - `named`: the pools whose servers are named by their Host header, and so need a map lookup.
+    """
     if not named:
         return "srv_name"
-    # Building a key costs as much as looking it up.
+    # With a single pool, the map key omits the pool, because building a key costs as much as looking it up.
     pool_suffix = "" if len(pools) == 1 else f",concat(/,{Var.POOL})"
     return f"srv_name{pool_suffix},map_str({map_reference(NODES)})"
 
 
 MAX_SERVER_ID = 2**20 - 1
-"""The highest numeric id: HAProxy's ring looks at 20 bits of one."""
+"""The highest numeric server id. HAProxy's consistent hash ring uses only 20 bits of an id."""
 
 
 def server_ids(names: Iterable[str], taken: Mapping[int, str] | None = None) -> dict[str, int]:

@@ -17,25 +17,30 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
 
 CHECK_INTERVAL = "30s"
-"""Interval of HAProxy's own TCP check of a healthy server. It is long because nodegate probes, and traffic reveals failures
-at once. 10,000 servers cost 333 connections per second, measured at 2 % of a core. HAProxy resets them before the
-handshake completes, so the node's software never sees them."""
+"""Interval of HAProxy's own TCP check of a healthy server. It is long because nodegate probes, and traffic reveals
+failures at once. 10,000 servers cost 333 connections per second, measured at 2 % of a core. HAProxy resets them before
+the handshake completes, so the node's software never sees them."""
 
 LANE_CHECK_INTERVAL = "120s"
-"""The interval outside a pool's main lane, which already checks the same node often enough."""
+"""Interval of HAProxy's TCP check in lanes other than the main one. It is long because the main lane already checks the
+same node."""
 
 _FAST_RECHECK = ("fastinter", "1s", "downinter", "1s", "rise", "1", "fall", "2")
 CHECK = (*_FAST_RECHECK, "observe", "layer4", "error-limit", "1", "on-error", "mark-down")
-"""The first refused connection takes the server out; the check brings it back within a second, even
-while nodegate is dead."""
+"""A server's health check options. The first refused connection marks the server down, and HAProxy's check brings it
+back within a second of its recovery, even while the daemon is down."""
 
 REWRITTEN_CHECK = (*_FAST_RECHECK, "observe", "layer7", "error-limit", "1", "on-error", "fastinter")
-"""The check for servers with rewritten requests. There a refused connection looks like any other failure, so it only
-triggers an immediate check."""
+"""The health check options of a server whose requests pass through the rewriting frontend (`providers.rewriting`).
+Behind that frontend, a refused connection looks like any other failure, so an error only triggers an immediate
+check."""
 
 NO_SNI = ("sni", f"var({Var.TLS_NAME})")
-"""Sends no name, because only the rewriting frontend sets that variable. Without `sni`, HAProxy 3.3 and newer would send the
-client's Host header, and expect it in the certificate. Older ones do not know `no-sni-auto`."""
+"""The server option that suppresses SNI, by taking the name from a variable which only the rewriting frontend sets.
+
+Without `sni`, HAProxy 3.3 and newer would send the client's Host header, and expect it in the certificate. Older
+versions do not know `no-sni-auto`.
+"""
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
 _ADDRESS = re.compile(r"[0-9A-Fa-f:.]+")
@@ -44,11 +49,12 @@ _TRAITS = re.compile(r"(?P<tls>plain|verify|noverify)(?:/(?P<sni>[^/]+|(?=/)))?(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CaBundle:
-    """The PEM file of CAs that verify a pool's nodes. It is `private` if the operator configured it for the pool; a valid
-    signature alone then proves that the node is ours."""
+    """The PEM file of the CAs that verify a pool's nodes."""
 
     file: str
     private: bool
+    """Whether the operator configured the bundle for this pool. If so, a valid signature alone authenticates a node,
+    without a host name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,20 +69,22 @@ class Transport:
 
 
 Transports = Mapping[str, Transport]
-"""By backend."""
+"""How HAProxy connects to the servers of each backend, by backend name."""
 
 
 class Traits(NamedTuple):
-    """The fields that `format_traits` encodes. `node_id` is None if it is the server's name."""
+    """A server's TLS settings and node id, as decoded from its cookie value (see `format_traits`)."""
 
     tls: bool
     verify: bool
     sni: str | None
     node_id: str | None
+    """The node's id, or None if it equals the server's name."""
 
 
 def server_line(server: Server, transport: Transport) -> Words:
-    """The words after `server` in the configuration file. Raises Unsafe as `server_options` does.
+    """Return the words after `server` in the configuration file. Raises Unsafe for an invalid name, address or TLS
+    setting.
 
     A server that is not ready is written as disabled: after a start it has nothing to drain.
     """
@@ -87,7 +95,8 @@ def server_line(server: Server, transport: Transport) -> Words:
 
 
 def target_address(server: Server, transport: Transport) -> str:
-    """The address to which HAProxy sends the server's requests. Raises Unsafe as `address_of`."""
+    """Return the address to which HAProxy sends the server's requests: the node's, or the rewriting frontend's socket.
+    Raises Unsafe for an invalid address."""
     address = address_of(server)
     if not server.rewritten:
         return address
@@ -95,7 +104,8 @@ def target_address(server: Server, transport: Transport) -> str:
 
 
 def address_of(server: Server) -> str:
-    """Raises Unsafe unless it is an IP address: HAProxy would also accept `unix@…`, `fd@…` or a variable."""
+    """Return the server's `IP:PORT`. Raises Unsafe for any other address, because HAProxy would also accept `unix@…`,
+    `fd@…` or a variable."""
     if _ADDRESS.fullmatch(server.address) is None or not 0 < server.port < 65536:
         raise Unsafe(
             f"node {server.name}: {server.address!r} port {server.port} is not an IP address and port"
@@ -104,7 +114,8 @@ def address_of(server: Server) -> str:
 
 
 def server_options(server: Server, transport: Transport) -> Words:
-    """Weight, limits, protocol and checks. Raises Unsafe if the certificate must be verified but cannot be."""
+    """Return a server's options: weight, limits, protocol and checks. Raises Unsafe if its certificate must be verified
+    but cannot be."""
     options: list[object] = ["weight", server.weight]
     if server.maxconn is not None:
         options += ("maxconn", server.maxconn)
@@ -145,7 +156,8 @@ def format_traits(server: Server) -> str:
     return kind
 
 
-@fleet_cache  # every read of HAProxy's state parses them again
+# The results are cached, because every read of HAProxy's state parses the cookies of all servers.
+@fleet_cache
 def parse_traits(word: str) -> Traits:
     """Parse the output of `format_traits`. Raises Malformed for anything else."""
     match = _TRAITS.fullmatch(word)

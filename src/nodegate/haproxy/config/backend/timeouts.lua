@@ -1,18 +1,22 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: ends a response that trickles. timeouts.py has the rules.
+-- Appended to guard.lua: times out a response whose body arrives too slowly. timeouts.py has the rules.
 --
---   lua.nodegate_await_body FORM ERROR  an action: waits for a response that is held back, and returns 504 at its deadline.
+--   lua.nodegate_await_body FORM ERROR  an action: waits for the response's body, and returns 504 at its deadline.
 --                                       ERROR is hex-encoded: the body, or if FORM is `calls`, the error for each call.
 
 local function date_ms(txn)
-  return txn.f:date() * 1000 + txn.f:date_us() // 1000 -- `core.now` is another clock than that of txn.arrival
+  -- This reads the same clock as txn.arrival, which `core.now` does not.
+  return txn.f:date() * 1000 + txn.f:date_us() // 1000
 end
 
 do
   local GATEWAY_TIMEOUT = 504
-  local MIN_WAIT_MS = 750 -- the request may have spent its time in a queue, or at other nodes
-  local MARGIN_MS = 100 -- after a silence, HAProxy's own timeout would close the connection without an error
+  -- The least time that a body gets, even if the request has used up its timeout in a queue or at other nodes.
+  local MIN_WAIT_MS = 750
+  -- How much earlier than HAProxy's server timeout the wait ends. That timeout would close the connection without an
+  -- error response.
+  local MARGIN_MS = 100
   local FIRST_POLL_MS, MAX_POLL_MS = 2, 50
 
   local function is_held_back(txn)
@@ -32,12 +36,14 @@ do
   core.register_action("nodegate_await_body", { "tcp-res", "http-res" }, function(txn, form, problem)
     if not is_held_back(txn) then return end
     local now = date_ms(txn)
-    local arrival = txn:get_var(Var.ARRIVAL) or now -- the gateway's own calls have none
+    -- The gateway's own calls have no arrival time.
+    local arrival = txn:get_var(Var.ARRIVAL) or now
     local due = arrival + tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout")) - MARGIN_MS
     local deadline = math.max(due, now + MIN_WAIT_MS)
     local pause = FIRST_POLL_MS
     repeat
-      local is_closed = not txn.res:may_recv() -- by the node, or by HAProxy after a silence
+      -- The node may have closed the connection, or HAProxy may have after its server timeout.
+      local is_closed = not txn.res:may_recv()
       if date_ms(txn) >= (is_closed and due or deadline) then return time_out(txn, form, problem) end
       if is_closed then return end
       core.msleep(pause)

@@ -1,7 +1,7 @@
-"""A lane's rules for calls that take too long: each is counted for outlier detection, and none may trickle on.
+"""A lane's timeout rules: they count timed-out calls for outlier detection, and end responses that arrive too slowly.
 
-HAProxy's `timeout server` starts again with every byte. So a response that the lane holds back must also be complete, or
-fill the buffer, within its method's timeout. Streams are not held back, and neither is the rest of a large response.
+HAProxy's `timeout server` starts again with every byte. So a response that the lane holds back must also be complete,
+or fill the buffer, within its method's timeout. Streams are not held back, and neither is the rest of a large response.
 """
 
 from __future__ import annotations
@@ -17,12 +17,17 @@ from nodegate.haproxy.contract.variables import Var
 GATEWAY_TIMEOUT = 504
 
 _CLIENT_HAS_LEFT = (400, 499)
-"""HAProxy's status, by version, for a request whose client has given up. Many do so before the method's timeout."""
+"""The statuses that HAProxy, depending on its version, gives a request whose client has disconnected. Many clients give
+up before the method's timeout."""
 
 
 def deadline_line(gateway: GatewaySpec, pool: str, *, is_hurried: bool) -> Words:
-    """Must precede the other rules that wait for the response. A lane that `is_hurried` ends its inspection early, and
-    waits among the `http-response` rules. Quick responses do not reach Lua."""
+    """Return the rule that responds with 504 if a response's body is still incomplete at the method's timeout.
+
+    The rule must precede the others that wait for the response. Quick responses do not reach Lua.
+
+    - `is_hurried`: hedging ends the lane's `tcp-response` rules early, so the wait is an `http-response` rule.
+    """
     action = ("lua.nodegate_await_body", *_error_arguments(gateway.traffic_of(pool), pool))
     if is_hurried:
         return words("http-response", *action, "if", *if_found(Var.IN_DOUBT))
@@ -39,8 +44,11 @@ def _error_arguments(traffic: Traffic, pool: str) -> Words:
 
 
 def counting_condition() -> Words:
-    """For HAProxy's own response: counts the request if its node has left it unanswered. It never holds, so it can be the
-    alternative in another rule's condition, where it costs other requests nothing."""
+    """Return a condition whose side effect counts a timeout against the node that left the request unanswered.
+
+    The condition is for HAProxy's own responses, and never holds. So it can follow `or` in another rule, where it costs
+    other requests nothing.
+    """
     request = f"srv_name,concat(|,{Var.POOL}),concat(|,{Var.ARRIVAL}),concat(|,{Var.DECISION})"
     return (
         *cond("status", GATEWAY_TIMEOUT, *_CLIENT_HAS_LEFT),

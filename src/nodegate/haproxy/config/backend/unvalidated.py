@@ -8,18 +8,19 @@ from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.contract.variables import Var
 
 UNKNOWN_CALL = '"key":"-","method":"-","class":"-","lane":"-","cost":0'
-"""The fields for a call of which nothing is known."""
+"""The access log's fields, as JSON, for a call whose API key, method, class and lane are unknown."""
 
 _TRACEPARENT = "^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-.*)?$"
 """W3C Trace Context: `VERSION-TRACE_ID-PARENT_ID-FLAGS`. Later versions may append fields."""
 
 _INVALID_TRACEPARENT = "^(ff|00.{54}|..-0{32}|.{35}-0{16})"
-"""The reserved version, version 00 with further fields, and ids of zeros."""
+"""A regular expression for well-formed but invalid `traceparent` headers: the reserved version, version 00 with further
+fields, and ids of zeros."""
 
 
 def call_fields(trace: str | None = None) -> str:
-    """The fields as a log format, with the trace id from the sample `trace`. The method is the client's text, so it is
-    escaped; `+M` writes `-` if there is none."""
+    """Return the access log's fields for a call as a log-format string, with the trace id from the sample `trace`. The
+    method comes from the client, so it is escaped; `+M` writes `-` if there is none."""
     fields = f'"method":"%{{+M}}[var({Var.METHOD}),json(utf8s)]"'
     if trace is not None:
         fields += f',"trace":"%[{trace}]"'
@@ -27,8 +28,11 @@ def call_fields(trace: str | None = None) -> str:
 
 
 def trace_line(gateway: GatewaySpec) -> Words:
-    """Keep the trace id, if the request has exactly one `traceparent` and that is valid, like `guard/validation/trace.zig`. Where
-    the log takes the fields from the decision, they are written now, so that other requests need none for the trace."""
+    """Return the rule that saves the trace id for the access log, if the request has exactly one valid `traceparent`.
+
+    The check matches `guard/validation/trace.zig`. On a gateway with policies, the log reads a call's fields from
+    `txn.decision`, so the rule writes them all there, and requests without a trace cost nothing more.
+    """
     header = "req.fhdr(traceparent)"
     trace_id = f"{header},bytes(3,32)"
     is_valid = (

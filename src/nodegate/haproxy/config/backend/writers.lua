@@ -1,11 +1,14 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: transactions that need no order leave a long queue. writers.py has the rule.
+-- Appended to guard.lua: moves a transaction whose order does not matter from a node with a long queue to another node.
+-- writers.py has the rule.
 --
---   lua.nodegate_leave_queue   an action: sets txn.ahead to the least busy trusted node, if the request's own has a long queue
+--   lua.nodegate_leave_queue   an action: sets txn.ahead to the least busy trusted node, if the request's own node
+--                              has a long queue
 
 do
-  -- Requests per slot. Behind a shorter queue, it is worth more that one node knows all of a client's transactions.
+  -- A server's active and queued requests, divided by its maxconn, from which transactions move to another node. Below
+  -- this load, it is worth more that one node knows all of a client's transactions.
   local LONG_QUEUE_LOAD = 1.5
 
   local function load_of(backend, name)
@@ -31,7 +34,8 @@ do
     local pool, key = txn:get_var(Var.POOL), txn:get_var(Var.HASH_KEY)
     local follows_write = key and not txn:get_var(Var.BALANCED)
     local written_to = follows_write and tonumber(guard.last_write(key .. "|" .. pool) or "")
-    -- Load balancing has not chosen yet, and the guard knows only which node has last responded to the client.
+    -- HAProxy has not balanced the request yet, so its server is inferred. The last resort is the node that last
+    -- responded to the client.
     local id = written_to or filled_by_client(txn, backend) or guard.home_of(pool, txn:get_var(Var.DECISION))
     local server = servers.with_id(backend, id)
     return server and server:get_name()
@@ -42,7 +46,7 @@ do
     local own = destination(txn, backend)
     local least = own and load_of(backend, own) or 0
     if least < LONG_QUEUE_LOAD then return end
-    -- A third party could fill a queue to get other nodes' clients.
+    -- Only trusted nodes are candidates, because a third party could fill a queue to get other nodes' clients.
     for _, server in ipairs(preference.trusted_servers(txn, own)) do
       local load = load_of(backend, server.name)
       local is_deprioritised = server.weight == 1

@@ -15,11 +15,13 @@ from nodegate.haproxy.contract.variables import Var
 WRITE_LANE = "write"
 
 _LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
-"""Those of transactions, nonces, and lookups by hash."""
+"""The lanes in which a client stays with the node that took its transaction: those for transactions, nonces, and
+lookups by hash."""
 
 
 def _queue_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """The rule by which a call leaves its node's long queue, in a lane whose calls need no order (`writers.lua`)."""
+    """Return the rule that moves a call from its node's long queue to another node, in a lane whose calls need no order
+    (`writers.lua`)."""
     config = gateway.guarded.lanes(pool).get(lane)
     if config is None or config.ordered:
         return ()
@@ -33,13 +35,14 @@ def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...
 
 
 def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """The rules that keep a sender with its last node. A request that is spread has another key, or none."""
+    """Return the rules that record which node took a client's transaction, and send the client's next requests there.
+    Requests that are spread for load are unaffected, because their hash key is not the client's."""
     policy = gateway.guarded.of(pool)
     if policy is None:
         return ()
-    # Such a query has left its client's node for a trusted one, and may have been a transaction.
+    # A query that may contain a transaction is diverted to a trusted node, so the client must follow it there.
     follows_queries = policy.has_writing_queries and pool in gateway.mixed
-    # Outside EVM any read may show a transaction that is not in a block yet.
+    # On chains other than EVM, any read may show a pending transaction, so all their lanes get the rules.
     if not (lane in _LANES or policy.monotonic or follows_queries):
         return ()
     of_pool = f"concat(|,{Var.POOL})"
@@ -47,7 +50,7 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
         f"var({Var.HASH_KEY}),{of_pool},lua.nodegate_last_write,"
         f"lua.nodegate_server_name({backend_name(pool, lane)}),set-var({Var.WRITTEN_TO})"
     )
-    # The hash key stays the client's, so that it returns to its own node if this one fails.
+    # `use-server` leaves the hash key alone, so a retry returns to the client's usual node.
     stay = words(
         "use-server",
         f"%[var({Var.WRITTEN_TO})]",
@@ -61,7 +64,7 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
 
     def record(client: Var, *when: str) -> Words:
         sample = f"srv_id,concat(|,{client}),{of_pool},lua.nodegate_record_write"
-        # The copies of a broadcast would move the client to whichever node responds last.
+        # The copies of a broadcast are not recorded: they would move the client to whichever node responds last.
         return words(
             "http-response", f"set-var({Var.STORED})", sample, "if", *is_write, *when, *unless_found(Var.PICK)
         )
@@ -69,7 +72,7 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     return (
         stay,
         record(gateway.client_network),
-        # The key's next request may be its first from another address.
+        # The write is recorded for the API key too, because the key's next request may come from another address.
         set_var(Var.WRITING_KEY, from_guard(Part.UNCROWDED_KEY)),
         record(Var.WRITING_KEY, *if_found(Var.WRITING_KEY)),
     )

@@ -1,1 +1,1 @@
-"""The head cache: its rules, and the generations that end its entries."""
+"""The head cache: its HAProxy rules, and the invalidation of its entries."""

@@ -1,12 +1,12 @@
-"""Response cache: the rules by which HAProxy serves a call without a node.
+"""The head cache's rules, by which HAProxy serves a call without a node.
 
 The guard's library stores the responses and decides how to handle each request (`guard/cache/`). State that it needs
 later travels with the request, in a variable.
 
-HAProxy's rules see only what fits into its buffer. So a large hit is sent by a Lua applet, and a miss whose response is expected
-to be large takes the *fill* route: a backend with a Lua filter, and from there a second trip through HAProxy to a node. A filter
-in the lanes would slow down every request. The relay's executor makes that trip, because a lane could not replace such a
-response. See docs/decisions/caching.md.
+HAProxy's rules see only what fits into its buffer. So a large hit is sent by a Lua applet, and a miss whose response is
+expected to be large takes the *fill* route: a backend with a Lua filter, and from there a second trip through HAProxy
+to a node. A filter in the lanes would slow down every request. The relay's executor makes that trip, because a lane
+could not replace such a response. See docs/decisions/caching.md.
 
 An entry is valid for one head, unless its method's responses are final: a higher block ends it, and so does a reorg
 (`generations`). It records its node and when its request started, so monotonic reads apply to a hit as to a fresh
@@ -61,7 +61,8 @@ BACKEND = "answered"
 FILL_BACKEND = "cache_fill"
 
 MAX_FILLS = 64
-"""Concurrent requests on the fill route, each of which may hold 8 MiB. Further large responses are not cached."""
+"""The most cache misses whose large responses HAProxy captures at once. Each may hold 8 MiB. Further large responses
+are not cached."""
 
 IF_FILL = (
     *cond(f"var({Var.CACHE}),field(4,|)", "-m", "str", "fill"),
@@ -70,29 +71,33 @@ IF_FILL = (
 
 
 LARGE_HIT_BYTES = 16_384
-"""A larger hit costs one unit."""
+"""The size above which every cache hit costs its client one compute unit. Of the smaller hits, only one in
+`HITS_PER_UNIT` is charged."""
 
 BODY_TIMEOUT = "1h"
 """How long HAProxy buffers a cacheable response. The lane's own timeouts expire much earlier."""
 
 _DELIVERIES = ("hit--|@", "stale|@")
+"""The prefixes of `txn.cache` for a large or compressed hit, which a Lua applet must send."""
 
 
 def lookup_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
-    """Look the request up in the cache, after all rules that can refuse it. Identical misses are coalesced: the first goes
-    to a node and the others wait. A sticky client gets the head of its own node, because another node may be ahead or
-    behind, and the client would see the chain go backwards."""
+    """Look the request up in the cache, after all rules that can refuse it. Identical misses are coalesced: the first
+    goes to a node and the others wait. A sticky client gets the head of its own node, because another node may be ahead
+    or behind, and the client would see the chain go backwards."""
     if not is_enabled(gateway):
         return ()
     return (
-        # After a reload, the old process learns of no new blocks, but still gets one request on each idle connection.
+        # An old worker skips the cache: after a reload it learns of no new blocks, but still gets one request on each
+        # idle connection.
         set_var(Var.CACHE, CACHE_LOOKUP, *when, "!", *cond("stopping")),
         words("http-request", "lua.nodegate_cache_wait", "if", *if_state("later")),
     )
 
 
 def split_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Have the relay split a partly cached batch for a paid node, like the batches that the guard marks for splitting."""
+    """Return the rules that have the relay split a partly cached batch, so that a paid provider gets only the uncached
+    calls."""
     if not (gateway.metered and is_enabled(gateway)):
         return ()
     return (
@@ -133,7 +138,7 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
 
 
 def _return_hit_line() -> Words:
-    """Send a hit whose body is in the variable."""
+    """Return the rule that responds with a cache hit whose body is in `txn.cache`."""
     return words(
         "http-request",
         "return",
@@ -150,18 +155,24 @@ def _return_hit_line() -> Words:
 
 
 def _deliver_line() -> Words:
-    """Send a hit by the applet, if it needs that."""
+    """Return the rule that sends a large or compressed cache hit through the Lua applet."""
     return words("http-request", "use-service", "lua.nodegate_cache_deliver", "if", *if_state(*_DELIVERIES))
 
 
 def _fill_backend(gateway: GatewaySpec) -> Backend:
-    """The first trip of the fill route. The second one is charged and logged, and goes through the request's lane."""
-    # The request has passed its account's limits, and must not be refused for being in flight twice.
+    """Build the backend whose Lua filter caches responses that exceed HAProxy's buffer.
+
+    The backend sends the request through HAProxy a second time. That second trip is charged and logged, and takes the
+    request's lane.
+    """
+    # Lift the limits in the decision: the request has passed them, and its second trip through HAProxy must not be
+    # refused as a further concurrent request.
     unlimited = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
     headers = identity_headers(gateway) | {
         CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
         DECISION: f"%[var({Var.DECISION}),{unlimited},base64]",
-        FILL: f"%[var({Var.CACHE}),field(1,|,3)]||%[{_lookup_field(5)}]",  # all but the route
+        # The cache's state is passed on without its fourth field, which would select this backend again.
+        FILL: f"%[var({Var.CACHE}),field(1,|,3)]||%[{_lookup_field(5)}]",
     }
     first = if_state("first")
     for_relay = cond("fe_name", "-m", "str", CALLS)
@@ -173,12 +184,14 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         words("http-reuse", "never"),
         words("option", "http-server-close"),
         _track_leader(),
-        words("http-request", "del-header", "x-nodegate-", "-m", "beg"),  # the client's
+        # Clients must not be able to forge internal headers.
+        words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
         peer_line(),
         *(words("http-request", "set-header", name, text) for name, text in headers.items()),
         words("http-response", "set-log-level", "silent"),
         unbilled_error_line(),
-        # From here on, waiters depend on how fast the leader's client reads.
+        # Tell the coalesced requests that their leader's response has begun. From now on, their wait depends on how
+        # fast the leader's client reads.
         words("http-response", f"sc-inc-gpc0({TRACK_FIRST})", "if", *first),
         words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({ANSWERED})"),
         words("http-response", "del-header", LOGGED),
@@ -186,15 +199,16 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
             words("http-response", "del-header", name, "unless", *for_relay)
             for name in (ANSWERED, SOURCE, TRIED)
         ),
-        words("use-server", f"{FALLBACK}1", "if", *for_relay),  # it has an executor already
+        # A request from the relay bypasses it, because the relay already handles that request's retries.
+        words("use-server", f"{FALLBACK}1", "if", *for_relay),
         *fallback_lines(gateway, gateway.paths.ready_socket),
     )
     return Backend(name=FILL_BACKEND, lines=lines)
 
 
 def fill_header_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Recognise the second trip of the fill route. The lane's rules get only the fields of the cache's state that they
-    read, so they store nothing."""
+    """Return the rules that recognise a request which returns from the backend `cache_fill`, and restore its cache
+    state. The state is partial, so that the lane does not store the response too."""
     if not is_enabled(gateway):
         return ()
     return (
@@ -204,14 +218,16 @@ def fill_header_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
 
 
 def fill_admission_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """The second trip skips the lookup, and what the first one has counted: methods, rate limits and API keys."""
+    """Return the rule by which a request that returns from the backend `cache_fill` skips the cache lookup and the
+    counters for methods, rate limits and API keys. Its first trip through HAProxy has passed them."""
     if not is_enabled(gateway):
         return ()
     return (words("http-request", "allow", "if", *if_found(Var.FILL)),)
 
 
 def _track_leader() -> Words:
-    """Coalesced requests check this table entry to see how their leader is doing (`binding.lua`)."""
+    """Return the rule that tracks the first of several identical cache misses in a stick table. The requests that wait
+    for its response read its progress there (`guard/cache/binding.lua`)."""
     ticket = _lookup_bytes(6, 16)
     return words("http-request", f"track-sc{TRACK_FIRST}", ticket, "table", FIRST, "if", *if_state("first"))
 
@@ -225,7 +241,8 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     good = cond("status", 200)
     lines = [
         _track_leader(),
-        # If the leader is queued, a waiter with a better place in the queue replaces it.
+        # Publish the queue priority of the leader of coalesced requests, so that a waiter with a better one can replace
+        # it.
         words(
             "http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_DELAY, "if", *cond("queue", "gt", 0), *first
         ),
@@ -233,7 +250,7 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         words("http-request", "set-header", "Accept-Encoding", f"%[{_lookup_field(3)}]", "if", *cacheable),
     ]
     if sticky:
-        # A request diverted for a new block does not identify the client's own node.
+        # Remember the client's sticky node for cache lookups, unless the request was diverted to another node.
         lines.append(
             words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))
         )
@@ -247,7 +264,7 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *cacheable, *good),
         words("http-response", f"set-var({Var.STORED})", CACHE_STORE, "if", *any_of(causes)),
         words("http-response", "set-header", "X-Cache", "miss", "if", *if_state("first", "alone")),
-        # Runs for every outcome, including HAProxy's own responses.
+        # Release the coalesced requests when their leader ends. This phase also runs for HAProxy's own error responses.
         words(
             "http-after-response",
             f"set-var({Var.STORED})",
@@ -259,6 +276,7 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
 
 
 def if_state(*states: str) -> Words:
+    """Return the condition that the result of the cache lookup begins with one of `states`."""
     return cond(f"var({Var.CACHE})", "-m", "beg", *states)
 
 

@@ -1,6 +1,9 @@
-"""Cache invalidation. A new generation invalidates all of a pool's cached responses. Some also expire when the head
-moves, which the library learns from the responses to clients as well. A node's entries go when it is no longer trusted.
-Pure."""
+"""Invalidation of the head cache. Pure.
+
+Each pool has a generation number, and a new one invalidates all its cached responses. Some responses also expire when
+the head moves, which the guard learns from clients' responses too. A node's entries are dropped when it becomes
+unhealthy or leaves the majority's chain.
+"""
 
 from __future__ import annotations
 
@@ -12,31 +15,37 @@ from hashlib import blake2b
 from nodegate.common.model import FleetHealth, Node, PoolView
 
 MAX_LEAD_SECONDS = 60.0
+"""How far a head in a node's response may be ahead of the last reconciled head, in seconds of block time. Without this
+limit, a node with a bogus height would invalidate the other nodes' cached responses."""
 DEFAULT_BLOCK_TIME = 0.1
-"""How far a head served to a client may lead the last reconciliation's, in seconds of blocks, and the block time assumed
-until the pool's is known. Without this limit, a node with a bogus height would invalidate the other nodes' responses."""
+"""Seconds per block that are assumed until a pool's block time is known."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolSnapshot:
-    """A pool as of the last reconciliation. `level`: all serving nodes are at its head. `paid`: calls go to a metered
-    provider. `affine`: it has sticky sessions."""
+    """The state of a pool that the head cache needs, as of the last reconciliation."""
 
     view: PoolView
     level: bool
+    """Whether all serving nodes are at the pool's head."""
     paid: bool = False
+    """Whether the pool's calls go to a metered provider."""
     affine: bool = False
+    """Whether the pool has sticky sessions."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Generations:
-    """The cache generations of all pools. `restarts` counts each pool's reorgs that do not raise its head, resets and
-    chain changes, which invalidate everything. `since` (Unix time) distinguishes runs of nodegate, as a new run may have
-    missed such events."""
+    """The state from which each pool's cache generation is derived. A new generation invalidates all of the pool's
+    cached responses."""
 
     since: int
+    """A Unix time that identifies this run of the daemon. Each run starts new generations, because it may have missed a
+    reorg."""
     pools: Mapping[str, PoolSnapshot] = field(default_factory=dict)
     restarts: Mapping[str, int] = field(default_factory=dict)
+    """How often each pool's cache was invalidated: by a reorg that did not raise the head, a reset, or a change of
+    chain."""
 
     def updated(self, pools: Mapping[str, PoolSnapshot]) -> Generations:
         before = {name: pool.view for name, pool in self.pools.items()}
@@ -47,8 +56,11 @@ class Generations:
         return replace(self, pools=dict(pools), restarts=restarts)
 
     def numbers(self) -> dict[str, tuple[int, ...]]:
-        """By pool: generation, reconciled height, blocks by which a served head may lead it, block time (ms, 0 if unknown),
-        and the flags `level`, `affine` and `paid`."""
+        """Return the numbers that the guard's cache needs, by pool.
+
+        They are: the generation, the reconciled height, the blocks by which a served head may be ahead of that height,
+        the block time in ms (0 if unknown), and the flags `level`, `affine` and `paid` of `PoolSnapshot`.
+        """
         found: dict[str, tuple[int, ...]] = {}
         for name, pool in self.pools.items():
             view = pool.view
@@ -75,14 +87,17 @@ def _restarted(before: PoolView, view: PoolView) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cacheable:
-    """What a pool may cache: the responses of these `nodes` (ids), and no other EVM chain id than `chain` (0 if unknown)."""
+    """The restrictions on which responses of a pool the head cache may store."""
 
     chain: int
+    """The only EVM chain id that may be cached; 0 if it is unknown."""
     nodes: frozenset[str]
+    """The ids of the nodes whose responses may be cached."""
 
 
 def cacheable_of(nodes: Iterable[Node], fleet_health: FleetHealth) -> dict[str, Cacheable]:
-    """By pool. A node is trusted while it is healthy and, where nodes are compared, on the majority's chain."""
+    """Return, by pool, the nodes whose responses may be cached: those that are healthy and, where nodes are compared,
+    on the majority's chain."""
     trusted: dict[str, set[str]] = {pool: set() for pool in fleet_health.pools}
     for node in nodes:
         health = fleet_health.nodes.get(node.id)
@@ -98,7 +113,8 @@ def cacheable_of(nodes: Iterable[Node], fleet_health: FleetHealth) -> dict[str, 
 
 
 def _chain_id(chain: str) -> int:
-    """Other kinds of node have names for their chains. The guard reads 63 bits."""
+    """Parse an EVM chain id. Return 0 for the chain names of other kinds, and for a number that may exceed the 63 bits
+    which the guard reads."""
     if chain.isascii() and chain.isdigit() and len(chain) < 19:
         return int(chain)
     return 0

@@ -1,1 +1,2 @@
-"""Several gateways that act as one: the peers port, forwarding clients to their homes, the daemons' standings, and tips."""
+"""Rules for a cluster of gateways: the peers port, forwarding to home gateways, and the exchange of heartbeats and
+newest blocks."""

@@ -1,6 +1,6 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua. forwarding.py and tips.py have the rules.
+-- Appended to guard.lua: the Lua functions for a cluster of gateways. forwarding.py and tips.py have the rules.
 --
 --   lua.nodegate_await_homes TABLE   an action for a client without a home. A new worker accepts requests before it has
 --                                    received the table, and would claim other gateways' clients. So this waits until

@@ -1,4 +1,5 @@
-"""Forwards a client's requests to its *home*: the gateway that has its floor, its writes and its filters.
+"""Forwards a client's requests to its home gateway, which knows the newest block that the client has seen, its
+transactions and its filters.
 
 The first gateway that serves a client claims it in a replicated table. Another gateway only validates the request and
 passes it on, so the home alone limits, bills and logs it. A request that the home declines, or that cannot reach it, is
@@ -61,10 +62,12 @@ BACKEND = "homes:"
 CHECKS_BACKEND = f"{BACKEND}checks"
 
 DECLINED = HTTPStatus.TOO_EARLY.value
-"""HAProxy can retry on this status, and it means that the request had no effect."""
+"""The status with which a home gateway declines a forwarded request. HAProxy can retry on it, and it means that the
+request had no effect."""
 
 MAX_CONNECTION_SHARE = 1 / 8
-"""Of `gateway.maxconn`, for other gateways' requests. Each takes two connections: one to the peers port, one behind it."""
+"""The most concurrent forwarded requests that a gateway accepts, as a share of `gateway.maxconn`. Each takes two
+connections: one to the peers port, and one to the frontend behind it."""
 
 _PEER_SERVER = "gateway"
 _OWN_SERVER = "self"
@@ -72,18 +75,20 @@ _OWN_SERVER = "self"
 _POLICY_NAME = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)})"
 
 _VERSION = f"{_POLICY_NAME},map_str({map_reference(GUARD)}),crc32,div(2)"
-"""The sample for the checksum of the policy's version. It has 31 bits, because HAProxy reads a header as a signed integer."""
+"""The sample for the checksum of the policy's version. It has 31 bits, because HAProxy reads a header as a signed
+integer."""
 
 _HAS_NO_NODES = ("!", *cond(f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv", "gt", 0))
 
 _IS_UNBUFFERED = ("!", *cond("internal.htx.has_eom"), "!", *if_outcome(Outcome.UPGRADE))
 
 _OWN_ADDRESSES = ("127.0.0.1", "::1")
-"""They mean another client on each machine."""
+"""Loopback addresses, whose clients get no home gateway: on each machine they stand for a different client."""
 
 
 def is_forwarded(gateway: GatewaySpec, pool: str) -> bool:
-    """Whether a pool's clients get a home. A validator lists several gateways so that its duties depend on none of them."""
+    """Whether a pool's clients are forwarded to a home gateway. Clients of beacon nodes are not: a validator lists
+    several gateways so that its duties depend on no single one."""
     traffic = gateway.traffic_of(pool)
     if not gateway.forwards or gateway.guarded.of(pool) is None or traffic.beacon_errors:
         return False
@@ -113,7 +118,8 @@ def _peers(gateway: GatewaySpec) -> list[PeerGateway]:
 
 
 def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """For validated requests, before they are counted: find the client's home, or become it."""
+    """Yield the rules that look up the client's home gateway, or make this gateway its home. They run after the guard
+    has validated the request, and before it is counted."""
     pools = _pools(gateway)
     if not pools:
         return
@@ -139,39 +145,45 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield (*unset, *is_home, *standings.if_excluded(gateway.guarded.sharing.me, peer.name))
     yield from _claim_lines(gateway, *unless_found(Var.HOME_SERVER))
     stay = (*unset, *is_elsewhere)
-    # The home may not have the ban, so this gateway's own rules refuse the client.
+    # A banned client is not forwarded but refused here, because its home gateway may not have the ban.
     for is_banned in (bans.if_address_banned(gateway), *bans.key_ban_conditions()):
         yield (*stay, *is_banned)
-    # HAProxy cannot retry a large request, so the home must not decline it. Its policy is compared here instead.
+    # HAProxy cannot retry a large request if the home gateway declines it. So this gateway compares the two policy
+    # versions itself, and forwards the request only if they match.
     yield set_var(Var.SENDER_VERSION, _VERSION, *is_elsewhere)
     is_same = cond(f"var({Var.HOME_KEY}),table_gpt(1,{HOMES}),sub({Var.SENDER_VERSION})", "eq", 0)
     yield (*stay, *_IS_UNBUFFERED, "!", *is_same)
     yield words("http-request", f"unset-var({Var.SENDER_VERSION})", "if", *is_elsewhere, *_IS_UNBUFFERED)
     for policy in _policies(gateway):
-        if not policy.subscriptions:  # a tunnel to a node leaves no state in a gateway
+        # A WebSocket that is tunnelled to a node leaves no state in a gateway, so it is not forwarded.
+        if not policy.subscriptions:
             yield (*stay, *if_outcome(Outcome.UPGRADE), *gateway.under(policy))
     if streams := sorted({path for pool in pools for path in gateway.traffic_of(pool).lasting}):
-        yield (*stay, *cond("path", *streams))  # nor does a gRPC stream
+        # A gRPC stream leaves no state in a gateway, so it is not forwarded.
+        yield (*stay, *cond("path", *streams))
     yield words("http-request", "allow", "if", *is_elsewhere)
 
 
 def _lookup_lines() -> Iterator[Words]:
     yield set_var(Var.HOME, f"var({Var.HOME_KEY}),table_gpt(0,{HOMES})")
     is_new = cond(f"var({Var.HOME})", "eq", 0)
-    # A new gateway gets its nodes only after the cluster's policy. A request that it admitted before must not wait for them.
+    # A new gateway gets its nodes only after the cluster's policy. Until then, it does not wait for the table of homes:
+    # a request admitted without that policy could reach a node after the wait.
     yield words("http-request", f"unset-var({Var.HOME_KEY})", "if", *is_new, *_HAS_NO_NODES)
     yield words("http-request", "lua.nodegate_await_homes", HOMES, "if", *is_new, *if_found(Var.HOME_KEY))
 
 
 def _claim_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
-    """Each request renews the claim. If two gateways claim a client at once, its next requests settle that."""
+    """Yield the rules that record this gateway as the client's home. Each request renews the entry. If two gateways
+    claim a client at once, the client's next requests settle the conflict."""
     yield words("http-request", f"track-sc{TRACK_HOME}", f"var({Var.HOME_KEY})", "table", HOMES, "if", *when)
     yield words("http-request", f"sc-set-gpt(0,{TRACK_HOME})", gateway_number(gateway.guarded.sharing.me))
     yield words("http-request", f"sc-set-gpt(1,{TRACK_HOME})", _VERSION)
 
 
 def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Must precede the `use_backend` rules that follow the guard's decision."""
+    """Yield the `use_backend` rules that forward a request to its client's home gateway. They must precede the rules
+    that route by the guard's decision."""
     for policy in _policies(gateway):
         here = (*if_found(Var.HOME_SERVER), *gateway.under(policy))
         yield words(
@@ -194,14 +206,16 @@ def _backend_name(policy: EnforcedPolicy, *, is_repeatable: bool) -> str:
 
 
 def _peer_server(gateway: GatewaySpec, peer: PeerGateway) -> Words:
-    """`server-template`, because `server` lines are reserved for nodes."""
+    """Return the server line for another gateway. It uses `server-template`, because `server` lines are reserved for
+    nodes."""
     tls = (*gateway.guarded.sharing.tls, *NO_SNI)
     number = gateway_number(peer.name)
     return words("server-template", _PEER_SERVER, f"{number}-{number}", peer.address, *tls, "alpn", ALPN)
 
 
 def _checks_backend(gateway: GatewaySpec) -> Backend:
-    """A gateway that is far, or of an earlier release, fails these checks too."""
+    """Build the backend that health-checks the other gateways. A gateway also fails the check if it is too far away, or
+    if its release cannot accept forwarded requests."""
     check = words("check", "check-alpn", ALPN, "inter", "1s", "fall", 3, "rise", 2)
     lines = (
         words("option", "httpchk"),
@@ -213,7 +227,11 @@ def _checks_backend(gateway: GatewaySpec) -> Backend:
 
 
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: bool) -> Backend:
-    """The other gateways are backups, so only `use-server` leads to them, and a retry ignores that."""
+    """Build a backend that sends a request to its client's home gateway, and retries it on this gateway.
+
+    The other gateways are backup servers, so only `use-server` leads to them, and HAProxy ignores that rule for a
+    retry.
+    """
     identity = identity_headers(gateway)
     headers = {name: identity[name] for name in (CLIENT, PEER, PROTO, ID, ROUTE)}
     headers[HOME_KEY] = f"%[var({Var.HOME_KEY})]"
@@ -224,11 +242,14 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
         words("balance", "roundrobin"),
         words("timeout", "connect", "1s"),
         words("timeout", "server", IDLE_TIMEOUT),
-        words("timeout", "tunnel", "2m"),  # the home pings every 30 s, and an old worker runs no checks
+        # This timeout ends a WebSocket to a dead home gateway in an old worker, which runs no health checks. A live
+        # home gateway pings every 30 s.
+        words("timeout", "tunnel", "2m"),
         words("http-reuse", "always"),
         words("retries", 1),
         words("retry-on", "conn-failure", DECLINED, *(("empty-response",) if is_repeatable else ())),
-        words("http-request", "del-header", PREFIX, "-m", "beg"),  # the client's
+        # Clients must not be able to forge internal headers.
+        words("http-request", "del-header", PREFIX, "-m", "beg"),
         peer_line(),
         *(words("http-request", "add-header", name, text) for name, text in headers.items()),
         (*version, "if", *if_found(Var.SENDER_VERSION)),
@@ -236,10 +257,11 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
         words("http-response", "set-log-level", "silent"),
         *error_responses.http_errors(policy.style, policy=policy.name),
         words("use-server", f"%[var({Var.HOME_SERVER})]", "if", "TRUE"),
-        # Two, because HAProxy pauses before a retry in a backend with a single primary.
+        # This gateway is listed twice, because HAProxy pauses before a retry in a backend with a single primary server.
         words("server-template", _OWN_SERVER, 2, own_socket, "pool-max-conn", 0, *protocol),
     ]
-    # A machine that has lost power acknowledges nothing. Its reads are retried before the checks end them.
+    # A gateway that has lost power acknowledges no packets. The TCP timeout retries the reads that were sent to it
+    # before a failed health check aborts them.
     early_retry = ("tcp-ut", "1500ms") if is_repeatable else ()
     for peer in _peers(gateway):
         tracking = (
@@ -252,14 +274,19 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
     return Backend(name=_backend_name(policy, is_repeatable=is_repeatable), lines=tuple(lines))
 
 
-# ---- The home
+# ---- The home gateway, which receives forwarded requests
 
 
 def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """The first rules of `FRONTEND`, before the internal headers are removed. The sender's own retry gets no `HOME_KEY`, so
-    it is neither declined nor claimed."""
+    """Yield the first rules for a forwarded request: respond to health checks, and decline if this gateway is full or
+    has no nodes.
+
+    The rules must run before the internal headers are removed. A request that this gateway retries on itself gets no
+    `txn.home_key`, so it is not declined, and does not change its client's home.
+    """
     is_check = ("!", *cond(f"req.hdr({ROUTE})", "-m", "found"))
-    # Release 0.6.0 forwards to every gateway that passes its checks.
+    # A gateway of release 0.6.0 forwards to every peer that passes its health check, so its check must fail once this
+    # daemon's lease has expired.
     is_trusting = ("!", *cond(f"req.hdr({JUDGES_HOMES})", "-m", "found"))
     has_no_lease = standings.if_lease_has_expired(gateway.guarded.sharing.me)
     yield from _respond(HTTPStatus.SERVICE_UNAVAILABLE.value, *is_check, *is_trusting, *has_no_lease)
@@ -269,7 +296,7 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     )
     from_peer = if_found(Var.HOME_KEY)
     yield set_var(Var.SENDER_VERSION, f"req.hdr_val({POLICY_VERSION})", *from_peer)
-    # The guard never counts such a request as local, whatever address the other gateway reports.
+    # The mark stops the guard from treating a forwarded request as local, whatever address the other gateway reports.
     yield mark_proxied(*from_peer)
     yield set_var(Var.POOL, f"req.hdr({ROUTE}),field(1,/)")
     is_full = cond("fe_conn", "gt", int(gateway.settings.gateway.maxconn * MAX_CONNECTION_SHARE))
@@ -277,9 +304,13 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def receiver_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """For validated requests, before they are counted. Forwarding must not change what a client may do, so the home
-    declines if it has another policy, or does not know a key yet. A filter's call has nowhere else to go, and both
-    gateways have validated all of it."""
+    """Yield the rules by which a home gateway accepts or declines a forwarded request, after validation and before
+    counting.
+
+    Forwarding must not change what a client may do, so the home declines if it has another policy, or does not know an
+    API key yet. A call for a filter is accepted despite another policy: only the home has the filter, and both gateways
+    have validated the whole call.
+    """
     is_same = cond(f"{_VERSION},sub({Var.SENDER_VERSION})", "eq", 0)
     yield from _decline(("!", *is_same, "!", *if_lane(SUBSCRIPTIONS_LANE)), if_outcome(Outcome.REFUSED))
     yield from _lookup_lines()
@@ -287,7 +318,8 @@ def receiver_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _decline(one: Words, other: Words) -> Iterator[Words]:
-    """Under either condition, if the sender can retry the request. Only then does it name its version."""
+    """Return the rules that decline a forwarded request if either condition holds and the sending gateway can retry it.
+    The sender signals that it can by including its policy version."""
     can_retry = if_found(Var.SENDER_VERSION)
     return _respond(DECLINED, *can_retry, *one, "or", *can_retry, *other)
 

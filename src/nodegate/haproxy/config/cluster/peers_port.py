@@ -1,5 +1,5 @@
-"""The peers port of a gateway that forwards. It carries both table replication and forwarded requests, so that a cluster
-needs no further port. Both sides show a certificate, and only connections for requests use ALPN."""
+"""The peers port of a gateway that forwards. It carries both table replication and forwarded requests, so that a
+cluster needs no further port. Both sides show a certificate, and only connections for requests use ALPN."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ BACKEND = "peers:"
 ALPN = "http/1.1"
 
 MAX_ROUND_TRIP_MS = 20
-"""A gateway that is further away is in another region, and serves its clients itself."""
+"""The longest round trip over which forwarded requests are accepted. A gateway that is further away is in another
+region, and serves its clients itself."""
 
 IDLE_TIMEOUT = "2h"
-"""The timeouts of the home gateway's lanes and of the peers protocol expire first."""
+"""The idle timeout of connections between gateways. It is long, so that the timeouts of the home gateway's lanes and of
+the peers protocol expire first."""
 
 
 def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
@@ -30,7 +32,8 @@ def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
     lines = (
         *TCP_MODE,
         words("bind", sharing.listen, *sharing.tls, "alpn", ALPN),
-        # Load can only lengthen a round trip, so an address that was near once stays so.
+        # The table remembers the addresses that have had a short round trip, because load can make a near gateway seem
+        # far.
         stick_table(48, "1k", "10m", "gpt0", *table_words(sharing, shared=False)),
         words("tcp-request", "content", "track-sc0", "src"),
         words("tcp-request", "content", "sc-set-gpt0(0)", 1, "if", *is_near),

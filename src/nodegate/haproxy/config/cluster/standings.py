@@ -1,4 +1,5 @@
-"""The keys and rules of the table through which daemons decide which gateways may be homes (`gateway/cluster/standing.py`).
+"""The keys and rules of the table through which daemons decide which gateways may be homes
+(`gateway/cluster/standing.py`).
 
 The table is replicated over the peers port, so it works whenever forwarding does, also without the registry. Each entry
 has one writer, which renews it every second. Rules read its age, so they need no common clock and outlast their daemon.
@@ -20,19 +21,24 @@ from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Words
 
 GRACE = 15.0
-"""Seconds for which a gateway stays a home after it was found dead or cut off. A daemon restarts in less."""
+"""Seconds for which a gateway remains its clients' home after its daemon was found dead or cut off. A restart of the
+daemon takes less time."""
 
 EXCLUSION_LIFETIME = 30.0
-"""Seconds. An exclusion outlasts a restart of its daemon, but a dead daemon cannot lift it when the other gateway returns."""
+"""Seconds for which HAProxy obeys its daemon's order not to forward to another gateway, unless the order is renewed.
+The order outlasts a restart of the daemon, but must expire, because a dead daemon cannot lift it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Heartbeat:
-    """A daemon's last report, which arrived `age` ago. `started` is its start time in whole seconds."""
+    """A daemon's latest report to the other gateways, read from the replicated stick table."""
 
     standing: int
+    """Whether the daemon is connected to the cluster, as a `Standing` number (`gateway/cluster/standing.py`)."""
     started: int
+    """The daemon's start time, in whole seconds."""
     age: Seconds
+    """Seconds since the report arrived."""
 
 
 def heartbeat_key(gateway: str) -> str:
@@ -48,13 +54,15 @@ def lease_key(gateway: str) -> str:
 
 
 def if_excluded(me: str, other: str) -> Words:
+    """Return the condition that the daemon of gateway `me` has stopped forwarding to gateway `other`."""
     key = exclusion_key(me, other)
     is_set = cond(f"str({key}),table_gpt0({STANDINGS})", "eq", 1)
     return (*is_set, *_if_age(key, "lt", EXCLUSION_LIFETIME))
 
 
 def if_lease_has_expired(me: str) -> Words:
-    """False without a lease, because a new worker responds before it has received the table."""
+    """Return the condition that this gateway's daemon has not renewed its lease in the stick table for `GRACE` seconds.
+    A missing lease does not count, because a new HAProxy worker responds before it has received the table."""
     return _if_age(lease_key(me), "gt", GRACE)
 
 

@@ -1,8 +1,8 @@
 """The gateways of a cluster exchange each pool's *tip*: the newest block that a node has shown to them, and that node.
 
-A lookup that finds nothing is retried on a node that is known to be ahead. Another gateway's client may have seen a block
-long before this gateway's next probe, so each gateway writes its tip to a replicated table, and reads the others' for a
-lookup. `guard/chain/tip.zig` has the columns.
+A lookup that finds nothing is retried on a node that is known to be ahead. Another gateway's client may have seen a
+block long before this gateway's next probe, so each gateway writes its tip to a replicated table, and reads the others'
+for a lookup. `guard/chain/tip.zig` has the columns.
 """
 
 from __future__ import annotations
@@ -25,9 +25,13 @@ def are_exchanged(gateway: GatewaySpec, pool: str, lane: str) -> bool:
 
 
 def publishing_lines(gateway: GatewaySpec, phase: str, *when: str) -> Iterator[Words]:
-    """Rules of this `phase` that write the tip if it has changed. They must follow those that learn blocks."""
+    """Yield the rules that publish the pool's newest block to the other gateways, if it has changed. They must follow
+    the rules from which the guard learns of blocks.
+
+    - `phase`: HAProxy's rule set, such as `http-response`.
+    """
     is_new = if_found(Var.NEW_TIP)
-    # An old worker has no peers, so it leaves the change to the new one.
+    # After a reload, the old worker has no connection to its peers, so it leaves publishing to the new worker.
     is_connected = ("!", *cond("stopping"))
     yield words(
         phase, f"set-var({Var.NEW_TIP})", f"var({Var.POOL}),lua.nodegate_new_tip", "if", *when, *is_connected
@@ -39,7 +43,11 @@ def publishing_lines(gateway: GatewaySpec, phase: str, *when: str) -> Iterator[W
 
 
 def merging_lines(gateway: GatewaySpec, *phase: str) -> Iterator[Words]:
-    """Rules of this `phase` that give the guard the other gateways' tips, if the request is a lookup."""
+    """Yield the rules that pass the other gateways' newest blocks to the guard, if the request looks up something that
+    a lagging node may lack.
+
+    - `phase`: the words that name HAProxy's rule set.
+    """
     is_lookup = if_found(Var.LOOKUPS)
     for other in gateway.guarded.sharing.others:
         columns = (f"%[{_key(other.name)},table_gpt({column},{TIPS})]" for column in range(TIP_COLUMNS))

@@ -1,1 +1,1 @@
-"""Policy enforcement in HAProxy: rule order, rate limits, refusals, the response cache, and the guard's Lua program."""
+"""Policy enforcement in HAProxy: API keys, rate limits, bans, refusals, load shedding, and the guard's Lua program."""

@@ -1,6 +1,7 @@
 """API keys in HAProxy's rules: moving a key to X-Api-Key, charging it, and keeping it away from nodes.
 
-The guard finds and checks the key (`guard/keys/`). These rules follow the fast path's exit, which no request with a key takes.
+The guard finds and checks the key (`guard/keys/`). These rules follow the fast path's exit, which no request with a key
+takes.
 """
 
 from __future__ import annotations
@@ -32,10 +33,12 @@ from nodegate.haproxy.contract.variables import Var
 HEADER = "X-Api-Key"
 
 MIN_TARGET_WITH_KEY = len("/?apikey=")
-"""Bytes, as in `credentials.splitTarget`. Checking the length is cheaper than calling the guard."""
+"""Bytes of the shortest path and query that can contain an API key, as in the guard's `credentials.splitTarget`.
+Checking the length is cheaper than calling the guard."""
 
 IF_POOL_KEY = cond(from_guard("account"), "-m", "sub", f"|key:{POOL_KEY_PREFIX}")
-"""A pool stands for many clients, which it limits and bans itself. Only a valid key is named in the account."""
+"""The condition that the request has the valid API key of a pool which this gateway has joined as a volunteer. Such a
+key stands for many clients, which the pool's gateway limits and bans itself."""
 
 
 def _for_pool(sample: str, converter: str) -> str:
@@ -43,7 +46,8 @@ def _for_pool(sample: str, converter: str) -> str:
 
 
 def moving_lines() -> Iterator[Words]:
-    """Move a key from the Authorization header or the URL to X-Api-Key, the only place that the relay and the cache know."""
+    """Move a key from the Authorization header or the URL to X-Api-Key, the only place that the relay and the cache
+    know."""
     yield from extraction_lines()
     yield from header_lines()
 
@@ -60,20 +64,21 @@ def extraction_lines() -> Iterator[Words]:
 
 
 def header_lines() -> Iterator[Words]:
-    """Put the key that `extraction_lines` have taken into X-Api-Key."""
+    """Put the API key that was found in the Authorization header or the URL into X-Api-Key."""
     for key in (Var.AUTHORIZATION_KEY, Var.URL_KEY):
         yield words("http-request", "set-header", HEADER, f"%[var({key})]", "if", *if_found(key))
 
 
 def redaction_line() -> Words:
-    """Redact the other headers that contain a key, for nodes and for the relay. It needs the request's key in X-Api-Key."""
+    """Return the rule that redacts API keys in headers other than X-Api-Key, before a node or the relay sees them. The
+    request's key must already be in X-Api-Key."""
     leaking = cond(_for_pool("req.hdrs", "leaking_headers"), "-m", "found")
     return words("http-request", "lua.nodegate_redact_keys", "if", *leaking)
 
 
 def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Remove the key from requests for nodes; the relay needs it for the calls that it sends back. WebSockets that go to a
-    node are tracked like other streams."""
+    """Remove the API key from requests that go to a node, and track WebSockets to nodes by their key. Requests for the
+    relay keep the key, which it needs for the calls that it sends back."""
     served = any(policy.subscriptions for policy in gateway.policies)
     to_node = ("!", *if_lane(SUBSCRIPTIONS_LANE)) if served else ()
     yield words("http-request", "del-header", HEADER, "if", *if_outcome(Outcome.EXTRA_RULES), *to_node)
@@ -87,8 +92,8 @@ def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def stream_lines(*when: str) -> Iterator[Words]:
-    """Track a long-lived request by its key and HAProxy's stream id, so that the daemon can close it. The connection would
-    not identify it: a proxy sends the streams of many keys over one."""
+    """Track a long-lived request by its key and HAProxy's stream id, so that the daemon can close it. The connection
+    would not identify it: a proxy sends the streams of many keys over one."""
     keyed = ("!", *cond(from_guard("api_key"), "-m", "str", "--", "-"))
     yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%rt", *when, *keyed)
     tracked = if_found(Var.TUNNEL)
@@ -98,8 +103,8 @@ def stream_lines(*when: str) -> Iterator[Words]:
 
 
 def charging_lines(gateway: GatewaySpec, *when: str, returned: bool) -> Iterator[Words]:
-    """Hold the request's calls against its key's quotas, or refuse it if they exceed one. What the relay sends on behalf of a request
-    that was charged is free, and so is a gRPC call's retry."""
+    """Reserve the request's calls in its API key's quotas, or refuse the request if they exceed one. Calls that the
+    relay sends for an already charged request are free, and so is a gRPC call's retry."""
     no_retry = unless_found(Var.GRPC) if gateway.grpc else ()
     is_new = ("!", *if_equals(Var.CHARGED, "charged"), *no_retry) if returned else ()
     yield set_var(Var.CHARGED, from_guard("charge"), *when, *is_new)
@@ -107,13 +112,16 @@ def charging_lines(gateway: GatewaySpec, *when: str, returned: bool) -> Iterator
 
 
 def settling_lines(*, returned: bool) -> tuple[Words, ...]:
-    """Bill the calls of a request if its response serves them. The relay does that for the requests that it has `returned`,
-    so it gets their receipts."""
+    """Return the rules that bill a request's calls to its API key, if the response serves them.
+
+    - `returned`: the requests come from the relay, which bills them itself. It gets each receipt in a response header.
+    """
     has_receipt = cond(f"var({Var.CHARGED})", "-m", "beg", "charged:")
     if returned:
         receipt = f"%[status,concat(|,{Var.VERDICT}),concat(|,{Var.CHARGED}),lua.nodegate_hand_over]"
         return (words("http-after-response", "set-header", CHARGED, receipt, "if", *has_receipt),)
-    # No rule runs at the end of a response. But HAProxy counts one that breaks off in the table entries that it tracks.
+    # A streamed response is billed only if it completes, but no rule runs at its end. So it is tracked in a stick
+    # table, where HAProxy counts a response that breaks off.
     is_streamed = (
         *has_receipt,
         "!",
@@ -160,7 +168,8 @@ def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def unguarded_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Refuse a stored key in a pool without a policy: nothing would check it there, and the node would get it."""
+    """Refuse a request that carries one of the gateway's API keys to a pool without a policy: nothing would check the
+    key there, and the node would get it."""
     if gateway.all_guarded or not (gateway.policies or gateway.screened):
         return
     for sample in ("url", "req.hdrs", "http_auth_user", "http_auth_pass"):

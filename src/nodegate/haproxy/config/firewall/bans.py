@@ -1,8 +1,8 @@
 """Bans: to which requests they apply, and the strikes that lead to them.
 
-A strike is a refusal by one of the policy's `suspect` rules. It counts against the request's client (`guard/accounts.zig`),
-which is banned once it has too many. So a request with a valid API key never gets its address banned, and of that
-address's bans only an operator's applies to it.
+A strike is a refusal by one of the policy's `suspect` rules. It counts against the request's client
+(`guard/accounts.zig`), which is banned once it has too many. So a request with a valid API key never gets its address
+banned, and of that address's bans only an operator's applies to it.
 """
 
 from __future__ import annotations
@@ -37,42 +37,52 @@ from nodegate.haproxy.contract.decision import Part
 from nodegate.haproxy.contract.variables import Var
 
 _APPLIES = "address_ban_applies"
-"""An ACL, because only the lines of a named one are alternatives within a condition."""
+"""The name of the ACL that says whether a ban of the client's address applies to the request. It is a named ACL because
+HAProxy cannot nest `or` within a condition in any other way."""
 
 _KEY_CLIENT = f"var({Var.KEY_CLIENT_ID})"
 
 
 def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """An address's ban applies if the account is that address, or if an operator has set it."""
+    """Declare the ACL that says whether an address's ban applies to a request: it does if the request is charged to the
+    address instead of an API key, or if an operator has set the ban."""
     yield words("acl", _APPLIES, from_guard(Part.ACCOUNT), "-m", "reg", "[|][0-9a-f.:]+$")
     yield words("acl", _APPLIES, f"var({gateway.client_network}),table_gpc0({BANS})", "-m", "int", "eq", 0)
 
 
 def if_address_banned(gateway: GatewaySpec) -> Words:
-    """The condition that a ban of its address applies to the request. Trusted clients have no account. Needs `acl_lines`."""
+    """Return the condition that the request falls under a ban of its address. It never holds for clients that are
+    exempt from limits. The frontend must also have `acl_lines`."""
     return (*_if_banned(f"var({gateway.client_network})", BANS), *if_guard(Part.ACCOUNT), _APPLIES)
 
 
 def key_ban_conditions() -> Iterator[Words]:
-    """The request's API key is banned if any of these holds. Frontends check them only after the exits for keyless requests."""
+    """Yield conditions, any of which means that the request's API key is banned. Frontends check them only after most
+    requests without a key have left the rules."""
     for client in _with_whole_key(from_guard(Part.KEY_CLIENT_ID)):
         yield _if_banned(client, KEY_BANS)
 
 
 def _with_whole_key(client: str) -> tuple[str, str]:
-    """A whole key's ban applies to all its users. It may date from when the key had a plan, or from release 0.5.0."""
+    """Return the samples for the two ids under which a client with an API key may be banned: its own, and that of the
+    whole key.
+
+    A ban of the whole key applies to all its users. Such a ban may date from when the key had a plan, or from release
+    0.5.0.
+    """
     return client, f"{client},field(1,/)"
 
 
 def key_lines() -> Iterator[Words]:
-    """For a refused request: identify a client with a key. Its ban takes precedence over a limit that came first."""
+    """Identify the client of a refused request by its API key. If the key is banned, report the ban instead of a limit
+    that the request has exceeded."""
     yield set_var(Var.KEY_CLIENT_ID, from_guard(Part.KEY_CLIENT_ID))
     for client in _with_whole_key(_KEY_CLIENT):
         yield set_var(Var.RULE, "str(banned)", *_if_banned(client, KEY_BANS))
 
 
 def retry_after_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """For a banned client, Retry-After is the rest of its ban. Must follow `key_lines`."""
+    """Set a banned client's Retry-After to the remaining seconds of its ban. The rules must follow `key_lines`."""
     address = _remaining_ms(f"var({gateway.client_network})", BANS)
     yield set_var(Var.RETRY, f"{address},div(1000)", *if_equals(Var.RULE, "banned"))
     for client in _with_whole_key(_KEY_CLIENT):
@@ -82,10 +92,11 @@ def retry_after_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
-    """Count a refusal as a strike, and ban a client that has too many. Must follow `key_lines`.
+    """Count a suspicious refusal as a strike, and ban a client that has too many. The rules must follow `key_lines`.
 
-    An account's strikes are those of an address. For a key they are only statistics: it may have several accounts, and
-    many clients."""
+    An address's strikes are read from its rate limit entry. A client with an API key gets a separate entry, because a
+    key may have several rate limit entries, and many clients.
+    """
     yield from _excuse_lines(policy)
     # Requests during a ban do not extend it.
     is_strike = if_equals(Var.RULE, *(rule for rule in policy.suspect if rule != "banned"))
@@ -101,11 +112,13 @@ def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words
 
 
 def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
-    """Set `Var.EXCUSED` for a malformed request from a mostly valid account."""
-    # A ban also refuses valid requests. If those counted, one ban would lead to the next.
+    """Exempt a malformed request from counting towards a ban (`Var.EXCUSED`), if most of its client's requests are
+    valid."""
+    # Count the client's refusals, except those due to a ban: they include valid requests, so one ban would lead
+    # to the next.
     count = words("http-request", f"sc-inc-gpc(2,{TRACK_LONG})", "if", "!", *if_equals(Var.RULE, "banned"))
     yield count
-    # A request that returns from the relay has been counted as two.
+    # A request that returns from the relay has been counted as two requests, so its refusal counts twice too.
     yield (*count, *if_found(Var.DECIDED))
     yield set_var(Var.REFUSED, f"sc_gpc_rate(2,{TRACK_LONG})")
     admitted = f"sc_http_req_rate({TRACK_LONG}),sub({Var.REFUSED})"
@@ -115,7 +128,7 @@ def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
 
 def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
     has_too_many = cond(limit(f"str({policy.name}/ban/after)", Var.REFUSALS), "le", 0)
-    # A whole key is one client even behind an unknown proxy.
+    # A client that is identified by its API key alone may be banned even if its address looks like a proxy.
     is_whole_key = cond(_KEY_CLIENT, "-m", "reg", "^[^/]+$")
     yield set_var(
         Var.PENALTY,
@@ -125,7 +138,7 @@ def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
         *(*is_whole_key, *has_too_many),
     )
     penalised = if_found(Var.PENALTY)
-    # Only the first of these that has a value tracks.
+    # HAProxy tracks only the first sample that has a value, so the address is banned only if there is no API key.
     for client, table in ((_KEY_CLIENT, KEY_BANS), (f"var({gateway.client_network})", BANS)):
         yield words("http-request", f"track-sc{TRACK_BAN}", client, "table", table, "if", *penalised)
     # An operator may have set a longer ban while this request was in flight.

@@ -1,16 +1,18 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: one error response per call for a batch that is refused as a whole or fails at the nodes. A single
--- refused call of a batch comes back from the relay on its own, and is handled like any request (refusals.py).
+-- Appended to guard.lua: one error response per call for a batch that is refused as a whole or fails at the nodes. A
+-- single refused call of a batch comes back from the relay on its own, and is handled like any request (refusals.py).
 --
 --   lua.nodegate_error_body(ERROR)  a response for each call with ERROR, which is hex-encoded JSON
 --   lua.nodegate_errors             a service that responds to each call of a refused batch with txn.error
 
 local concat, match, sub = table.concat, string.match, string.sub
 
-local MAX_RESPONSES = 200 -- per body, which must fit into a buffer
+-- The most error responses in one body, which must fit into an HAProxy buffer.
+local MAX_RESPONSES = 200
 
--- The library's record for a call: its group, the offset and length of its text, and the decision on that call alone.
+-- The pattern for one call in the output of `guard.calls`: its group, the offset and length of its text, and the
+-- decision on that call alone.
 local CALL = "%d+|(%d+)|(%d+)\n([^\n]*\n([^\n]*)\n[^\n]*\n[^\n]*\n[^\n]*)\n"
 
 -- The calls of a body, and whether it is a batch.
@@ -32,12 +34,14 @@ local function respond(applet, status, responses, retry_after)
   applet:add_header("content-type", "application/json")
   applet:add_header("content-length", tostring(#text))
   applet:add_header("cache-control", "no-store")
-  if retry_after then applet:add_header("retry-after", "0" .. retry_after) end -- see haproxy/config/backend/error_responses.py
+  -- The leading zero stops ethers 6 from reading the seconds as milliseconds (`retry_after` in contract/errors.py).
+  if retry_after then applet:add_header("retry-after", "0" .. retry_after) end
   applet:start_response()
   applet:send(text)
 end
 
--- The calls of a request whose body is still buffered or kept, and whether it is a batch. Defaults to one call with a null id.
+-- The calls of a request whose body is still buffered or kept, and whether it is a batch. Defaults to one call with a
+-- null id.
 local function calls_of(txn, pool)
   local id = guard.cut(txn:get_var(Var.DECISION) or "", "id") or txn:get_var(Var.ID)
   if id and id ~= BATCH_ID and id ~= NO_ID then return { { id = id } }, false end

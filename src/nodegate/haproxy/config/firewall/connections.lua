@@ -8,7 +8,8 @@ core.register_cli({ "nodegate", "socket" }, "nodegate socket FD: show a connecti
   if address and silence then applet:send(address .. " " .. silence .. "\n") end
 end)
 
--- The silence shows that no request has arrived since the connection was listed, and that the descriptor was not reused.
+-- Closes a client's connection if it has been silent for MS milliseconds. The silence shows that no request has arrived
+-- since the daemon listed the connection, and that the descriptor was not reused.
 core.register_cli({ "nodegate", "close" }, "nodegate close FD PORT MS: end a connection that has been silent for so long", function(_, ...)
   local descriptor, port, silence = select(-3, ...)
   if (guard.silent_ms(descriptor) or 0) >= tonumber(silence) then guard.disconnect(descriptor, port) end

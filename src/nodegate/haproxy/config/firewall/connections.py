@@ -1,7 +1,8 @@
 """The limits on clients' connections.
 
-An address may be a NAT with thousands of clients. So it first loses keep-alive, which costs a handshake, and only later has
-connections refused. HTTP/2 has no header that ends a connection, so the daemon closes those (`runtime.connections`).
+An address may be a NAT with thousands of clients. So it first loses keep-alive, which costs a handshake, and only later
+has connections refused. HTTP/2 has no header that ends a connection, so the daemon closes those
+(`runtime.connections`).
 """
 
 from __future__ import annotations
@@ -23,19 +24,22 @@ from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 KEPT_PERCENT = 75
-"""The part of a limit that idle connections may fill. The rest is for clients that have a request."""
+"""The percentage of a connection limit up to which connections are kept alive. The rest is reserved for clients that
+have a request."""
 
 GUARANTEED_CONNECTIONS = 300
-"""What an address may always have, if no policy sets a limit."""
+"""The number of connections that one address may have even on a nearly full gateway, if no policy sets a limit."""
 
 ADDRESS_SHARE = 1 / 2
 """The share of `gateway.maxconn` that one address may have at most."""
 
 FULL_SHARE = 7 / 8
-"""The share of `gateway.maxconn` above which only the guaranteed connections are accepted."""
+"""The share of `gateway.maxconn` above which the gateway counts as full, and limits each address to
+`GUARANTEED_CONNECTIONS`."""
 
 _LIMIT = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
-"""The highest limit of all policies, because a connection's policy and API key are still unknown."""
+"""The sample for the connection limit of one address. It is the highest limit of all policies, because a new
+connection's policy and API key are still unknown."""
 
 _HAS_NO_LIMIT = cond(_LIMIT, "ge", UNLIMITED)
 
@@ -46,8 +50,12 @@ def kept_of(limit: float) -> int:
 
 
 def kept_per_address(limit: int, total: int, maxconn: int) -> int | None:
-    """The connections that an address keeps alive, as `_is_near_limit` decides it; None for all. `limit` is the policies', and
-    `total` counts all clients' connections."""
+    """Return how many connections one address may keep alive, or None for any number. This mirrors the HAProxy
+    condition in `_is_near_limit`.
+
+    - `limit`: the policies' connection limit for an address.
+    - `total`: the open connections of all clients.
+    """
     if limit < UNLIMITED:
         return (limit * KEPT_PERCENT + 99) // 100
     if total > kept_of(maxconn * ADDRESS_SHARE):
@@ -56,7 +64,8 @@ def kept_per_address(limit: int, total: int, maxconn: int) -> int | None:
 
 
 def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """The rules for a new connection. Most addresses are far from their limit, and leave before those that refuse."""
+    """Yield the rules that count a new connection, and reject it if its address is over the limit. Most addresses are
+    far below the limit, and are accepted early."""
     if not gateway.policies:
         return
     options = gateway.settings.gateway
@@ -74,7 +83,8 @@ def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def closing_line(gateway: GatewaySpec) -> Words:
-    """The rule that disables keep-alive near a limit: clients that connect matter more than those that have their response."""
+    """Return the rule that disables keep-alive when the gateway or the client's address nears its connection limit. New
+    clients matter more than idle connections."""
     causes = [cond("fe_conn", "gt", kept_of(gateway.settings.gateway.maxconn))]
     if gateway.policies:
         causes.append(if_found(Var.SESS_CROWDED))
@@ -92,7 +102,8 @@ def _exemptions(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _is_near_limit(maxconn: int) -> Words:
-    kept = f"{_LIMIT},mul({KEPT_PERCENT}),add(99),div(100)"  # rounded up
+    # Adding 99 rounds the division up.
+    kept = f"{_LIMIT},mul({KEPT_PERCENT}),add(99),div(100)"
     is_busy = cond("fe_conn", "gt", kept_of(maxconn * ADDRESS_SHARE))
     by_default = (*_has_more_than(kept_of(GUARANTEED_CONNECTIONS)), *is_busy, *_HAS_NO_LIMIT)
     return any_of([_exceeds(kept), by_default])

@@ -10,7 +10,8 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table
 
 COUNTERS = 8
-"""Stick counters: connections, account in two windows, method, rates in two scopes, rule, ban."""
+"""The number of stick counter slots that a request has. They track its connection, its client in two time windows, its
+method, the method's rate per client and overall, the refusing rule, and a ban."""
 (
     TRACK_CONNECTIONS,
     TRACK_SHORT,
@@ -23,29 +24,36 @@ COUNTERS = 8
 ) = range(COUNTERS)
 
 CLUSTER_COUNTERS = COUNTERS + 2
-"""Further ones for the client's home gateway and the pool's tip. Each slot costs every request, so only a cluster has them."""
+"""The number of stick counter slots in a cluster, which also tracks the client's home gateway and the pool's newest
+block. Each slot slows down every request, so a single gateway has fewer."""
 TRACK_HOME, TRACK_TIP = range(COUNTERS, CLUSTER_COUNTERS)
 
 TRACK_FIRST = TRACK_BAN
-"""Tracks the first of several coalesced calls. The slot is free: a request that reaches a lane was not refused."""
+"""The stick counter slot for the first of several coalesced cache misses. It reuses the slot for bans, which only
+refused requests need."""
 
 TRACK_BACKLOG = TRACK_RULE
-"""Tracks a lane's backlog (`shedding`). The slot is free in lanes, because only refusals count their rule."""
+"""The stick counter slot for a lane's backlog (`shedding`). It reuses the slot for the refusing rule, which is unused
+in lanes."""
 
 TRACK_STREAMED = TRACK_RULE
-"""Tracks a response with an API key that is billed only at its end (`api_keys`), unless its request was in a backlog."""
+"""The stick counter slot for a streamed response that is billed to an API key only at its end (`api_keys`). The slot is
+taken if load shedding already tracks the request."""
 
 TRACK_TUNNEL = TRACK_BAN
-"""Tracks a WebSocket or event stream with an API key (`api_keys`). The slot is free: it is neither refused nor coalesced."""
+"""The stick counter slot for a WebSocket or event stream with an API key (`api_keys`). It reuses the slot for bans and
+coalesced calls, which an open stream does not need."""
 
 TRACK_STRIKES = TRACK_METHOD
-"""Tracks the refusals of a client with an API key. The slot is free: a refused request does not count for its method."""
+"""The stick counter slot for the refusals of a client with an API key. It reuses the method's slot, because a refused
+request does not count for its method."""
 
 TRACK_REFUSED_CONNECTION = TRACK_RULE
-"""Tracks the address of a refused connection. The slot is free: that connection has no request."""
+"""The stick counter slot for the address of a refused connection. It reuses the slot for the refusing rule, which only
+requests need."""
 
 THROUGHPUT_SECONDS = 3
-"""The window in which a lane's completed requests are counted."""
+"""Seconds over which load shedding counts a lane's completed requests."""
 
 CONNECTIONS = "st_connections"
 REFUSED_CONNECTIONS = "st_refused_connections"
@@ -82,18 +90,22 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     STREAMED: (32, "100k", "10s", "conn_cur,http_fail_cnt"),
     BACKLOGS: (12, "10k", "10m", f"conn_cur,conn_rate(1s),gpc0,gpc0_rate({THROUGHPUT_SECONDS}s)"),
 }
-"""Always created, so that any limit can change at run time. An entry takes about 200 bytes. A ban's entry expires a fixed
-time after its creation: bans last at most 24 days, and HAProxy supports at most 596 hours.
+"""The definitions of the firewall's stick tables, by name.
 
-`CLIENTS_1M` counts an account's units, its strikes, and all its refusals.
+All are created even if unused, so that any limit can change at run time. An entry takes about 200 bytes. `CLIENTS_1M`
+counts an account's compute units, its strikes (see `bans`), and all its refusals.
 
-A ban has its end in `gpt0`. Its `gpc0` is 0 if an operator has set it, `BY_NODE` if a node has, and otherwise counts the
-automatic bans. Keys have their own table, because peers of earlier releases share `BANS` only with its key length."""
+A ban has its end in `gpt0`. Its `gpc0` is 0 if an operator has set it, `BY_NODE` if a node has, and otherwise counts
+the automatic bans. Its entry expires a fixed time after its creation: bans last at most 24 days, and HAProxy supports
+at most 596 hours. API keys have their own table of bans, because peers of earlier releases replicate `BANS` only if its
+key length is unchanged.
+"""
 
 BY_NODE = 1_000_000_000
+"""The value of a ban's `gpc0` which says that a node has requested the ban."""
 
 PER_PROCESS_TABLES = (CONNECTIONS, REFUSED_CONNECTIONS, FIRST, TUNNELS, STREAMED, BACKLOGS)
-"""Tables of one process's in-flight work, which are not handed to its successor."""
+"""The stick tables that count one HAProxy worker's in-flight work, and so are not handed over at a reload."""
 
 RATE_LIMIT_TABLES = (CLIENTS, CLIENTS_1M, RATES)
 """Tables that are summed across gateways, each of which writes its own entries (`sharing`)."""

@@ -1,7 +1,8 @@
-"""`GET …/nodegate/usage` with an API key, which the daemon serves (`gateway.api_keys.own_usage`).
+"""Routes `GET …/nodegate/usage`, by which a client reads its API key's usage, to the daemon
+(`gateway.api_keys.own_usage`).
 
-The guard checks the key, and then refuses the request for its method or path. So these rules are in the refusals' backend,
-where they cost admitted requests nothing, and they are reached whatever the key's quota.
+The guard checks the key, and then refuses the request for its method or path. So these rules are in the refusals'
+backend, where they cost admitted requests nothing, and they are reached whatever the key's quota.
 """
 
 from __future__ import annotations
@@ -18,21 +19,24 @@ from nodegate.haproxy.contract.variables import Var
 
 PATH = "/nodegate/usage"
 TRUSTED_PATH = "/nodegate/trusted"
-"""Tells a registration page, by status 204, that this gateway does not limit it."""
+"""The path that responds with 204 if the caller is exempt from this gateway's limits. Another gateway's registration
+page probes it."""
 KEY_NAME_HEADER = "x-nodegate-key-name"
 MAX_CONNECTIONS = 8
 POOL_READS_PER_10S = 10
 
 _AFTER_KEY_CHECK = ("http-method", "path-unknown", "header-required")
-"""The rules that refuse this request if nothing is wrong with its client and key."""
+"""The rules by which the guard refuses a usage request after it has accepted the client and its API key."""
 
 
 def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
-    """Lines for the refusals' backend, after the check for bans. The request counts against the key's rate limit, which protects the daemon."""
+    """Return the lines that pass a usage request from the refusals' backend to the daemon. They must follow the check
+    for bans. The request counts against its API key's rate limit, which protects the daemon."""
     here = (
         *cond("method", "GET"),
         *cond("path_end", PATH),
-        *unless_found(Var.RULE),  # no ban and no rate limit
+        # A ban or an exceeded rate limit would have set the rule.
+        *unless_found(Var.RULE),
         *if_outcome(Outcome.REFUSED),
         *cond(f"var({Var.DECISION}),field({RefusalField.RULE},|)", "-m", "str", *_AFTER_KEY_CHECK),
         "!",
@@ -48,13 +52,14 @@ def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
         words("http-request", "allow", "if", *here),
         words("timeout", "server", "15s"),
         words("retries", 0),
-        # `server-template`, because `server` lines are reserved for nodes.
+        # This uses `server-template`, because `server` lines are reserved for nodes.
         words("server-template", "usage", 1, socket, "maxconn", MAX_CONNECTIONS),
     )
 
 
 def _pool_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """A joined pool has a few reads beyond its rate limit: it must learn of a lower capacity while it exceeds that."""
+    """Let a pool that this gateway has joined as a volunteer read its usage a few times beyond its rate limit. The pool
+    must be able to learn of a lowered limit while it exceeds that limit."""
     is_over = (*cond("path_end", PATH), *cond(f"var({Var.RULE})", "-m", "beg", "budget-"), *IF_POOL_KEY)
     entry = own_key(f"{from_guard('account')},concat(|usage)", gateway.guarded.sharing)
     is_rare = cond(f"sc_gpc0_rate({TRACK_RATE})", "le", POOL_READS_PER_10S)

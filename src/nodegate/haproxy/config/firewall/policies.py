@@ -19,7 +19,8 @@ POOL_SEPARATOR = ":"
 """Separates the kind from the pool in the name of a pool-specific policy."""
 
 MAX_POOL_CHARS = 24
-"""Limit for the pool's name within a policy name, which is part of every account key."""
+"""The most characters of a pool's name within a policy's name. The policy's name is part of every client's stick table
+key, whose length is limited."""
 
 
 LIMITS = "limits"
@@ -32,50 +33,56 @@ SHARED_MAPS = (GUARD, LIMITS, MESSAGES)
 POLICY_MAPS = ("networks", "proxies", "cors")
 
 PROXY = "1"
-"""The map value for a trusted proxy. Other values mark addresses that HAProxy would mistake for one."""
+"""The value that marks a trusted proxy in a policy's `proxies` map. Other values mark addresses that HAProxy would
+otherwise mistake for a trusted proxy."""
 
 MAX_BUFFERED_BYTES = 14_336
 """The largest request (headers and body) that is sure to fit into a default buffer: a batch of about 60 calls. Larger
 ones go through the relay (`relay.large_bodies`), because larger buffers would slow down every request."""
 
 MAX_HISTORY_BYTES = 98_304
-"""A response of this size replaces a node's 404 without a second fetch: a HORNET block as JSON."""
+"""The largest REST response from a node with more history that can replace another node's 404 without being fetched
+twice. It fits a block of IOTA's HORNET node as JSON."""
 
 MAX_TRANSACTIONS = MAX_BUFFERED_BYTES // 2676
-"""IRI transactions per response up to which HAProxy can fill in those that a node lacks."""
+"""The most transactions in a response of IOTA's IRI node for which missing ones are fetched from other nodes. So many
+fit into one HAProxy buffer."""
 
 UNLIMITED = 2_000_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnforcedPolicy:
-    """A compiled policy, as HAProxy enforces it. Everything except `maps` (by HAProxy's names) is static config.
-
-    `name` identifies its counters, limits and guard program: the kind for a default policy, `pool_policy_name` for a
-    pool-specific one. A request that the guard refuses costs `refused_units`, and refusals by the `suspect` rules count
-    towards a ban. `proxied`: it trusts at least one proxy. `buffer` is the minimum tune.bufsize in bytes.
-    """
+    """A compiled policy, as HAProxy enforces it. Everything except `maps` belongs to the static config."""
 
     name: str
+    """The name that identifies the policy's counters, limits and guard program: the kind, or `KIND:POOL` for a pool's
+    own policy."""
     style: errors.Style
     version: str
     lanes: Mapping[str, LaneConfig]
     refused_units: int
+    """Compute units that a client is charged for a request which the guard refuses."""
     suspect: tuple[str, ...]
+    """The rules whose refusals count towards a ban."""
     malformed: tuple[str, ...]
-    """The `suspect` rules that do not count against a mostly valid client."""
+    """The rules for malformed requests, whose refusals do not count towards a ban if most of the client's requests are
+    valid."""
     maps: Mapping[str, Mapping[str, str]]
+    """The policy's entries for HAProxy's maps, by map name. They can change without a reload."""
     buffer: int
+    """The smallest `tune.bufsize` that the policy needs, in bytes."""
     paths: tuple[str, ...] = ()
-    """The policy's `head.paths`."""
+    """The URL paths that the policy allows (`head.paths`)."""
     is_rest: bool = False
     proxied: bool = False
+    """Whether the policy trusts any proxy to report the client's address."""
     cached: frozenset[str] = frozenset()
     """The lanes that have cached methods."""
     basic_auth: bool = False
-    """Clients' Authorization headers are removed."""
+    """Whether nodes have passwords of their own, so that HAProxy removes clients' Authorization headers."""
     sized_responses: bool = False
-    """The policy's `head.sized_responses`."""
+    """Whether clients parse HTTP by hand, and need `Content-Length` in this exact spelling (`head.sized_responses`)."""
     subscriptions: bool = False
     """The gateway serves subscriptions and filters itself, and terminates their WebSockets."""
     monotonic: bool = False
@@ -83,9 +90,10 @@ class EnforcedPolicy:
     logs_method: str | None = None
     """The method for EVM logs, if the policy has one."""
     hash_lookups: tuple[str, ...] = ()
-    """The methods of `retries.pruned`."""
+    """The methods that look something up by hash, and are retried on a least-pruned node (`retries.pruned`)."""
     has_writing_queries: bool = False
-    """Some method prefers trusted nodes by the words in its body, which is all that marks its transactions."""
+    """Whether a method carries both reads and transactions, which only keywords in the body distinguish. Calls with
+    these keywords prefer trusted nodes."""
 
     @property
     def kind(self) -> str:
@@ -94,15 +102,17 @@ class EnforcedPolicy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuardedPools:
-    """The pools under a policy. `names` maps each to its policy's name, `policies` maps those names to policies."""
+    """The pools that have a policy, and their compiled policies."""
 
     names: Mapping[str, str] = field(default_factory=dict)
+    """The name of each pool's policy, by pool."""
     policies: Mapping[str, EnforcedPolicy] = field(default_factory=dict)
+    """The compiled policies, by policy name."""
     crowded: frozenset[str] = frozenset()
-    """Pools with so many nodes that all classes share a single backend."""
+    """The pools that have too many nodes for separate lanes, so that all their methods share one backend."""
     plain: frozenset[str] = frozenset()
-    """Pools without a policy that have a lane for non-idempotent requests: those with only HTTP methods, and those in
-    which some nodes refuse requests that others accept."""
+    """The pools that have no policy, but still have a separate lane for non-idempotent requests: plain HTTP pools, and
+    pools in which some nodes refuse requests that others accept."""
     sharing: Sharing = field(default_factory=Sharing)
     """The peers with which bans and counters are shared."""
 
@@ -119,7 +129,8 @@ class GuardedPools:
         return self.policies[name]
 
     def lanes(self, pool: str) -> Mapping[str, LaneConfig]:
-        """The lanes of a pool, which may include the main lane: those of its policy, or none if it is crowded."""
+        """Return a pool's lanes by name, which may include the main lane. The result is empty if the pool has a single
+        backend, as one with very many nodes does."""
         if pool in self.plain:
             return {ONCE_LANE: LaneConfig(concurrency=None, queue_timeout=None, once=True)}
         policy = self.of(pool)
@@ -132,7 +143,7 @@ class GuardedPools:
         return {pool: self.lanes(pool) for pool in (*self.names, *self.plain)}
 
     def is_cached(self, pool: str, lane: str) -> bool:
-        """Whether a lane has cached methods. In a crowded pool, all methods share one lane."""
+        """Whether a lane has cached methods. In a pool with too many nodes for lanes, any cached method counts."""
         policy = self.of(pool)
         if policy is None:
             return False
@@ -157,6 +168,7 @@ class GuardedPools:
 
 
 def reload_reason(before: GuardedPools, after: GuardedPools) -> str:
+    """Explain to an operator why a change of policies needs a reload of HAProxy."""
     reasons = []
     for policy in after.used:
         old = before.policies.get(policy.name)
@@ -204,7 +216,8 @@ def policy_map(name: str, policy: str) -> str:
 
 
 def limit(key: str, spent: str = "", *, default: int = UNLIMITED) -> str:
-    """The sample for a value in the limits map, minus the variable `spent`."""
+    """Return the sample expression that looks the sample `key` up in the map of limits, and subtracts the variable
+    `spent` if one is given."""
     sample = f"{key},map_str_int({map_reference(LIMITS)},{default})"
     if spent:
         sample += f",sub({spent})"

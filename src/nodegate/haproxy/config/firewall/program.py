@@ -21,7 +21,8 @@ BEFORE_LUA = (
     words("tune.lua.bool-sample-conversion", "normal"),
     words(".endif"),
 )
-"""Must precede all Lua programs in `global`. HAProxy 3.1 and newer want this setting, which 2.8 does not know."""
+"""The `global` lines that make HAProxy pass boolean samples to Lua as booleans. They must precede all Lua programs.
+HAProxy 3.1 and newer expect the setting, which 2.8 does not know."""
 
 PARTS = (
     "guard/contract.lua",
@@ -51,7 +52,8 @@ PROGRAM = LuaProgram("guard", PARTS)
 
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """The guard's `global` lines. Paths are absolute: releases before July 2025 do not find a Lua file by a relative one."""
+    """Return the `global` lines that load and tune the guard. Paths are absolute, because HAProxy releases before July
+    2025 do not find a Lua file by a relative path."""
     if not gateway.policies:
         return ()
     program, native = (gateway.paths.directory / name for name in (PROGRAM.file_name, library_name()))
@@ -61,7 +63,7 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("lua-load-per-thread", program, map_reference(GUARD), native, pools, *binding),
         words("tune.stick-counters", CLUSTER_COUNTERS if gateway.forwards else COUNTERS),
         words("tune.h2.fe.max-concurrent-streams", MAX_STREAMS),
-        # For Lua code that calls the relay: never retry, whatever the outcome.
+        # Lua calls the relay with HAProxy's HTTP client, which must never repeat a request by itself.
         words("httpclient.retries", 0),
         words("httpclient.resolvers.disabled", "on"),
         localpeer_line(gateway.guarded.sharing),
@@ -71,5 +73,6 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
 
 @cache
 def library_name() -> str:
-    """The name of the library's copy next to the configuration. Raises GuardUnavailable."""
+    """Return the file name of the guard's native library beside the configuration. Raises GuardUnavailable if the
+    library is missing."""
     return hashed_file_name("guard", library.content(), ".so")

@@ -2,8 +2,9 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: checks requests against a provider's limits (providers/quotas.py).
 --
---   lua.nodegate_terms             an action that sets txn.counted to the number of calls, txn.refusal to the limit in txn.terms that
---                                  they violate, and txn.called to the method counts, such as `eth_call*2,eth_chainId`
+--   lua.nodegate_terms             an action that sets txn.counted to the number of calls, txn.refusal to the limit
+--                                  in txn.terms that they violate, and txn.called to the method counts, such as
+--                                  `eth_call*2,eth_chainId`
 --   lua.nodegate_throttled         a sample: present if the pool's error table says that the provider is throttling
 --   lua.nodegate_provider_refusal  the response to a request that was not sent to the node
 
@@ -17,7 +18,8 @@ local ERRORS = {
   ["provider-rests"] = { -32005, "no node can take the request now: a provider is throttling requests" },
   ["provider-page"] = { -32603, "no node can take the request now: a provider returned an HTML page" },
 }
-local MAX_CALLED_BYTES = 160 -- txn.called must fit into a stick table key
+-- The longest list of method counts in txn.called, which must fit into a stick table key.
+local MAX_CALLED_BYTES = 160
 local terms_cache = {}
 
 local function terms_of(text)
@@ -30,7 +32,8 @@ local function terms_of(text)
       for part in string.gmatch(string.lower(pattern) .. "*", "([^*]*)%*") do parts[#parts + 1] = part end
       terms.methods[#terms.methods + 1] = parts
     end
-    terms_cache = { [text] = terms } -- only the latest: terms rarely change, and must not accumulate
+    -- Only the latest parsed limits are cached, so that outdated ones do not accumulate.
+    terms_cache = { [text] = terms }
   end
   return terms
 end
@@ -67,12 +70,13 @@ local function violated_term(terms, calls)
   end
 end
 
--- The method counts of a batch, independent of the order of its calls.
+-- Returns a batch's method counts, such as `eth_call*2,eth_chainId`, sorted by method.
 local function list_of(calls)
   local times, names = {}, {}
   for _, call in ipairs(calls) do
     local method = guard.cut(call.decision, "method")
-    if sub(call.decision, 1, 1) ~= "o" or method == "unlisted" then return "" end -- clients could make names up
+    -- Refused and unlisted methods are not counted, because clients could invent any number of names.
+    if sub(call.decision, 1, 1) ~= "o" or method == "unlisted" then return "" end
     if not times[method] then names[#names + 1] = method end
     times[method] = (times[method] or 0) + 1
   end
@@ -99,7 +103,8 @@ end)
 
 core.register_fetches("nodegate_throttled", function(txn)
   local _, is_throttling = guard.error_class(txn:get_var(Var.POOL), txn.f:status(), txn.f:res_body() or "")
-  if is_throttling then return "yes" end -- a nil would be a sample too
+  -- Otherwise return nothing at all, because HAProxy would treat even nil as a present sample.
+  if is_throttling then return "yes" end
 end)
 
 core.register_fetches("nodegate_provider_refusal", function(txn)
@@ -108,7 +113,7 @@ core.register_fetches("nodegate_provider_refusal", function(txn)
   local terms = txn:get_var(Var.TERMS)
   local pool = terms and terms_of(terms).pool
   local form = pool and guard.form(pool)
-  -- With the fields that the beacon API requires.
+  -- REST errors have `code` and `message` too, because the beacon API requires them.
   if form == "rest" then return '{"code":429,"message":"' .. text .. '","error":"' .. text .. '"}' end
   if form ~= "jsonrpc" then return '{"error":"' .. text .. '"}' end
   local calls, is_batch = calls_of(txn, pool)

@@ -66,7 +66,8 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.REASON, "str(the gateway could not validate the request)", *unless_found(Var.REASON)),
         *bans.retry_after_lines(gateway),
         set_var(Var.VERDICT, "str(refused)"),
-        # A Lua service's response counts as a node's, and would be logged as "served".
+        # A Lua service responds to a refused batch. HAProxy treats it like a node, so the log would say "served"
+        # without this rule.
         words(
             "http-after-response", f"set-var({Var.VERDICT})", "str(refused)", "if", *if_equals(Var.ID, "[")
         ),
@@ -78,7 +79,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
             RULES,
         ),
         words("http-request", f"sc-inc-gpc0({TRACK_RULE})"),
-        # Trusted clients track no counters, so these rules do nothing for them.
+        # Charge the client for the refusal. Clients that are exempt from limits track no counters, and pay nothing.
         *(
             words("http-request", f"sc-add-gpc(0,{tracked})", policy.refused_units, "if", *is_charged)
             for tracked in (TRACK_SHORT, TRACK_LONG)
@@ -97,7 +98,7 @@ def _response_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words
 
 
 def _responses(style: errors.Style) -> tuple[Words, ...]:
-    """One response per status, with 503 as the fallback."""
+    """Return the rules that send a refusal: one for each HTTP status, with 503 as the fallback."""
     return (
         *(
             _response(
@@ -113,8 +114,12 @@ def _responses(style: errors.Style) -> tuple[Words, ...]:
 
 
 def _rpc_responses() -> tuple[Words, ...]:
-    """JSON-RPC: a response with the call's id, or one per call if a whole batch is refused. A single refused call of a batch
-    arrives here on its own, because the relay splits such batches (`nodegate.relay.requests.batches.splitting`)."""
+    """Return the rules that send a JSON-RPC refusal: one error with the call's id, or one per call if a whole batch is
+    refused.
+
+    A single refused call of a batch arrives on its own, because the relay splits such batches
+    (`nodegate.relay.requests.batches.splitting`).
+    """
     style = errors.Style.JSON_RPC
     error = errors.rpc_error(f"%[var({Var.CODE})]", _MESSAGE)
     is_batch = if_equals(Var.ID, BATCH_ID)
@@ -151,7 +156,7 @@ def _rpc_responses() -> tuple[Words, ...]:
 
 
 def _grpc_responses() -> tuple[Words, ...]:
-    """gRPC: a trailers-only response with a gRPC status."""
+    """Return the rules that send a gRPC refusal: a trailers-only response with a gRPC status."""
     codes = errors.GRPC_CODES
     response = (
         "http-request",

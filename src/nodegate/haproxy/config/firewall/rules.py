@@ -48,25 +48,29 @@ from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 EXPOSED_HEADERS = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After, *"
-"""Response headers that cross-origin pages may read: the gateway's, and all that nodes send. A node's own list would not
-do, because some nodes have none, and cache entries do not keep it."""
+"""Response headers that cross-origin pages may read: the gateway's, and all that nodes send. A node's own list would
+not do, because some nodes have none, and cache entries do not keep it."""
 
 
 def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
-    """Have the guard validate the request, unless the relay `returned` it with a decision, and identify the client."""
+    """Have the guard validate the request, and identify the client.
+
+    - `returned`: the requests come from the relay. One that already carries a decision is not validated again.
+    """
     undecided = unless_found(Var.DECISION) if returned else ()
     yield set_var(Var.DECISION, GUARD, *undecided, *gateway.under_any)
     if gateway.proxied:
         yield set_var(Var.CLIENT, from_guard("client"))
         yield set_var(Var.CLIENT_NETWORK, f"var({Var.CLIENT}),ipmask(32,64),concat()")
     yield from bans.acl_lines(gateway)
-    if gateway.services is not None:  # then all requests are about to get forwarding headers
+    # With service routes, every request is about to get forwarding headers, so a proxy's must be detected now.
+    if gateway.services is not None:
         yield _mark_proxied_for_relay()
 
 
 def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Count the request for its account, and refuse it if it exceeds a limit or its address is banned. Trusted clients have
-    no account. A refused request skips all further rules."""
+    """Count the request for its client, and refuse it if it exceeds a limit or its address is banned. Exempt clients
+    are not counted. A refused request skips the frontend's further rules."""
     sharing = gateway.guarded.sharing
     account = own_key(from_guard("account"), sharing)
     yield words("http-request", f"track-sc{TRACK_SHORT}", account, "table", CLIENTS)
@@ -78,7 +82,8 @@ def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
-    """The remaining rules for an admitted request. Most requests leave early, once they are counted for their method."""
+    """Yield the rules for a request that has passed its client's limits: cache lookup, API keys, header cleanup and
+    per-method limits. Most requests leave early, once they are counted for their method."""
     if returned:
         yield referrals.admission_line()
     yield from cache.fill_admission_lines(gateway) if returned else cache.split_lines(gateway)
@@ -126,7 +131,8 @@ _IF_CACHEABLE = (
 
 
 def _keyed_exit(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
-    """A second early exit, for most requests with an API key. The rules that it skips cost 12,000 instructions."""
+    """Yield the fast path for most requests with an API key: check the key's ban, charge it, look up the cache, and
+    skip the frontend's remaining rules. Those rules would cost 12,000 CPU instructions."""
     keyed = if_found(Var.ONLY_KEYED)
     for is_banned in bans.key_ban_conditions():
         yield set_var(Var.RULE, "str(banned)", *is_banned)
@@ -140,8 +146,8 @@ def _keyed_exit(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
 
 
 def _password_removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Remove the client's Authorization header where nodes have passwords of their own. The guard denies a request with
-    that header the early exits, so this precedes its cache lookup and its hand-over to the relay."""
+    """Remove the client's Authorization header where nodes have passwords of their own. The guard keeps a request with
+    that header off the fast paths, so the removal precedes its cache lookup and its handover to the relay."""
     for policy in gateway.policies:
         if policy.basic_auth:
             here = gateway.under(policy)
@@ -149,13 +155,15 @@ def _password_removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _mark_proxied_for_relay() -> Words:
-    """Add `Via` to proxied requests: the relay revalidates them without the proxy's headers, for restricted methods."""
+    """Return the rule that adds `Via` to a proxied request which goes to the relay. The relay validates the request
+    again without the proxy's headers, and must not allow it the methods that are restricted to local clients."""
     relayed = if_outcome(Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.UPGRADE)
     return mark_proxied(*relayed, *HAS_PROXY_HEADERS)
 
 
 def _shared_budgets(sharing: Sharing) -> tuple[Words, ...]:
-    """Add up what the account has spent at all gateways that share limits."""
+    """Return the rules that refuse a request if its client's compute units, summed over all gateways of the cluster,
+    exceed a rate limit."""
     if not sharing.peer_suffixes:
         return ()
     lines: list[Words] = []
@@ -174,11 +182,12 @@ def _shared_budgets(sharing: Sharing) -> tuple[Words, ...]:
 
 
 def sanitize_headers(*, forwarded: bool) -> tuple[Words, ...]:
-    """Sanitise request headers. Only WebSocket upgrades remain: any other (h2c) could smuggle requests past HAProxy, even
-    when offered together with WebSocket.
+    """Sanitise request headers. Only WebSocket upgrades remain: any other (h2c) could smuggle requests past HAProxy,
+    even when offered together with WebSocket.
 
     Nodes may trust forwarding headers, so these are removed unless the gateway's own rules set them (`forwarded`).
-    Browsers send a host's cookies to all its ports, so nodegate's session cookies are removed. Other cookies are kept."""
+    Browsers send a host's cookies to all its ports, so nodegate's session cookies are removed. Other cookies are kept.
+    """
     cookies = "req.fhdr(cookie)"
     others = f'{cookies},regsub("(^|; *){COOKIE_PREFIX}[^;]*","",g),regsub("^; *","")'
     websocket = cond("req.hdr(upgrade)", "-i", "-m", "str", "websocket")
@@ -201,7 +210,8 @@ def sanitize_headers(*, forwarded: bool) -> tuple[Words, ...]:
 
 
 def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
-    """Per-method limits, per client and overall. Only admitted requests count, so refusals lock nobody out."""
+    """Return the rules for a method's own rate limits, per client and overall. Only admitted requests count, so
+    refusals lock nobody out."""
     rated = if_found(Var.RATED)
     mine = if_found(Var.PAIR)
     pair = f"var({Var.PAIR})"
@@ -262,8 +272,8 @@ def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
 
 
 def cors_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Set the policy's CORS headers on every response, replacing the node's. Responses that need none skip the frontend's
-    further `http-after-response` rules."""
+    """Set the policy's CORS headers on every response, replacing the node's. Responses that need none skip the
+    frontend's further `http-after-response` rules."""
     header = "Access-Control-Allow-Origin"
     here = gateway.under_any
     for policy in gateway.policies:
@@ -276,9 +286,10 @@ def cors_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
-    """A lane's policy rules: charge the account (trusted clients have none), set the method's timeout, and record the rule
+    """Yield a lane's policy rules: charge the client unless it is exempt, set the method's timeout, and log the rule
     behind an error response from HAProxy itself."""
-    if policy is None or lane == HISTORY_LANE:  # that lane gets only retries, which have no decision
+    # The history lane gets only retries, which carry no decision of the guard.
+    if policy is None or lane == HISTORY_LANE:
         return
     if lane != UPGRADE_LANE:
         for tracked in (TRACK_SHORT, TRACK_LONG):
@@ -286,7 +297,8 @@ def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
         # Fair queuing: the lightest user goes first, because HAProxy orders its queues by arrival time plus offset.
         yield words("http-request", "set-priority-offset", QUEUE_DELAY)
     yield words("http-request", "set-timeout", "server", from_guard("timeout"))
-    # The response names the rule (`error_responses`). Unlike a node's, HAProxy's own responses skip `http-response` rules.
+    # Log the rule that HAProxy's own error response names (`error_responses`). Only such a response lacks
+    # `txn.verdict`, because it skips the `http-response` rules.
     named = words("http-after-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)")
     yield (*named, "unless", *if_found(Var.VERDICT), "or", *counting_condition())
 

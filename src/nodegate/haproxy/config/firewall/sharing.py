@@ -1,7 +1,7 @@
 """Stick table replication: to the successor process on a reload, and continuously between gateways.
 
-Counters survive a reload only through a `peers` section, in which the old process connects to the new one as a peer. This
-uses a private socket, so that nothing else can connect.
+Counters survive a reload only through a `peers` section, in which the old process connects to the new one as a peer.
+This uses a private socket, so that nothing else can connect.
 
 When two gateways write the same entry, the last write wins: 8 parallel clients got 717 requests through on a budget of
 500. So each gateway writes its own entries, with its suffix on the key, and adds those of the others: 502 got through.
@@ -25,8 +25,9 @@ STANDALONE_NAME = "gateway"
 """The peer name of a standalone gateway."""
 
 HOMES = f"{SECTION}/homes"
-"""The table of each client's home gateway, by pool: its number, and the checksum of its policy's version. It is declared in
-the `peers` section, because a replaced worker empties the tables of backends while it still gets requests."""
+"""The stick table that maps a client and pool to the number of their home gateway, and the checksum of that gateway's
+policy version. It is declared in the `peers` section, because an old worker empties the tables of backends while it
+still gets requests."""
 
 TIPS = f"{SECTION}/tips"
 """The table of each gateway's newest block, by pool (`cluster.tips`)."""
@@ -34,40 +35,47 @@ TIPS = f"{SECTION}/tips"
 TIP_COLUMNS = 5
 
 STANDINGS = f"{SECTION}/standings"
-"""The table of the daemons' heartbeats, and of the gateways that are nobody's home (`cluster.standings`)."""
+"""The stick table with the daemons' heartbeats, and the gateways to which no client may be forwarded
+(`cluster.standings`)."""
 
 STANDINGS_EXPIRY = 86_400
-"""Seconds. An entry's age is derived from it, so it must be the same in all releases."""
+"""Seconds after which an entry in the table of heartbeats expires. An entry's age is derived from this value, so it
+must be the same in all releases."""
 
 SUFFIX_SEPARATOR = "@"
-"""Separates an account from the gateway that wrote the entry. Accounts never contain it."""
+"""The character in a stick table key between the client's account and the id of the gateway that wrote the entry.
+Accounts never contain it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerGateway:
-    """Another gateway's HAProxy: its name and `IP:PORT`. Without `tls` it accepts only plain connections."""
+    """Another gateway's HAProxy, as a peer for stick table replication."""
 
     name: str
     address: str
+    """The peer's `IP:PORT`."""
     tls: bool = True
+    """Whether the peer uses TLS. If not, it accepts only plain connections."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sharing:
-    """The peers with which HAProxy shares counters; none without `listen`. `me` is this gateway's name.
-
-    With `limits`, budgets and rate limits apply across all gateways; otherwise only bans are shared. `certificate` and
-    `ca_file` are PEM files: set both or neither.
-    """
+    """How HAProxy shares bans and rate limit counters with the other gateways of a cluster."""
 
     me: str = ""
+    """This gateway's name."""
     listen: str = ""
+    """The address on which HAProxy accepts other gateways; empty if nothing is shared."""
     others: tuple[PeerGateway, ...] = ()
     limits: bool = True
+    """Whether rate limits apply across all gateways. Bans are shared in any case."""
     certificate: str = ""
+    """The PEM file with this gateway's certificate for mutual TLS. Set it together with `ca_file`."""
     ca_file: str = ""
+    """The PEM file with the CA that verifies the other gateways."""
     forwards: bool = False
-    """Clients are forwarded to their home gateways (`cluster.forwarding`). That needs the certificate."""
+    """Whether clients are forwarded to their home gateways (`cluster.forwarding`). Forwarding requires
+    `certificate`."""
 
     @property
     def tls(self) -> Words:
@@ -78,31 +86,33 @@ class Sharing:
 
     @property
     def peer_suffixes(self) -> tuple[str, ...]:
-        """The key suffixes of the other gateways, if limits are shared."""
+        """The suffixes of the stick table keys that the other gateways write; empty if limits are not shared."""
         if self.listen and self.limits:
             return tuple(key_suffix(other.name) for other in self.others)
         return ()
 
     @property
     def own_suffix(self) -> str:
-        """This gateway's key suffix, empty if limits are not shared."""
+        """The suffix of the stick table keys that this gateway writes; empty if limits are not shared."""
         if self.listen and self.limits:
             return key_suffix(self.me)
         return ""
 
 
 def key_suffix(name: str) -> str:
-    """A gateway's key suffix. It is short because it is part of every key in tables of 200,000 entries."""
+    """Return the suffix that marks a stick table key as written by the gateway `name`. It is a short hash, because
+    tables have up to 200,000 keys."""
     return SUFFIX_SEPARATOR + blake2b(name.encode(), digest_size=4).hexdigest()
 
 
 def gateway_number(name: str) -> int:
-    """Stands for a gateway in `HOMES`. It is never 0, and fits HAProxy's signed server numbers."""
+    """Hash a gateway's name to the number that identifies it in stick tables and server names. The number is never 0,
+    and fits HAProxy's signed server numbers."""
     return 1 + int.from_bytes(blake2b(name.encode(), digest_size=4).digest()) // 4
 
 
 def strip_suffix(key: str) -> str:
-    """The account of an entry, whichever gateway wrote it."""
+    """Return a stick table key without the suffix of the gateway that wrote it."""
     return key.partition(SUFFIX_SEPARATOR)[0]
 
 
@@ -130,7 +140,8 @@ def _gateways(sharing: Sharing, paths: Paths) -> Peers:
     others = sorted(
         (other for other in sharing.others if other.name != sharing.me), key=lambda other: other.name
     )
-    if sharing.forwards:  # `cluster.peers_port` listens, and ends TLS
+    # With forwarding, `cluster.peers_port` owns the port and terminates TLS, so this section binds a Unix socket.
+    if sharing.forwards:
         _, *homes = stick_table(144, "200k", "1h", "gpt(2)")
         _, *tips = stick_table(144, "20k", "10s", f"gpt({TIP_COLUMNS})")
         _, *standings = stick_table(48, "20k", f"{STANDINGS_EXPIRY}s", "gpt0,gpc0")
@@ -151,12 +162,14 @@ def _gateways(sharing: Sharing, paths: Paths) -> Peers:
 
 
 def table_words(sharing: Sharing, *, shared: bool) -> Words:
-    """The `peers` argument of a `stick-table` line. `shared` tables are replicated to other gateways, if there are any."""
+    """The `peers` argument of a `stick-table` line. `shared` tables are replicated to other gateways, if there are
+    any."""
     section = SECTION if shared and sharing.listen else SUCCESSOR
     return words("peers", section)
 
 
 def own_key(sample: str, sharing: Sharing) -> str:
+    """Append this gateway's suffix to the sample for a stick table key, if limits are shared."""
     if not sharing.own_suffix:
         return sample
     return f"{sample},concat({sharing.own_suffix})"

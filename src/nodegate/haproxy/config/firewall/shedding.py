@@ -1,17 +1,19 @@
-"""Load shedding: an overloaded lane refuses new requests at once, instead of serving them after their clients have left.
+"""Load shedding: an overloaded lane refuses new requests at once, instead of serving them after their clients have
+left.
 
-HAProxy has one queue timeout per backend and cannot take a request out of a queue, so the decision is made on arrival. For each
-lane, a stick table counts the requests that found a queue: how many are unfinished (the backlog), how many were admitted in the
-last second, and how many were completed recently. A request is shed when the backlog exceeds each of these:
+HAProxy has one queue timeout per backend and cannot take a request out of a queue, so the decision is made on arrival.
+For each lane, a stick table counts the requests that found a queue: how many are unfinished (the backlog), how many
+were admitted in the last second, and how many were completed recently. A request is shed when the backlog exceeds each
+of these:
 
-- What was admitted in the last second. Then the queue is standing, because some request has been there for longer than that. As
-  in CoDel, a burst is admitted whole.
-- The requests at nodes, plus what the lane completes within the target delay. So the queue's length follows the lane's real
-  throughput, however heavy the overload is.
+- What was admitted in the last second. Then the queue is standing, because some request has been there for longer than
+  that. As in CoDel, a burst is admitted whole.
+- The requests at nodes, plus what the lane completes within the target delay. So the queue's length follows the lane's
+  real throughput, however heavy the overload is.
 - Twice the requests at nodes, so that a lane of slow calls has the next one ready for each that ends.
 
-Bulk clients are neither shed nor counted: an indexer keeps a fixed number of requests in flight and slows down with the nodes,
-and its priority offset lets other clients pass. Trusted clients have no account, and are not shed either.
+Bulk clients are neither shed nor counted: an indexer keeps a fixed number of requests in flight and slows down with the
+nodes, and its priority offset lets other clients pass. Trusted clients have no account, and are not shed either.
 """
 
 from __future__ import annotations
@@ -27,16 +29,23 @@ from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.variables import Var
 
 MAX_BULK_CLIENTS = 8
-"""A bulk client has more requests in flight than the lane has at nodes, and more than 1/N of the lane's total. Many busy
-clients together are an ordinary overload."""
+"""The most clients of a lane that can count as bulk clients, which are exempt from load shedding.
+
+A bulk client has more requests in flight than the lane has at its nodes, and more than 1/`MAX_BULK_CLIENTS` of the
+lane's total. Many busy clients together are an ordinary overload.
+"""
 
 TARGET_DELAY_SHARE = 0.1
-"""The target delay as a share of the lane's queue timeout. It is at least `THROUGHPUT_SECONDS`."""
+"""The queueing delay that load shedding aims for, as a share of the lane's queue timeout. The delay is at least
+`THROUGHPUT_SECONDS`."""
 
 
 def shedding_lines(style: errors.Style, pool: str, queue_timeout: float) -> Iterator[Words]:
-    """The rules of a lane in which requests wait for at most `queue_timeout` seconds. They must be the backend's last
-    `http-request` rules: a request that finds no queue leaves at the first."""
+    """Yield the rules that refuse new requests while a lane is overloaded. They must be the backend's last
+    `http-request` rules, because a request that finds no queue skips all after the first.
+
+    - `queue_timeout`: the longest wait in the lane's queue, in seconds.
+    """
     target_delay = max(THROUGHPUT_SECONDS, round(queue_timeout * TARGET_DELAY_SHARE))
     max_retry = math.ceil(queue_timeout)
     in_flight = f"sc_conn_cur({TRACK_SHORT})"
@@ -49,7 +58,8 @@ def shedding_lines(style: errors.Style, pool: str, queue_timeout: float) -> Iter
     )
     yield words("http-request", "allow", "if", *bulk)
     yield set_var(Var.BACKLOG, _counter("conn_cur"))
-    yield set_var(Var.COMPLETED, f"{_counter('gpc0_rate')},add(1)")  # never 0: it is a divisor
+    # The count is used as a divisor, so 1 is added to it.
+    yield set_var(Var.COMPLETED, f"{_counter('gpc0_rate')},add(1)")
     in_time = f"var({Var.COMPLETED}),mul({target_delay}),div({THROUGHPUT_SECONDS}),add({Var.AT_NODES})"
     limits = (_counter("conn_rate"), in_time, f"var({Var.AT_NODES}),mul(2)")
     overloaded = [word for limit in limits for word in cond(f"{limit},sub({Var.BACKLOG})", "lt", 0)]

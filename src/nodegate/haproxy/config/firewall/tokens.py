@@ -25,7 +25,7 @@ def is_enabled(guarded: GuardedPools) -> bool:
 
 
 def issuer_lines(guarded: GuardedPools) -> tuple[Words, ...]:
-    """Look up the issuer's server, and refuse the request if there is none."""
+    """Look up the server of the node that issued the request's JWT, and refuse the request if there is none."""
     if not is_enabled(guarded):
         return ()
     needed = if_lane(ISSUER_LANE)
@@ -40,7 +40,8 @@ def issuer_lines(guarded: GuardedPools) -> tuple[Words, ...]:
 
 
 def server_lines(lane: str) -> tuple[Words, ...]:
-    """The issuer lane's server selection. All its servers have weight 0, so there is no failover if the issuer is down."""
+    """Return the rule that sends a request to the node that issued its JWT. All servers of the issuer lane have weight
+    0, so there is no failover if that node is down."""
     if lane != ISSUER_LANE:
         return ()
     return (words("use-server", f"%[var({Var.ISSUER})]", "if", *if_found(Var.ISSUER)),)

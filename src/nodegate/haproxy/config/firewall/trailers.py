@@ -1,8 +1,8 @@
 """Refuses request trailers: they would reach a node without passing the policy's rules for headers.
 
-Only a body without Content-Length can carry trailers to a node. The guard sends those that exceed HAProxy's buffer to the relay,
-which drops the trailers, and marks the others for these rules. Before 3.2, HAProxy can neither drop nor read trailers. They
-show as bytes in its buffer that belong to neither the request line, the headers nor the body.
+Only a body without Content-Length can carry trailers to a node. The guard sends those that exceed HAProxy's buffer to
+the relay, which drops the trailers, and marks the others for these rules. Before 3.2, HAProxy can neither drop nor read
+trailers. They show as bytes in its buffer that belong to neither the request line, the headers nor the body.
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.contract.variables import Var
 
 _HEADER_OVERHEAD = len(": \r\n")
-"""Bytes that `req.hdrs` has for each header and the buffer does not. Its final empty line equals the buffer's two end markers."""
+"""Bytes per header that the sample `req.hdrs` includes, but HAProxy's buffer does not store. The sample's final empty
+line needs no correction: it is as long as the buffer's two end markers."""
 
 
 def refusal_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Set the rule `trailers` for a request that has some, or whose end did not fit into the buffer. gRPC calls and WebSockets
-    stay open, and are exempt."""
+    """Refuse a request that has HTTP trailers, or whose end did not fit into HAProxy's buffer. gRPC calls and
+    WebSockets stay open, and are exempt."""
     unsized = (
         *if_outcome(Outcome.EXTRA_RULES),
         "!",

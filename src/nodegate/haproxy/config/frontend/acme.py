@@ -13,32 +13,37 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "challenges"
-"""Its server is the ACME client, not a node, so the planner ignores it."""
+"""The name of the backend that leads to the local ACME client. Its server is not a node, so the planner ignores it."""
 
 QUEUE_BACKEND = f"{BACKEND}-queue"
-"""Lets one challenge at a time search. Concurrent ones would share the round robin, and so skip servers."""
+"""The name of the backend that queues ACME challenges, so that only one at a time is tried on the cluster's gateways.
+Concurrent ones would share the round robin, and so skip servers."""
 
 SEARCH_BACKEND = f"{BACKEND}-search"
-"""Tries the local client and the other gateways in turn, until one of them has the challenge."""
+"""The name of the backend that tries the local ACME client and the other gateways in turn, until one has the
+challenge."""
 
 FORWARDED_HEADER = "X-Nodegate-Challenge"
 """Marks a challenge that another gateway has forwarded. It is not forwarded again."""
 
 ACME_CLIENT_PORT = 1002
-"""Where the client listens on loopback while it requests a certificate. Only root can bind ports below 1024; with a higher port, any
-local user could get certificates for this host."""
+"""The loopback port on which the ACME client listens while it requests a certificate. Only root can bind ports below
+1024; with a higher port, any local user could get certificates for this host."""
 
 MAX_CONNECTIONS = 20
-"""An ACME server connects from only a few addresses at once. This leaves the clients' connections alone."""
+"""The connection limit of the ACME listener. An ACME server needs only a few, and a low limit keeps the listener from
+using up clients' connections."""
 
 IS_CHALLENGE = cond("path_beg", "/.well-known/acme-challenge/")
 
 
 def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
-    """The plain HTTP listener, if `gateway.acme` is not one of the client addresses."""
+    """Return the plain HTTP frontend for ACME challenges, unless ACME is off or a client listener already has its
+    address."""
     if gateway.acme is None or gateway.acme in gateway.listen:
         return ()
-    if gateway.acme in map(ipv4_part, gateway.listen):  # its own listener would take all IPv4 clients
+    # A dual-stack listener already covers the address, and a separate one would take all its IPv4 clients.
+    if gateway.acme in map(ipv4_part, gateway.listen):
         return ()
     return (
         Frontend(
@@ -57,7 +62,8 @@ def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
 
 
 def search_lines(gateway: GatewaySettings) -> tuple[Words, ...]:
-    """The rule that offers a challenge to the other gateways too. It goes before the rule for `BACKEND`."""
+    """Return the rule that tries an ACME challenge on the other gateways too. It must precede the rule that selects the
+    local ACME client's backend."""
     if not gateway.acme_peers:
         return ()
     is_new = ("!", *cond(f"req.hdr({FORWARDED_HEADER})", "-m", "found"))
@@ -75,7 +81,8 @@ def frontend_lines(gateway: GatewaySettings) -> tuple[Words, ...]:
 
 
 def search_frontend(gateway: GatewaySettings, paths: Paths) -> tuple[Frontend, ...]:
-    """The frontend between `QUEUE_BACKEND` and `SEARCH_BACKEND`, if there are other gateways."""
+    """Return the internal frontend that passes queued ACME challenges on to the backend which tries each gateway, if
+    there are other gateways."""
     if not gateway.acme_peers:
         return ()
     lines = (
@@ -90,7 +97,7 @@ def backends(gateway: GatewaySettings, paths: Paths) -> tuple[Backend, ...]:
     """The backends for challenges. They use `server-template`, because `server` lines are reserved for nodes."""
     if gateway.acme is None:
         return ()
-    # The client listens on one of the two, so a refused connection is retried at the other.
+    # The ACME client listens on either IPv4 or IPv6 loopback, so a refused connection is retried on the other.
     client = (
         words("server-template", "client", 1, f"127.0.0.1:{ACME_CLIENT_PORT}"),
         words("server-template", "ipv6-client", 1, f"[::1]:{ACME_CLIENT_PORT}"),

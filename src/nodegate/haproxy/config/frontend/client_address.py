@@ -16,10 +16,12 @@ from nodegate.haproxy.contract.variables import Var
 TRUSTED_PROXIES = "trusted-proxies"
 PROXY_PROTOCOL = "proxy-protocol"
 DOMINANT_CLIENT = "dominant-client"
-"""The map of addresses that are not banned automatically. `nodegate doctor` reads its file."""
+"""The name of the map of addresses that may be unconfigured proxies, and so are not banned automatically.
+`nodegate doctor` reads its file."""
 
 MAX_HOPS = 4
-"""Entries of the header to follow, as in the guard."""
+"""The most proxy hops that are followed back in X-Forwarded-For or its configured replacement. The guard has the same
+limit."""
 
 UNMAPPED = r'regsub("^::ffff:([0-9.]+)$","\1")'
 """The converter that turns an IPv4-mapped IPv6 address (`::ffff:192.0.2.1`) into that IPv4 address, as text."""
@@ -29,10 +31,11 @@ HAS_PROXY_HEADERS = cond("req.hdr_names", "-m", "sub", "forwarded", "x-real-ip")
 
 
 class Mark(StrEnum):
-    """The values in these maps."""
+    """How an address is classified in HAProxy's maps of configured and suspected proxies."""
 
     PROXY = "proxy"
-    UNDECIDED = "undecided"  # too few requests so far to decide whether it is dominant
+    UNDECIDED = "undecided"
+    """There are too few requests so far to tell whether the address is a proxy."""
 
 
 def ipv4_lookalikes(listed: Iterable[str]) -> dict[str, str]:
@@ -71,14 +74,16 @@ def speaks_proxy_protocol() -> Words:
 
 
 def proxy_protocol_lines(options: GatewaySettings) -> tuple[Words, ...]:
-    """Require the header from the named networks. From any other, it is invalid HTTP or TLS."""
+    """Require a PROXY protocol header from the networks in `gateway.proxy_protocol`. From any other address, HAProxy
+    rejects such a header as invalid HTTP or TLS."""
     if not options.proxy_protocol:
         return ()
     return (words("tcp-request", "connection", "expect-proxy", "layer4", "if", *speaks_proxy_protocol()),)
 
 
 def connection_rule(options: GatewaySettings) -> Words:
-    """The earliest rule set that sees the client's address. `session` rules follow the PROXY header, but also TLS."""
+    """Return the earliest HAProxy rule set that sees the client's address. With the PROXY protocol this is
+    `tcp-request session`, which runs only after the TLS handshake."""
     if options.proxy_protocol:
         return ("tcp-request", "session")
     return ("tcp-request", "connection")
@@ -112,7 +117,8 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def may_be_banned(gateway: GatewaySpec) -> Words:
-    """The condition that the client's address is one client's. Banning a proxy would ban everybody behind it."""
+    """Return the condition that the client's address is neither a trusted nor a suspected proxy. Banning a proxy would
+    ban everybody behind it."""
     client = f"var({gateway.client})"
     condition = ("!", *_is_marked(client, DOMINANT_CLIENT, *Mark))
     if gateway.settings.gateway.trusted_proxies:
@@ -121,5 +127,6 @@ def may_be_banned(gateway: GatewaySpec) -> Words:
 
 
 def mark_proxied(*when: str) -> Words:
-    """The guard never counts a request with `Via` as local, in HAProxy or in the relay."""
+    """Return the rule that marks a request as proxied, by adding `Via`. The guard never treats a request with that
+    header as local, in HAProxy or in the relay."""
     return words("http-request", "add-header", "Via", "1.1 nodegate", "if", *when)

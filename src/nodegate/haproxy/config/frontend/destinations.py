@@ -1,4 +1,5 @@
-"""Backend selection: HAProxy takes the first matching `use_backend`, based on the variables that `request_rules` set."""
+"""Backend selection: HAProxy takes the first matching `use_backend`, based on the variables that `request_rules`
+set."""
 
 from __future__ import annotations
 
@@ -33,12 +34,17 @@ from nodegate.haproxy.contract.paths import METHODS, map_reference
 from nodegate.haproxy.contract.variables import Var
 
 DYNAMIC_POOL = f"pool_%[var({Var.POOL})]"
-"""The pool's backend as a dynamic name, for lanes that some pools lack: HAProxy rejects a static name without a backend."""
+"""The pool's backend as a dynamic name, for lanes that some pools lack: HAProxy rejects a static name without a
+backend."""
 
 
 def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
-    """A frontend's `use_backend` rules; see `request_rules` for the arguments. A gRPC call that returns from the relay does
-    not go there again, but may go to the history lane."""
+    """Yield a frontend's `use_backend` rules.
+
+    - `speaks_grpc`: the frontend may get gRPC calls.
+    - `returned`: its requests come from the relay. A gRPC call then does not go to the relay again, but may go to the
+      lane of the least-pruned nodes.
+    """
     settings = gateway.settings
     pools = gateway.pools
     pool = f"pool_{pools[0]}" if len(pools) == 1 else DYNAMIC_POOL
@@ -67,7 +73,7 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     yield from _to_caches(gateway, returned=returned)
     for policy, here in under:
         yield _to(refusals_name(policy.name), *if_found(Var.RULE), *here)
-    # The fast path for most requests.
+    # Most requests take the main lane, so it is tested before the other lanes.
     yield from lane_rules(gateway, pool, MAIN_LANE, *if_guard("main"))
     for name, here in crowded:
         yield from lane_rules(gateway, f"pool_{name}", MAIN_LANE, *if_outcome(Outcome.OTHER_LANE), *here)
@@ -76,7 +82,7 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     for lane in _lanes_with_all_nodes(gateway):
         yield from lane_rules(gateway, pool, lane, *if_lane(lane))
     yield from lane_rules(gateway, pool, None, *if_outcome(Outcome.OTHER_LANE))
-    # Requests for the relay, and the remaining refusals.
+    # The next rules cover the requests that the relay handles, and those that the guard has refused.
     for policy, here in under:
         yield from _to_relay(policy, here, returned=returned)
     closed = sorted(name for name in gateway.pools if not gateway.settings.pool(name).websocket)
@@ -88,7 +94,7 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
             yield _to(own, *if_outcome(Outcome.UPGRADE), *opened, *here)
     for policy, here in under:
         yield _to(refusals_name(policy.name), "!", *if_outcome(Outcome.EXTRA_RULES, Outcome.UPGRADE), *here)
-    # Requests that went through the rules for rate limits, keys and headers, and go to a node.
+    # The remaining requests have passed the extra rules for rate limits, API keys and headers, and go to a node.
     for name, here in crowded:
         yield from lane_rules(gateway, f"pool_{name}", MAIN_LANE, *here)
     yield from lane_rules(gateway, DYNAMIC_POOL, UPGRADE_LANE, *if_outcome(Outcome.UPGRADE))
@@ -106,13 +112,15 @@ def _to_caches(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         yield _to(finalized.REPORTS_BACKEND, *if_found(Var.HITS))
     if cache.is_enabled(gateway):
         yield _to(cache.BACKEND, *cache.if_state("hit", "stale"))
-        # The fill route would be a third trip for a miss of the persistent cache, and would lose a repeat's attempts.
+        # Two kinds of request from the relay skip the backend that caches large responses: a miss of the persistent
+        # cache would pass HAProxy a third time, and a retry would lose its list of failed attempts.
         undecided = (*unless_found(Var.DECIDED), *unless_found(Var.TRIED)) if returned else ()
         yield _to(cache.FILL_BACKEND, *cache.IF_FILL, *undecided)
 
 
 def _to_relay(policy: EnforcedPolicy, here: Words, *, returned: bool) -> Iterator[Words]:
-    """Requests that a single node could serve take the backend with a fallback for a relay that is down."""
+    """Yield the `use_backend` rules that send a policy's requests to the relay. A request that a single node could
+    serve takes a backend which bypasses the relay while it is down."""
     if events.is_enabled(policy):
         yield _to(events.BACKEND + policy.name, *events.IF_HANDED_OVER, *here)
     with_fallback = finalized.BACKEND + policy.name
@@ -123,8 +131,11 @@ def _to_relay(policy: EnforcedPolicy, here: Words, *, returned: bool) -> Iterato
 
 
 def _lanes_with_all_nodes(gateway: GatewaySpec) -> tuple[str, ...]:
-    """On a single-pool gateway, the lanes that include all nodes and so get most calls, highest concurrency first.
-    Comparing a lane's name costs a sixth of building a backend's name."""
+    """Return the lanes of a single-pool gateway that include all nodes, and so get most calls, highest concurrency
+    first.
+
+    Each gets its own `use_backend` rule, because comparing a lane's name costs a sixth of building a backend's name.
+    """
     lanes = {
         name: lane_config.concurrency or math.inf
         for name, lane_config in gateway.guarded.lanes(gateway.sole_pool).items()

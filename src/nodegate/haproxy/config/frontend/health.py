@@ -3,8 +3,9 @@
 `GET /` counts the ready nodes of all pools, `GET /POOL` those of one; `?ready=N` requires at least N (default 1).
 The status is 200 if there are enough, 503 if not, and 404 for an unknown pool.
 
-A load balancer that sends the PROXY protocol to clients' addresses may or may not send it with its checks. HAProxy has no
-optional PROXY header, so a TCP frontend then adds one where it is missing, and passes the check to an internal listener.
+A load balancer that sends the PROXY protocol to clients' addresses may or may not send it with its checks. HAProxy has
+no optional PROXY header, so a TCP frontend then adds one where it is missing, and passes the check to an internal
+listener.
 """
 
 from __future__ import annotations
@@ -19,10 +20,12 @@ from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, wo
 from nodegate.haproxy.contract.variables import Var
 
 MAX_CONNECTIONS = 20
-"""Health checks are infrequent. This leaves the clients' connections alone."""
+"""The connection limit of the health listener. Checks are infrequent, and a low limit keeps the listener from using up
+clients' connections."""
 
 BACKEND = "health:"
-"""The name prefix of the backends that lead to the internal listener. Their servers are not nodes."""
+"""The name prefix of the backends that pass health checks to the internal HTTP listener. Their servers are not
+nodes."""
 
 _WITH_HEADER = f"{BACKEND}with-proxy-header"
 _WITHOUT_HEADER = f"{BACKEND}without-proxy-header"
@@ -52,7 +55,8 @@ def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    """They use `server-template`, because `server` lines are reserved for nodes."""
+    """Return the TCP backends that pass health checks to the internal listener, if the PROXY protocol is on. They use
+    `server-template`, because `server` lines are reserved for nodes."""
     options = gateway.settings.gateway
     if options.health is None or not options.proxy_protocol:
         return ()
@@ -65,7 +69,8 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def _tcp_lines(address: str) -> tuple[Words, ...]:
-    """A header from outside `gateway.proxy_protocol` ends up behind ours, where it is invalid HTTP."""
+    """Return the lines of the TCP frontend that adds a PROXY header to health checks which lack one. A header from
+    outside `gateway.proxy_protocol` ends up behind the added one, where it is invalid HTTP."""
     signatures = (each.hex() for each in _SIGNATURES)
     has_header = cond(f"req.payload(0,{_SIGNATURE_BYTES})", "-m", "bin", *signatures)
     return (
@@ -101,8 +106,9 @@ def _http_lines(pools: Sequence[str]) -> tuple[Words, ...]:
 
 
 def empty_get_lines() -> tuple[Words, ...]:
-    """Respond to an empty `GET /` or `GET /health` for a JSON-RPC pool, which health checks that were written for geth or
-    IOTA's node send. The guard refuses it, so these rules are in the refusals' backend and cost other requests nothing."""
+    """Respond to an empty `GET /` or `GET /health` for a JSON-RPC pool, which health checks that were written for geth
+    or IOTA's node send. The guard refuses it, so these rules are in the refusals' backend and cost other requests
+    nothing."""
     empty_get = (
         *if_equals(Var.RULE, "http-method", "key-required"),
         *cond("method", "GET", "HEAD"),
@@ -111,7 +117,7 @@ def empty_get_lines() -> tuple[Words, ...]:
         "!",
         *cond("req.hdr(upgrade)", "-m", "found"),
     )
-    # The main lane's backend has the pool's name alone.
+    # The main lane's backend has no lane suffix, so the prefix and the pool's name identify it.
     ready = f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv"
     is_check = if_found(Var.READY)
     none_ready = cond(f"var({Var.READY})", "eq", 0)

@@ -26,7 +26,8 @@ CLIENTS = "clients"
 """The frontend of the public listeners."""
 
 RESERVED_CONNECTIONS = 50
-"""Connections on top of `gateway.maxconn`, so that a full gateway can still be measured."""
+"""Connections that HAProxy allows on top of `gateway.maxconn`, so that the metrics of a full gateway can still be
+read."""
 
 CLEAR_HTTP2 = words("no", "option", "disable-h2-upgrade")
 """Makes a frontend accept HTTP/2 without TLS (h2c), which HAProxy detects by its preface."""
@@ -62,14 +63,15 @@ def clients(gateway: GatewaySpec) -> Frontend:
 
 
 def _reject_when_retired() -> Words:
-    """An HTTP/2 client can ignore the GOAWAY of a reload, and would keep an old worker's policy for as long as it likes."""
+    """Return the rule that rejects all requests in an old worker once the daemon has retired it. An HTTP/2 client can
+    ignore the GOAWAY of a reload, and would otherwise keep the old policy for as long as it likes."""
     is_retired = cond(f"str({RETIRED})", "-u", RETIRED_ACL, "-m", "str", "serving")
     return words("http-request", "reject", "if", *cond("stopping"), *is_retired)
 
 
 def calls(gateway: GatewaySpec) -> Frontend:
-    """The frontend for calls that the relay sends back: parts of batches, and large bodies with their decision. They keep
-    the client and id of the original request."""
+    """The frontend for calls that the relay sends back: parts of batches, and large bodies with their decision. They
+    keep the client and id of the original request."""
     options = gateway.settings.gateway
     return Frontend(
         name=handover.CALLS,
@@ -91,7 +93,7 @@ def calls(gateway: GatewaySpec) -> Frontend:
 
 
 def forwarded(gateway: GatewaySpec) -> Frontend:
-    """The frontend for requests that another gateway has routed, and passes on to their clients' home."""
+    """Build the frontend for requests that other gateways forward here, because this gateway is their clients' home."""
     options = gateway.settings.gateway
     return Frontend(
         name=forwarding.FRONTEND,
@@ -125,7 +127,7 @@ def grpc_calls(gateway: GatewaySpec) -> Frontend:
 
 
 def _client_address(gateway: GatewaySpec) -> Iterator[Words]:
-    """Set the client's address and key (`sess.client_network`) once per connection. IPv4-mapped IPv6 addresses become IPv4."""
+    """Save the client's address and network once per connection. IPv4-mapped IPv6 addresses become IPv4."""
     rule = client_address.connection_rule(gateway.settings.gateway)
     plain = f",{client_address.UNMAPPED}" if gateway.has_ipv6 else ""
     yield words(*rule, f"set-var({Var.SESS_CLIENT})", f"src,concat(){plain}")
@@ -148,8 +150,11 @@ def _bind(gateway: GatewaySettings, address: str) -> Words:
 
 
 def _request_id(options: GatewaySettings, text: str) -> Iterator[Words]:
-    """The request id: ours, or a trusted proxy's (`proxy_headers`). Ids chosen by clients would let them forge each other's
-    traces. The pool's backend forwards it to nodes."""
+    """Set the request id to the log-format string `text`, and return it in a response header.
+
+    Only the gateway or a trusted proxy (`proxy_headers`) chooses the id, because clients could forge each other's
+    traces. The pool's backend forwards it to nodes.
+    """
     header = options.request_id_header
     if header or options.access_log:
         yield words("unique-id-format", text)
@@ -158,8 +163,8 @@ def _request_id(options: GatewaySettings, text: str) -> Iterator[Words]:
 
 
 def exporter(gateway: GatewaySpec) -> Frontend:
-    """HAProxy's own metrics, and the policy version that the responding thread enforces. Only the admin API uses this
-    socket, because the API can require a token and the socket cannot."""
+    """Build the frontend that serves HAProxy's own metrics, and the policy version that the responding thread enforces.
+    Its socket is private: users go through the admin API, which can require a token."""
 
     def respond(path: str, kind: str, text: str) -> Words:
         content = ("status", 200, "content-type", "text/plain", kind, text)

@@ -19,27 +19,31 @@ from nodegate.haproxy.contract.variables import Var
 PROGRAM = LuaProgram("log", ("guard/access_log.lua",))
 
 DESCRIPTOR = 3
-"""The file descriptor that HAProxy inherits. It survives reloads, because the master re-executes itself."""
+"""The inherited file descriptor to which HAProxy writes the access log. It survives reloads, because the master
+re-executes itself."""
 
 _TARGET_VARIABLE = "NODEGATE_LOG_TARGET"
 _TARGET = Expanded(f"${{{_TARGET_VARIABLE}-fd@{DESCRIPTOR}}}")
 
 MAX_LINE_BYTES = 4000
-"""Writes of up to a pipe's page (4096 bytes) are atomic. Each logged byte of a body adds at most six more."""
+"""The longest access log line, without a logged body. It fits into a pipe's page of 4096 bytes, so writes are atomic.
+Each logged byte of a body raises the limit by six."""
 
-# The last three of 13 digits are the milliseconds.
+# The arrival time in ISO 8601. `bytes(10,3)` takes the milliseconds from the 13 digits of the Unix timestamp.
 _TIME = (
     f"%[var({Var.ARRIVAL}),div(1000),utime(%Y-%m-%dT%H:%M:%S)].%[var({Var.ARRIVAL}),concat(),bytes(10,3)]Z"
 )
 
 
 def _escaped(sample: str) -> str:
-    """A string that a client or an operator controls, and that must be escaped."""
+    """Return the log format for a sample as an escaped JSON string. Use it for values that a client or an operator
+    controls."""
     return f'"%[{sample},json(utf8s)]"'
 
 
 def _unescaped(sample: str) -> str:
-    """An address or name, which needs no escaping. Escaping costs CPU."""
+    """Return the log format for a sample as a JSON string without escaping, which saves CPU. Use it only for addresses
+    and validated names."""
     return f'"%[{sample}]"'
 
 
@@ -67,8 +71,8 @@ FIELDS: dict[str, str] = {
     "retries": '"%rc"',
     "termination": '"%ts"',
 }
-"""The fields of a line, and their log-format values. The unnamed entry expands to several fields. `nodegate.core.views.why`
-explains a line, starting from `termination`."""
+"""The fields of an access log line, and their log-format values. The unnamed entry expands to several fields.
+`nodegate.core.views.why` explains a line, starting from `termination`."""
 
 NO_REQUEST: dict[str, str] = FIELDS | {
     "time": '"%[date,utime(%Y-%m-%dT%H:%M:%S)].000Z"',
@@ -77,34 +81,40 @@ NO_REQUEST: dict[str, str] = FIELDS | {
     "rule": '"bad-request"',
     "reason": '"the request is not valid HTTP"',
 }
-"""The fields for input that HAProxy could not parse as a request, when no variables are set."""
+"""The access log's fields for input that HAProxy could not parse as a request, so that no rule has set a variable."""
 
 _FORGED_PROXY_HEADER = {
     "reason": '"the request is not valid HTTP, or has a PROXY header from an address outside gateway.proxy_protocol"'
 }
-"""HAProxy's parser cannot distinguish the two, and its response is fixed."""
+"""The logged reason for unparsable input while the PROXY protocol is on. HAProxy cannot tell invalid HTTP from a PROXY
+header that an unlisted address has sent, and its response is fixed."""
 
 _BODY = f"var({Var.BODY}),json(utf8s)"
 
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """The `global` lines that choose the log's target. HAProxy's own target for a descriptor is only the fallback, because
-    it drops a line when two threads write at once. A gateway without a log has them too: they load the guard's library,
-    which also serves half-closed connections."""
+    """The `global` lines that choose the log's target. HAProxy's own target for a descriptor is only the fallback,
+    because it drops a line when two threads write at once. A gateway without a log has them too: they load the guard's
+    library, which also serves half-closed connections."""
     directory = gateway.paths.directory
     return (
-        words("unsetenv", _TARGET_VARIABLE),  # the master keeps its environment across reloads
+        # The master keeps its environment across reloads, so the previous log target must be cleared.
+        words("unsetenv", _TARGET_VARIABLE),
         words("lua-load", directory / PROGRAM.file_name, directory / library_name(), DESCRIPTOR),
     )
 
 
 def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
-    """The log's format and target, and the rules that save values before they change: the arrival time (also compared with
-    bans), the original path, and the start of the body. Calls `returned` by the relay may have come through a WebSocket."""
+    """Yield the access log's format and target, and the rules that save values for it: the arrival time (which bans
+    also use), the original path, and the start of the body.
+
+    - `returned`: the requests come from the relay or another gateway, so the log names their original peer and
+      WebSocket.
+    """
     options = gateway.settings.gateway
     if options.access_log or gateway.policies:
         yield set_var(Var.ARRIVAL, "date(0,ms)")
-        # A response counts as a node's unless a rule overrides this.
+        # Any response from a server is logged as "served", unless a later rule overrides the verdict.
         yield words("http-response", f"set-var({Var.VERDICT})", "str(served)")
     if not options.access_log:
         return
@@ -115,12 +125,13 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         fields["websocket"] = _unescaped(f"var({Var.CONNECTION})")
     if bodies:
         fields["body"] = f'"%[{_BODY}]"'
-        # Runs of 27 or more trytes reveal who owns what, so they are redacted.
+        # Runs of 27 or more trytes (IOTA's encoding of addresses and hashes) reveal who owns what, so they are
+        # redacted.
         yield set_var(Var.BODY, f"req.body,bytes(0,{bodies}),regsub([A-Z9]{{27}}[A-Z9]*,~,g)")
     path = "path,lua.nodegate_logged_path" if gateway.policies else "path,bytes(0,256)"
     yield set_var(Var.PATH, path)
     if gateway.policies and not gateway.all_guarded:
-        # Pools without a policy have methods, too.
+        # A pool without a policy has no decision of the guard, so this rule supplies the method for the log.
         yield words(
             "http-after-response",
             f"set-var-fmt({Var.DECISION})",
@@ -137,7 +148,8 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
 
 
 def _call(gateway: GatewaySpec) -> dict[str, str]:
-    """The fields for client, call and node. Values that are the same for all requests are written as constants."""
+    """Return the access log's fields for the client, the call and the node. Values that are the same for all requests
+    are written as constants."""
     fields = {"client": _unescaped(f"var({gateway.client})"), "node": _unescaped(gateway.node)}
     if gateway.sole_pool:
         fields["pool"] = f'"{gateway.sole_pool}"'

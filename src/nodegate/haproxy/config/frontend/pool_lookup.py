@@ -14,14 +14,19 @@ from nodegate.haproxy.config.service_routes import rules
 from nodegate.haproxy.contract.variables import Var
 
 STRIP_DEPTH = 4
-"""Path segments that can be stripped by changing only the routes map. Deeper prefixes need a reload."""
+"""The number of leading path segments that HAProxy can always strip from a request. A route with a deeper prefix needs
+more rules, and so a reload."""
 
 
 def lookup_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
-    """Find the pool and its policy, or return 404. Requests `returned` by the relay keep their route and path."""
+    """Yield the rules that find the request's pool and policy, or respond with 404.
+
+    - `returned`: the requests come from the relay or another gateway, and keep their route and path.
+    """
     services = gateway.services
     settings = gateway.settings
-    yield from proxy_headers.scheme_lines(gateway)  # service redirects and nodes need the scheme
+    # The client's scheme is determined first, because the redirects of service routes need it.
+    yield from proxy_headers.scheme_lines(gateway)
     if gateway.sole_pool:
         yield set_var(Var.POOL, f"str({gateway.sole_pool})")
     else:
@@ -49,8 +54,9 @@ def _route_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _native_path_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Let clients use the paths of the nodes' own API, such as `/ext/bc/C/rpc`, wherever the policy allows `/`. Only these
-    exact paths are accepted, so the nodes' other APIs stay closed. Pools whose nodes have no path need no rule."""
+    """Let clients use the paths of the nodes' own API, such as `/ext/bc/C/rpc`, wherever the policy allows `/`. Only
+    these exact paths are accepted, so the nodes' other APIs stay closed. Pools whose nodes have no path need no
+    rule."""
     for name in gateway.pools:
         enforced = gateway.guarded.of(name)
         traffic = gateway.traffic_of(name)
@@ -65,7 +71,8 @@ def _native_path_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _policy_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Select the policy by kind. The map changes at run time, so it omits pool policies, which HAProxy might lack."""
+    """Set `txn.policy` to the kind in the routes map, or to the pool's own policy. The map omits pools' own policies:
+    it changes at run time, and could name one that the running HAProxy lacks."""
     if gateway.policies:
         yield set_var(Var.POLICY, f"var({Var.ROUTE}),field(3,/)")
     for pool, name in sorted(gateway.guarded.names.items()):

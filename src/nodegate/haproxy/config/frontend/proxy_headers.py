@@ -15,12 +15,14 @@ from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.contract.variables import Var
 
 REQUEST_ID = "%[date(0,us),hex]%[rand,hex]"
-"""The time in µs and a random number, as 32 hex digits. It costs half as much as a UUID."""
+"""The log format of a new request id: the time in µs and a random number, as 32 hex digits. It costs half as much CPU
+as a UUID."""
 
 _VALID_ID = "^[A-Za-z0-9._:/+=@-]{1,128}$"
-"""The ids accepted from proxies. The access log writes them unescaped."""
+"""The pattern that a trusted proxy's request id must match. It is strict, because the access log writes ids
+unescaped."""
 _PROTO = "^([^,]*[; ])?proto=[^a-z]?([a-z]+).*$"
-"""The scheme that the first element of `Forwarded` names."""
+"""A regular expression whose second group is the scheme in the first element of a `Forwarded` header."""
 
 
 def id_format(gateway: GatewaySpec) -> str:
@@ -45,7 +47,8 @@ def id_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
 
 
 def scheme_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Set `txn.proto` to the client's scheme, http or https. A trusted proxy may report it in either header."""
+    """Set `txn.proto` to the client's scheme, http or https. A trusted proxy may report it in X-Forwarded-Proto or
+    Forwarded."""
     if gateway.services is None:
         return ()
     own = gateway.by_scheme("https", "http")

@@ -11,11 +11,12 @@ from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "registration"
-"""Its server is the page's listener, not a node, so the planner ignores it."""
+"""The name of the backend that leads to the registration page. Its server is not a node, so the planner ignores it."""
 
 
 def frontend_lines(settings: Settings) -> Iterator[Words]:
-    """Before policies and routes: requests under the path go to the page, and no further rule sees them.
+    """Yield the rules that let requests for the registration page skip all further rules. They must precede routes and
+    policies.
 
     The client's address is added to X-Forwarded-For instead of replacing it: the page walks back over the
     proxies that it trusts.
@@ -27,7 +28,8 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
     client = Var.CLIENT if options.trusted_proxies else Var.SESS_CLIENT
     yield words("http-request", "add-header", "X-Forwarded-For", f"%[var({client})]", "if", *here)
     yield set_var(Var.VERDICT, "str(served)", *here)
-    # Links and forms carry owners' bearer tokens. So the logged path ends at the page's name, and bodies are not logged.
+    # Links and forms carry owners' bearer tokens. So the logged path ends at the page's name, and bodies are not
+    # logged.
     if options.access_log:
         segments = (settings.portal.path or "").count("/") + 2
         yield set_var(Var.PATH, f"path,field(1,/%,{segments}),bytes(0,256)", *here)
@@ -37,7 +39,8 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
 
 
 def backends(settings: Settings) -> tuple[Backend, ...]:
-    """The page's backend. It uses `server-template`, because `server` lines are reserved for nodes."""
+    """Return the registration page's backend. It uses `server-template`, because `server` lines are reserved for
+    nodes."""
     if not is_enabled(settings):
         return ()
     return (
@@ -65,5 +68,5 @@ def matches(settings: Settings) -> Words:
 
 
 def is_enabled(settings: Settings) -> bool:
-    """Whether the page is reached through the clients' listener."""
+    """Whether the registration page is served under a path of the clients' listener."""
     return bool(settings.portal.listen and settings.portal.path)

@@ -22,27 +22,33 @@ from nodegate.haproxy.config.service_routes.rules import forwarding_lines
 from nodegate.haproxy.contract.variables import Var
 
 FIRST_BODY_BYTES = 1024
-"""The part of a body that must arrive within `gateway.client_timeout`."""
+"""Bytes of a request's body that must arrive within `gateway.client_timeout`."""
 
 BODY_TIMEOUTS = 10
-"""How many times as long the rest of HAProxy's buffer may take."""
+"""The time in which the rest of a request's body must arrive or fill HAProxy's buffer, as a multiple of
+`gateway.client_timeout`."""
 
 
 def request_rules(
     gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = False, forwarded: bool = False
 ) -> Iterator[Words]:
-    """The rules of a frontend that has identified the client. `speaks_grpc`: requests may be gRPC. `returned`: they come
-    back from the relay, with their route and possibly a decision. `forwarded`: from another gateway, with their route."""
+    """Yield all request rules of a frontend, in order. The frontend must already have identified the client.
+
+    - `speaks_grpc`: requests may be gRPC calls.
+    - `returned`: requests come back from the relay, with their route and possibly the guard's decision.
+    - `forwarded`: requests come from another gateway, with their route.
+    """
     is_routed = returned or forwarded
     settings = gateway.settings
     options = gateway.settings.gateway
-    # Before the arrival is noted, so that an upload does not use up its method's timeout.
+    # HAProxy waits for the body before it notes the arrival time, so that an upload does not use up its method's
+    # timeout.
     yield from _body_lines(gateway) if _buffers_first(gateway, speaks_grpc=speaks_grpc) else ()
-    # Next, so that the request is logged whichever rule ends it.
+    # The log's rules come early, so that the request is logged whichever rule ends it.
     yield from log_format.log_lines(gateway, returned=is_routed)
     if gateway.proxied and (
         is_routed or not options.trusted_proxies
-    ):  # else see `client_address.header_lines`
+    ):  # In the other proxied case, `client_address.header_lines` has already set the client's address.
         yield set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})")
     if not gateway.all_guarded:
         yield words("http-request", "deny", "deny_status", 405, "if", *cond("method", "CONNECT", "TRACE"))
@@ -60,13 +66,13 @@ def request_rules(
     if speaks_grpc:
         yield from grpc.call_lines(gateway)
     if gateway.policies:
-        # Before the first refusal, which a page of an allowed origin may read.
+        # The CORS rules precede the policy's refusals, so that a page of an allowed origin can read those too.
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
         yield grpc.exposed_headers_line(gateway)
     yield from credentials.cache_lines(gateway)
     yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned, forwarded=forwarded)
-    # Replaces the forwarding headers, so it must follow the last rule that reads them.
+    # These rules replace the forwarding headers, so they must follow the last rule that reads the originals.
     yield from forwarding_lines(gateway)
     if gateway.policies:
         yield from rules.admitted_lines(gateway, returned=returned)
@@ -79,16 +85,17 @@ def request_rules(
 def _buffers_first(gateway: GatewaySpec, *, speaks_grpc: bool) -> bool:
     """Whether every request waits for its body. The guard validates only complete bodies, and the log may include them.
 
-    gRPC calls are validated by path, and a client that keeps its stream open must not wait for a refusal. So their bodies
-    are buffered only after validation, which still allows retries."""
+    gRPC calls are validated by path, and a client that keeps its stream open must not wait for a refusal. So their
+    bodies are buffered only after validation, which still allows retries.
+    """
     if gateway.settings.gateway.log_bodies:
         return True
     return bool(gateway.policies) and not speaks_grpc
 
 
 def _body_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
-    """The rules that wait for the body, or until it fills the buffer. A body that drips ends at the first one, and silence
-    ends either."""
+    """Yield the rules that wait until the request's body is complete or fills HAProxy's buffer. Its first bytes have a
+    shorter timeout, which ends a trickling upload early."""
     timeout = gateway.settings.gateway.client_timeout
     wait = ("http-request", "wait-for-body", "time")
     yield words(*wait, milliseconds(timeout), "at-least", FIRST_BODY_BYTES, *when)
@@ -113,7 +120,7 @@ def _admission_lines(
             yield from forwarding.sender_lines(gateway)
     if speaks_grpc and not returned:
         yield from api_keys.moving_lines() if gateway.policies else ()
-        # Before the call is counted: that happens when it comes back from the relay.
+        # A gRPC call goes to the relay before the client's limits, because it is counted when it comes back.
         yield from grpc.relay_lines(gateway)
     if gateway.policies:
         yield from rules.limit_lines(gateway)
@@ -123,7 +130,7 @@ def _admission_lines(
 
 
 def _method_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Extract the method where the lane depends on it and there is no guard."""
+    """Extract the method from the JSON body, in pools that have no policy but choose a lane by method."""
     for pool, key in gateway.method_keys.items():
         here = if_equals(Var.POOL, pool)
         yield from _body_lines(gateway, "if", *here)

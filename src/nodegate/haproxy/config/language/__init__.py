@@ -1,1 +1,1 @@
-"""HAProxy's configuration language: sections, conditions and variables."""
+"""HAProxy's configuration language: sections, conditions, variables and Lua programs."""

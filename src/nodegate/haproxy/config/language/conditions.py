@@ -9,7 +9,7 @@ from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Rou
 from nodegate.haproxy.contract.variables import Var
 
 VALUES_PER_LINE = 40
-"""Values per condition: a line has at most `syntax.MAX_WORDS` words."""
+"""The most values that one condition lists, because HAProxy limits the words in a line (`syntax.MAX_WORDS`)."""
 
 
 def cond(sample: str, *match: object) -> Words:
@@ -26,12 +26,12 @@ def acl_lines(name: str, sample: str, match: str, values: Sequence[str]) -> Iter
 
 
 def any_of(conditions: Iterable[Words]) -> Words:
-    """The condition that one of these holds. Empty ones are left out."""
+    """Join conditions with `or`, skipping empty ones."""
     return tuple(word for condition in conditions if condition for word in ("or", *condition))[1:]
 
 
 def if_clause(condition: Words) -> Words:
-    """The end of a rule that applies under `condition`, or always if that is empty."""
+    """Return `if CONDITION` for the end of a rule, or nothing if the condition is empty."""
     if not condition:
         return ()
     return ("if", *condition)
@@ -50,7 +50,8 @@ def if_equals(name: Var, *values: object) -> Words:
 
 
 def if_pools(pools: Sequence[str]) -> Iterator[Words]:
-    """Conditions, each for a rule of its own, that together match the requests for these pools."""
+    """Yield conditions that together match the requests for `pools`. Each needs its own rule, because one line cannot
+    list many pools."""
     for start in range(0, len(pools), VALUES_PER_LINE):
         yield if_equals(Var.POOL, *pools[start : start + VALUES_PER_LINE])
 
@@ -70,11 +71,13 @@ def stop_if_refused() -> Words:
 
 
 def from_guard(part: str) -> str:
-    """The sample for a `Part` of the guard's decision, or another converter of it. It has no value if the part is absent."""
+    """Return the sample expression that applies the converter `lua.nodegate_PART` to the guard's decision, usually to
+    extract a `Part`. The sample has no value if the decision lacks that part."""
     return f"var({Var.DECISION}),lua.nodegate_{part}"
 
 
 def if_guard(part: str) -> Words:
+    """Return the condition that the guard's decision has the given `Part`."""
     return ("{", from_guard(part), "-m", "found", "}")
 
 
@@ -89,7 +92,7 @@ def guard_flag(flag: DecisionField) -> str:
 
 
 def if_route(*routes: Route) -> Words:
-    """The condition that the request is still to be handed to the relay, for one of these routes."""
+    """Return the condition that the guard's decision sends the request to the relay, with one of `routes`."""
     return (*if_outcome(Outcome.FAN_OUT), *cond(from_guard(Part.ROUTE), "-m", "str", *routes))
 
 

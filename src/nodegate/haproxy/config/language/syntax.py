@@ -16,6 +16,7 @@ from nodegate.common.errors import Unsafe
 from nodegate.common.memo import fleet_cache
 
 Words = tuple[str, ...]
+"""A directive of haproxy.cfg or a part of one, such as a condition, as unquoted words."""
 
 MAX_WORDS = 64
 """HAProxy reads at most this many words on one line (MAX_LINE_ARGS in its source)."""
@@ -36,25 +37,34 @@ class Expanded(str):
 
 
 class Line(str):
-    """A word after which HAProxy adds a newline. JSON-RPC nodes end their responses with one, and some clients wait for it."""
+    """A string that is rendered with a newline at its end, for response bodies. JSON-RPC nodes end their responses with
+    a newline, and some clients wait for it."""
 
     __slots__ = ()
 
 
 def _guard_sample(name: str) -> Expanded:
-    """A sample that calls the guard, which puts it into HAProxy's environment before the rules are parsed. From 3.1 on, the
-    master parses the rules without the guard; the default after the dash avoids a warning."""
+    """Return a reference to the environment variable that holds the sample expression for one of the guard's functions.
+
+    The guard sets the variable before HAProxy parses the rules. From 3.1 on, the master parses the rules without the
+    guard; the default after the dash avoids a warning there.
+    """
     return Expanded(f"${{NODEGATE_{name.upper()}-lua.nodegate_{name}}}")
 
 
-GUARD = _guard_sample("guard")  # the decision
-LIMIT = _guard_sample("limit")  # the limit that a request exceeds
-SETTLE = _guard_sample("settle")  # bills the calls of an API key, if they were served
+GUARD = _guard_sample("guard")
+"""The sample that validates the request, and yields the guard's decision."""
+LIMIT = _guard_sample("limit")
+"""The sample that names the client's limit which the request exceeds, if any."""
+SETTLE = _guard_sample("settle")
+"""The sample that bills the request's calls to its API key, if they were served."""
 QUEUE_DELAY = _guard_sample("queue_delay")
 CACHE_LOOKUP = _guard_sample("cache_lookup")
 CACHE_STORE = _guard_sample("cache_store")
-CACHE_SPLIT = _guard_sample("cache_split")  # which calls of a batch are cached
-BLOCK_SERVER = _guard_sample("block_server")  # a server with the newest block that a request needs
+CACHE_SPLIT = _guard_sample("cache_split")
+"""The sample that says which calls of a batch are in the head cache."""
+BLOCK_SERVER = _guard_sample("block_server")
+"""The sample that names a server whose node has the newest block that the request needs."""
 
 _PLAIN = re.compile(r"[A-Za-z0-9_.,:;/@%+=\[\]{}()<>*^|!?&~-]+")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
@@ -63,7 +73,7 @@ _SERVER_LINE = "    server "
 
 
 def words(*parts: object) -> Words:
-    """One directive of `parts`; numbers are written in decimal."""
+    """Convert the arguments to the words of one directive. Numbers are written in decimal."""
     return tuple(part if isinstance(part, Expanded | Line) else str(part) for part in parts)
 
 
@@ -91,11 +101,15 @@ def quote(word: str) -> str:
 
 
 NO_DELAY = words("option", "http-no-delay")
-"""For backends with streams. Otherwise the kernel holds each piece of a response without a length for 200 ms, in the hope
-of filling a packet. That saves packets where a response is one document."""
+"""The directive that makes a backend forward each piece of a streamed response at once.
+
+Without it, the kernel holds each piece of a response of unknown length for 200 ms, in the hope of filling a packet.
+Backends whose responses are single documents keep that delay, because it saves packets.
+"""
 
 
 def literal(text: str) -> str:
+    """Escape text for use in a log-format string."""
     return text.replace("%", "%%")
 
 
@@ -125,14 +139,16 @@ class Frontend(Section):
 
 
 class Backend(Section):
-    """`backend NAME`: interchangeable servers. They change at run time, so `insert_servers` adds them to the text later."""
+    """`backend NAME`: interchangeable servers. They change at run time, so `insert_servers` adds them to the text
+    later."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """A whole configuration. `process` holds the lines of `global`. Sections are rendered in the order of the fields."""
+    """A whole haproxy.cfg without its servers. Sections are rendered in the order of the fields."""
 
     process: tuple[Words, ...] = ()
+    """The lines of the `global` section."""
     defaults: tuple[Words, ...] = ()
     peers: tuple[Peers, ...] = ()
     users: tuple[Userlist, ...] = ()
@@ -155,7 +171,8 @@ def to_text(config: Config) -> str:
     return "\n".join(blocks)
 
 
-@fleet_cache  # the backends of a thousand pools have nearly the same lines
+# Rendered lines are cached, because the backends of a thousand pools have nearly the same ones.
+@fleet_cache
 def line_text(directive: Words) -> str:
     """Render one indented directive, without a newline."""
     if not 0 < len(directive) <= MAX_WORDS:
@@ -169,7 +186,8 @@ def hash_config(config: Config) -> str:
 
 
 def insert_servers(text: str, servers: Mapping[str, Sequence[str]]) -> str:
-    """Append `servers` (by backend) to their backends in `text`. Omits the unreachable ones of missing backends."""
+    """Append the server lines to their backends in the configuration `text`. Lines for a backend that `text` lacks are
+    dropped."""
     blocks = []
     for block in text.split("\n\n"):
         kind, _, name = block.partition("\n")[0].partition(" ")
@@ -186,7 +204,8 @@ def split_servers(text: str) -> tuple[str, dict[str, list[str]]]:
     for line in text.splitlines():
         if line.startswith("backend "):
             backend = line.removeprefix("backend ")
-        if backend and line.startswith(_SERVER_LINE):  # those of `peers`, before all backends, stay
+        # The `server` lines of `peers` sections precede all backends, and stay in the text.
+        if backend and line.startswith(_SERVER_LINE):
             servers.setdefault(backend, []).append(line)
         else:
             kept.append(line)

@@ -1,7 +1,7 @@
 -- A filter that overwrites a node's key with asterisks wherever the node repeats it in a response (key_mask.py).
 --
--- txn.key_forms has the strings to mask: percent-encoded, separated by commas, the longest first. A mask is as long as what
--- it hides, so Content-Length stays true and bodies stream.
+-- txn.key_forms has the strings to mask: percent-encoded, separated by commas, the longest first. A mask is as long as
+-- what it hides, so Content-Length stays true and bodies stream.
 
 local find, sub, rep = string.find, string.sub, string.rep
 
@@ -64,14 +64,16 @@ function KeyMask:http_headers(txn, message)
   local status, reason = math.tointeger(tonumber(line.code)), masked(line.reason, self.forms)
   if reason ~= line.reason then message:set_status(status, reason) end
   mask_headers(message, self.forms)
-  -- gRPC has its errors in headers, and a message of a stream must not wait for the next one because of its last byte.
+  -- gRPC bodies are not masked: gRPC has its errors in headers, and a streamed message must not wait for the next one
+  -- just because its last byte could begin a key.
   local is_grpc = find(txn.f:res_fhdr("content-type") or "", "^application/grpc")
   if status ~= 101 and not is_grpc then filter.register_data_filter(self, message.channel) end
 end
 
--- Returns the number of bytes to forward, nothing for all. HAProxy offers the rest again once it has sent those, but it may
--- stop reading until its buffer is empty. So an undecided end that is left alone in the buffer moves to `self.removed`, and is put
--- back at the offset `self.at` later. The buffer is changed only when all that was forwarded has left it: then a mask always fits.
+-- Masks the buffered part of the body, and returns the number of bytes to forward, or nothing to forward all. Bytes at
+-- the end that may begin a key are held back. HAProxy offers them again, but may stop reading until its buffer is
+-- empty. So once they are alone in the buffer, they move to `self.removed`, and are put back at the offset `self.at`
+-- later. The buffer is changed only after all forwarded bytes have left it, so that a mask always fits.
 function KeyMask:forwardable(message)
   local body = message:body() or ""
   local text = self.removed == "" and body or sub(body, 1, self.at) .. self.removed .. sub(body, self.at + 1)
@@ -85,12 +87,15 @@ function KeyMask:forwardable(message)
       self.removed, self.at = safe, 0
       return
     end
-    held = 0 -- the node ended the body by closing the connection
+    -- The node has ended the body by closing the connection, so no more of a key can follow.
+    held = 0
   end
   if safe ~= body then
     if is_sending then return 0 end
     self.removed = ""
-    if message:set(safe) ~= #safe then -- no space for what was removed: the last byte stays, so that there is another call
+    -- If the buffer has no space for the removed bytes, one byte is left unforwarded, so that HAProxy calls the filter
+    -- again.
+    if message:set(safe) ~= #safe then
       if message:set(sub(safe, 1, #body)) ~= #body then error("a response of a node with a key cannot be masked") end
       local forwarded = math.min(#body - 1, #safe - held)
       self.removed, self.at = sub(safe, #body + 1), #body - forwarded
@@ -100,8 +105,8 @@ function KeyMask:forwardable(message)
   if held > 0 then return #safe - held end
 end
 
--- HAProxy can miss the moment at which its buffer has been sent, so a timer backs that up while bytes wait. A timer that has
--- expired would fire forever, and can only be replaced.
+-- Delays of the timer that wakes the filter while it holds bytes back, because HAProxy can miss the moment at which its
+-- buffer has been sent. An expired timer would fire forever and cannot be cancelled, so NEVER_MS replaces it.
 local RETRY_MS, NEVER_MS = 20, 1700000000
 
 function KeyMask:http_payload(_, message)

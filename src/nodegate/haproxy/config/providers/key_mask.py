@@ -1,7 +1,8 @@
-"""Masks a node's key in its responses: providers repeat the URL or the credentials of a request in errors and redirects.
+"""Masks a node's key in its responses: providers repeat the URL or the credentials of a request in errors and
+redirects.
 
-The filter in `key_mask.lua` runs behind the frontend `providers`, so the cache, the relay and clients all get masked responses.
-Only requests to nodes with a key pass through it.
+The filter in `key_mask.lua` runs behind the frontend `providers`, so the cache, the relay and clients all get masked
+responses. Only requests to nodes with a key pass through it.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
 
 MASKED = ":masked"
-"""The suffix of the backends that have the filter."""
+"""The name suffix of the backends that mask a node's key in its responses."""
 
 PROGRAM = LuaProgram("mask", ("guard/contract.lua", "config/providers/key_mask.lua"))
 
@@ -21,8 +22,8 @@ FILTER = words("filter", "lua.nodegate_key_mask")
 
 
 def frontend_lines(secrets_map: str) -> tuple[Words, ...]:
-    """Look up what to mask for `txn.node`, and keep its responses readable. One that is compressed all the same counts as no
-    response, as it does for probes."""
+    """Return the rules that look up the strings to mask for the chosen node, and ask it for an uncompressed response. A
+    compressed response cannot be masked, so it counts as a failure, as it does for probes."""
     keyed = if_found(Var.KEY_FORMS)
     coding = "res.hdr(content-encoding)"
     compressed = (*cond(coding, "-m", "found"), "!", *cond(coding, "-i", "-m", "str", "identity"))

@@ -1,8 +1,8 @@
 """Provider quotas and rate limits: counts a node's calls, and holds back requests that its provider would refuse.
 
-These rules run in the frontend `providers`, after the node is chosen. A request that is held back gets a status that makes
-the pool's backend retry on another node: 425, which no node returns itself, in pools with provider limits, and 503 in
-others. See docs/decisions/providers.md.
+These rules run in the frontend `providers`, after the node is chosen. A request that is held back gets a status that
+makes the pool's backend retry on another node: 425, which no node returns itself, in pools with provider limits, and
+503 in others. See docs/decisions/providers.md.
 """
 
 from __future__ import annotations
@@ -33,24 +33,29 @@ from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 CALLS = "st_provider_calls"
+"""The stick table that counts calls by node and HAProxy process, so that processes do not overwrite each other's
+counts."""
 COOLDOWNS = "st_provider_rests"
+"""The stick table with the end of each node's cooldown."""
 METHODS = "st_provider_methods"
-"""Stick tables: calls by node and process, so that processes do not overwrite each other's counts; the end of each node's
-cooldown; and requests by node, process and methods (`NODE|PID|eth_call*2,eth_chainId`), as a batch has only one counter."""
+"""The stick table that counts requests by node, process and methods. A key lists all methods of a batch
+(`NODE|PID|eth_call*2,eth_chainId`), because a request has only one counter."""
 
 
 REFUSED = 425
-"""Too Early (RFC 8470): HAProxy can retry on it, and nodes have no reason to return it."""
+"""The internal status for a request that a provider's limits keep from its node. It is Too Early (RFC 8470): HAProxy
+can retry on it, and nodes have no reason to return it."""
 
 MIN_COOLDOWN = 1
 DEFAULT_COOLDOWN = 5
+"""Seconds of cooldown after a provider throttles requests without a usable `Retry-After`."""
 MAX_COOLDOWN = 3600
-"""Seconds of cooldown after a provider throttles a node. The default applies without `Retry-After`."""
+"""The longest cooldown that a provider's `Retry-After` can cause, in seconds."""
 
 
 PAUSING_PAGE_STATUSES = (200, 401, 404, 503)
-"""An HTML page with one of these says that the endpoint is closed. A client can provoke others, such as a firewall's 403,
-413 for a large body, or 504 for a heavy call."""
+"""The statuses with which a provider's HTML page means that the endpoint is closed, and starts a cooldown. A client can
+provoke other statuses, such as a firewall's 403, 413 for a large body, or 504 for a heavy call."""
 
 _CALL_RULES = (
     "method-", "arg-", "range-", "batch-", "body-", "cost", "head", "url-size", "path-unknown", "query", "upgrade",
@@ -60,33 +65,39 @@ _CALL_RULES = (
 start no cooldown."""
 
 REFUSAL_RULES = (*_CALL_RULES, "provider-")
-"""Prefixes of the rules that a response with the status `REFUSED` may name."""
+"""Prefixes of the rule names that may appear in X-Nodegate-Rule when a provider's limit or a volunteer's gateway
+declines a request."""
 
 _ACCESS_RULES = ("key-", "network-")
-"""Prefixes of its other rules that concern this gateway's access, and so all calls."""
+"""Prefixes of the rules by which a volunteer's gateway denies this gateway all access. Such a refusal starts a
+cooldown."""
 
 IF_VOLUNTEER = cond(f"var({Var.NODE}),concat(/{VOLUNTEER}),map_str({map_reference(SECRETS)})", "-m", "found")
 
 _OWN_FRONTENDS = ("reads", "evidence")
-"""Those for the gateway's own calls."""
+"""The frontends through which the relay sends the gateway's own calls to nodes."""
 
 _ERROR_FIELD = r'^[[ ]*{[^{]*"error" *: *{[^{]*"%s" *: *'
-"""A field of the response's own error. An object within a result does not count: a client may have chosen it."""
+"""A template for a regular expression that finds the field `%s` in a JSON-RPC response's top-level error. An error
+object within a result does not match, because a client may have chosen it."""
 
 
 class Term(IntEnum):
-    """Fields of a node's provider limits; 0 means unlimited."""
+    """The positions of a provider's limits in `txn.terms`, whose fields are separated by `|`. A limit of 0 means
+    unlimited."""
 
     POLICY = 1
     POOL = 2
     RATE = 3
     BATCH = 4
     BLOCKS = 5
-    METHODS = 6  # comma-separated patterns
+    METHODS = 6
+    """The methods that the provider serves, as comma-separated glob patterns."""
 
 
 def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    """The stick tables. With policies, the successor process gets calls and cooldowns, and other gateways the cooldowns."""
+    """Return the stick tables for providers' calls and cooldowns. On a gateway with policies, both survive a reload,
+    and cooldowns are shared with other gateways."""
 
     def peer_words(*, shared: bool) -> Words:
         if not gateway.policies:
@@ -95,7 +106,8 @@ def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
     calls = stick_table(112, "10k", "24h", "gpc(2),gpc_rate(1,1s)", *peer_words(shared=False))
     cooldowns = stick_table(64, "10k", "2h", "gpt0", *peer_words(shared=True))
-    called = stick_table(256, "10k", "10m", "gpc(1)")  # short expiry: there may be many combinations
+    # Entries expire soon, because batches can have many combinations of methods.
+    called = stick_table(256, "10k", "10m", "gpc(1)")
     return tuple(
         Backend(name=name, lines=(table,))
         for name, table in ((CALLS, calls), (COOLDOWNS, cooldowns), (METHODS, called))
@@ -103,7 +115,10 @@ def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def calls_of(key: str) -> Iterator[tuple[str, int]]:
-    """A counter key's subjects, with calls per count: `NODE/METHOD` for a `METHODS` key, `NODE` for `NODE|PID`."""
+    """Parse the stick table key of a provider's counter into pairs of a name and the calls that one count stands for.
+
+    `NODE|PID` yields `(NODE, 1)`, and `NODE|PID|eth_call*2` yields `(NODE/eth_call, 2)`.
+    """
     node, _, rest = key.partition("|")
     called = rest.partition("|")[2]
     if not called:
@@ -115,7 +130,11 @@ def calls_of(key: str) -> Iterator[tuple[str, int]]:
 
 
 def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
-    """Count or refuse a request for `txn.node`, by the limits in `terms_map`. `has_lua`: Lua inspects calls."""
+    """Return the rules that count a request against its provider's limits, or hold it back if it exceeds one.
+
+    - `terms_map`: the map with each node's limits.
+    - `has_lua`: the guard's Lua program is loaded, and can inspect the request's calls.
+    """
     metered = if_found(Var.TERMS)
     refused = if_found(Var.REFUSAL)
     admitted = unless_found(Var.REFUSAL)
@@ -156,7 +175,7 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
             *cond(_term(Term.RATE), "gt", 0),
             *cond(f"{_term(Term.RATE)},sub({Var.SPENT})", "lt", 0),
         ),
-        # Not a cooldown, but it lets nodegate notice the rate limit.
+        # A cooldown that ends now blocks nothing, but tells the daemon that the rate limit was reached.
         words(
             "http-request",
             "sc-set-gpt0(0)",
@@ -172,9 +191,13 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
 
 
 def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: bool) -> tuple[Words, ...]:
-    """Detect throttling by a provider, in any of its forms, and retry on another node. `external` is the condition that a
-    third party runs the node. Our own nodes see the client's address, so their limits concern only that client.
-    `coded` replaces the error table in pools without one."""
+    """Return the rules that detect throttling by a provider, start a cooldown, and have the request retried on another
+    node.
+
+    - `external`: the condition that somebody else runs the node. Own nodes see the client's address, so their limits
+      concern only that client.
+    - `coded`: the JSON-RPC errors that identify throttling in pools whose responses the guard does not classify.
+    """
     over = if_found(Var.REFUSAL)
     json = (*cond("res.hdr(content-type)", "-m", "sub", "json"), *external)
     after = f"var({Var.RETRY})"
@@ -227,7 +250,7 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
         ),
         words("http-response", f"set-var({Var.UNTIL})", f"date,add({Var.RETRY})", "if", *over),
         words("http-response", "sc-set-gpt0(0)", f"var({Var.UNTIL})", "if", *over),
-        # Providers do not count what they refuse.
+        # Refund the calls to the quota, because providers do not count what they refuse.
         words("http-response", "sc-add-gpc(1,1)", f"var({Var.COUNTED})", "if", *over, *if_found(Var.METER)),
         *_responses("http-response", over, has_lua=has_lua),
         words(
@@ -244,7 +267,8 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
 
 
 def _declined_lines() -> tuple[Words, ...]:
-    """Take a call to another node if the firewall of a volunteer's nodegate has kept it from this one."""
+    """Return the rules that have a call retried on another node if the firewall of a volunteer's gateway has refused
+    it."""
 
     def has_rule(prefixes: Sequence[str]) -> Words:
         return (*cond("res.hdr(x-nodegate-rule)", "-m", "beg", *prefixes), *IF_VOLUNTEER)
@@ -258,7 +282,8 @@ def _declined_lines() -> tuple[Words, ...]:
 
 
 def unreachable_lines() -> tuple[Words, ...]:
-    """For the backend of volunteers: a failed connection declines the call, so that even a write goes to another node."""
+    """Return the lines that report a failed connection to a volunteer's gateway as a declined call, so that even a
+    write is retried on another node."""
     content = ("content-type", "application/json", "string", body(Style.PLAIN, 503, "no node is reachable"))
     is_own = (*cond("status", 503), *cond(f"res.hdr({DECLINED})", "-m", "found"))
     return (
@@ -295,10 +320,11 @@ def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Ite
 
 
 def pool_lines() -> tuple[Words, ...]:
-    """The pool backend's rules: they mark the gateway's own calls, and make the response to the client when no other
-    node took the request either."""
+    """Return a lane's rules for provider limits. They mark the gateway's own calls, and turn the internal status 425
+    into a response for the client when no node has taken the request."""
     last = cond("status", REFUSED)
-    # Before the rule is recorded: that of a declined call is not this gateway's.
+    # A call that a volunteer's gateway has declined gets its final status first, so that the other gateway's rule is
+    # not logged as this gateway's.
     declined = (
         words(
             "http-response", "set-status", status, "if", *last, *cond(f"res.hdr_val({DECLINED})", *original)
@@ -306,7 +332,8 @@ def pool_lines() -> tuple[Words, ...]:
         for status, original in ((200, ("eq", 200)), (503, ("ge", 429)), (403, ("ge", 400)))
     )
     return (
-        words("http-request", "del-header", OWN_CALL),  # the client's
+        # Clients must not be able to pass their calls off as the gateway's own.
+        words("http-request", "del-header", OWN_CALL),
         words(
             "http-request", "set-header", OWN_CALL, 1, "if", *cond("fe_name", "-m", "str", *_OWN_FRONTENDS)
         ),
@@ -314,7 +341,8 @@ def pool_lines() -> tuple[Words, ...]:
         words("http-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)", "if", *last),
         words("http-response", "set-status", 200, "if", *last, *if_equals(Var.RULE, *PERMANENT_RULES)),
         words("http-response", "set-status", 429, "if", *last),
-        # After the frontend's rules, which count any response as served.
+        # The verdict is corrected in this late phase, because the frontend's `http-response` rule marks any response as
+        # served.
         words(
             "http-after-response",
             f"set-var({Var.VERDICT})",
@@ -326,13 +354,14 @@ def pool_lines() -> tuple[Words, ...]:
 
 
 PERMANENT_RULES = ("provider-method", "provider-range", "provider-batch")
-"""Rules for which a retry is pointless."""
+"""The provider limits that would refuse the same request again, so that a client's retry is pointless."""
 
 
 def _term(field: Term) -> str:
     sample = f"var({Var.TERMS}),field({field},|)"
     if field in {Term.RATE, Term.BATCH, Term.BLOCKS}:
-        sample += ",add(0)"  # converts it to a number
+        # Adding 0 converts the string to a number.
+        sample += ",add(0)"
     return sample
 
 

@@ -31,40 +31,54 @@ from nodegate.haproxy.contract.variables import Var
 FRONTEND = "providers"
 
 BACKEND = "providers:"
-"""The name prefix of its backends, one per transport. Their servers are not nodes."""
+"""The name prefix of the backends that send rewritten requests to nodes, one for each combination of TLS and HTTP
+version. Their servers are placeholders, not nodes."""
 
 
 BY_HEADER = "by-header"
-"""The name of the listener for pools that do not send each node its own Host header."""
+"""The name of the listener that reads the chosen node from an internal header instead of Host. It serves the pools that
+do not send each node its own Host header."""
 
 
 DEFAULT_HEADERS = ("authorization", "x-api-key")
-"""Headers that any node can get without a reload."""
+"""The headers whose value can be configured for a node without a reload, because their rules always exist."""
 
 _PRIVATE_HEADERS = "^(authorization|cookie|forwarded|traceparent|tracestate|x-api-key)$"
-"""Headers meant only for this gateway and its own nodes."""
+"""A regular expression for the headers that are removed from requests to providers, because they are meant only for
+this gateway and its own nodes."""
 
 _ADDRESS_HEADERS = "(^cf-.*|ip|ipv[46]|addr|address|forwarded-for)$"
-"""Headers in which proxies report the client's address, such as `True-Client-IP`. Cloudflare's also reveal its country."""
+"""Headers in which proxies report the client's address, such as `True-Client-IP`. Cloudflare's also reveal its
+country."""
 
 _VOLUNTEER = ".volunteer"
-"""The suffix of the backends for the gateways that have joined a pool. They mask keys too."""
+"""The name suffix of the backends that lead to volunteers' gateways. These backends also mask keys in responses."""
 
 _NO_TIMEOUT = "2000000s"
-"""Effectively none: the pool's backend has the real timeouts."""
+"""A timeout so long that it never expires. The pool's backend enforces the real timeouts."""
 
 
 class Upstream(IntEnum):
+    """The positions of the fields in `txn.upstream`, which describes how to reach a node and rewrite its requests."""
+
     ADDRESS = 1
     PORT = 2
-    TRANSPORT = 3  # the transport: the suffix of the backend's name
-    HOST = 4  # the Host header
-    NAME = 5  # the SNI name, or NO_NAME
+    TRANSPORT = 3
+    """The suffix of the backend that has the node's TLS and HTTP/2 options."""
+    HOST = 4
+    """The Host header for the node."""
+    NAME = 5
+    """The node's SNI name, or `NO_NAME`."""
     PATH = 6
-    SOCKET = 7  # the path for WebSockets
-    STRIP = 8  # leading path segments to strip, which belong to the pool's other nodes, or WHOLE
-    EXTERNAL = 9  # 1: a provider's node, which must not learn the client's identity
-    SOCKET_PORT = 10  # the port for WebSockets
+    SOCKET = 7
+    """The node's path for WebSockets."""
+    STRIP = 8
+    """The number of leading path segments to strip, which are the base path of the pool's other nodes, or
+    `WHOLE_PATH`."""
+    EXTERNAL = 9
+    """1 for a provider's node, which must not learn the client's identity."""
+    SOCKET_PORT = 10
+    """The node's port for WebSockets."""
     QUERY = 11
 
 
@@ -133,8 +147,8 @@ def _has_volunteers(gateway: GatewaySpec) -> bool:
 
 
 def _path() -> tuple[Words, ...]:
-    """Set the node's own path, followed by the request path without the pool's base path. A bare root keeps its slash only
-    if the result would otherwise be empty."""
+    """Set the path to the node's own path, followed by the request's path without the pool's base path. A request for
+    `/` adds no trailing slash, unless the node has no path."""
     whole = cond(upstream(Upstream.STRIP), "-m", "str", WHOLE_PATH)
     path = upstream(Upstream.PATH)
     socket = f"%[{upstream(Upstream.SOCKET)}]"
@@ -172,12 +186,17 @@ def _header(name: str) -> Words:
 
 
 def _no_error_pages(statuses: Iterable[int] = (502, 503, 504)) -> Iterable[Words]:
-    """Send no response for an unreachable node: the pool's backend retries on another one, and knows the error format."""
+    """Send no response for an unreachable node: the pool's backend retries on another one, and knows the error
+    format."""
     return (words("errorfile", status, "/dev/null") for status in statuses)
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    """The backends of each transport (CA files are set per server): for nodes without a key, with one, and for volunteers."""
+    """Return the backends that send rewritten requests to nodes.
+
+    Each combination of TLS mode, CA file and HTTP version needs its own, because these are server options. Each has
+    variants for nodes without a key, for nodes with one, and for volunteers.
+    """
     settings = gateway.settings
     transports = dict[str, Words]()
     for http2 in sorted({False, *(each.http2 for each in gateway.traffic.values())}):
@@ -221,12 +240,13 @@ def _backend(name: str, options: Words, connect_timeout: float, own_lines: Itera
         words("timeout", "connect", milliseconds(connect_timeout)),
         words("timeout", "server", _NO_TIMEOUT),
         words("timeout", "tunnel", _NO_TIMEOUT),
-        words("retries", 0),  # the pool's backend has other nodes to try
+        # Retries are left to the pool's backend, which has other nodes to try.
+        words("retries", 0),
         *connections.keepalive_lines(),
         *own_lines,
-        # A WebSocket is not retried, so it gets no `ack_timeout`.
+        # A WebSocket cannot be retried, so it takes a server without the short TCP acknowledgement timeout.
         words("use-server", "websocket1", "if", *cond("req.hdr(upgrade)", "-m", "found")),
-        # `server-template`, because `server` lines are reserved for nodes. `set-dst` supplies the address.
+        # These use `server-template`, because `server` lines are reserved for nodes. `set-dst` supplies the address.
         words("server-template", "node", 1, "0.0.0.0:0", *options, *connections.server_options()),
         words("server-template", "websocket", 1, "0.0.0.0:0", *options, "weight", 0),
     )

@@ -3,12 +3,14 @@
 -- Appended to guard.lua: copies a random sample of third parties' responses to the relay, with their requests.
 -- audits.py has the rules.
 --
---   lua.nodegate_sample SOCKET WATCHED SAMPLED MAX_BYTES   a filter. It watches one request in WATCHED, and copies one in
---                                                          SAMPLED of those, or more if they are batches
+--   lua.nodegate_sample SOCKET WATCHED SAMPLED MAX_BYTES   a filter. It watches one request in WATCHED, and copies
+--                                                          one in SAMPLED of those, or more if they are batches
 
 do
-  local MAX_HELD_BYTES = 64 * 1024 * 1024 -- in one thread
-  local OVERHEAD_BYTES = 64 * 1024 -- counted for each copy, which also bounds their number
+  -- The most memory that the copied requests and responses may take in one HAProxy thread.
+  local MAX_HELD_BYTES = 64 * 1024 * 1024
+  -- Bytes that each copy counts in addition to its size, which also bounds the number of copies.
+  local OVERHEAD_BYTES = 64 * 1024
   local SEND_TIMEOUT_MS = 5 * 1000
   local CLIENT_FRONTENDS = { clients = true, forwarded = true, calls = true, history = true }
 
@@ -17,7 +19,8 @@ do
   local Sample = { id = "nodegate audit sample", flags = filter.FLT_CFG_FL_HTX }
   Sample.__index = Sample
 
-  -- Without an instance, HAProxy runs the request as if the backend had no filter.
+  -- Creates a filter instance for a random share of the requests. HAProxy runs the others as if the backend had no
+  -- filter.
   function Sample:new()
     if math.random(self.watched) == 1 then return setmetatable({ size = 0, sampled = self.sampled }, Sample) end
   end
@@ -32,7 +35,8 @@ do
     self.chunks = nil
   end
 
-  -- A server may hold no more than is left, so that its unfinished responses cannot displace those of the others.
+  -- Counts `bytes` of this copy against the memory budget, and drops the copy if its server now holds more than remains
+  -- free. So one server's unfinished responses cannot displace those of the others.
   function Sample:hold(bytes)
     self.size = self.size + bytes
     held_bytes = held_bytes + bytes
@@ -51,7 +55,8 @@ do
     end)
   end
 
-  -- This precedes the backend's rules, which rewrite the path.
+  -- Decides whether to sample the request, and copies it. HAProxy calls this before the backend's rules rewrite the
+  -- path.
   function Sample:start_analyze(txn, channel)
     local f = txn.f
     if channel:is_resp() or not CLIENT_FRONTENDS[f:fe_name()] then return end
@@ -62,7 +67,9 @@ do
     self.line = f:method() .. " " .. (f:pathq() or "/")
     self.accept = f:req_fhdr("accept")
     self.chunks = { body }
-    if #body < (f:req_body_size() or 0) then -- a large body, which the relay has admitted within its own memory budget
+    -- A body that exceeds HAProxy's buffer is copied as it streams by. The relay has admitted it within its own memory
+    -- budget.
+    if #body < (f:req_body_size() or 0) then
       self.chunks = {}
       filter.register_data_filter(self, channel)
     end
@@ -86,8 +93,10 @@ do
     if not chunk then return end
     table.insert(self.chunks, chunk)
     if self.server then self:hold(#chunk) end
-    if self.chunks and self.size > Sample.max_bytes then -- or a node could hide a lie by padding it
-      self.chunks = { table.unpack(self.chunks, 1, 3) } -- the head and the request
+    -- An oversized response is still reported, or a node could hide a wrong result by padding it.
+    if self.chunks and self.size > Sample.max_bytes then
+      -- Keep only the sample's first line and the request's body.
+      self.chunks = { table.unpack(self.chunks, 1, 3) }
       self.headers["x-truncated"] = { "1" }
       self:send()
     end
@@ -101,11 +110,13 @@ do
     if self.chunks and channel:is_resp() then self:release() end
   end
 
-  Sample.__gc = Sample.release -- an aborted request may end without any callback
+  -- The garbage collector releases the memory budget too, because an aborted request may end without any callback.
+  Sample.__gc = Sample.release
 
   core.register_filter("nodegate_sample", Sample, function(class, arguments)
     Sample.destination = "unix@" .. arguments[1]
-    class.watched = tonumber(arguments[2]) -- each backend has its own copy of the class
+    -- Each backend has its own copy of the class, and so its own sampling rates.
+    class.watched = tonumber(arguments[2])
     class.sampled = tonumber(arguments[3])
     Sample.max_bytes = tonumber(arguments[4])
     return class

@@ -13,8 +13,11 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE, MAX_SAMPLE_BYTES
 
 REQUESTS_PER_WATCHED = 4
-"""The filter ignores the others at once. A large batch is copied this often, and the relay audits only some of its calls.
-That finds a lie much sooner than auditing all calls of fewer batches."""
+"""The audit filter looks at one in this many requests, and ignores the others at once.
+
+Every large batch that it looks at is copied, and the relay audits only some of the calls. That finds a wrong result
+much sooner than auditing all calls of fewer batches.
+"""
 
 
 def sampling_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:

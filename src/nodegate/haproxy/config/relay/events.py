@@ -1,7 +1,9 @@
-"""Beacon event streams: HAProxy hands them to the relay, which reopens them at another node (`nodegate.relay.event_streams`).
+"""Beacon event streams: HAProxy hands them to the relay, which reopens them at another node
+(`nodegate.relay.event_streams`).
 
 The client is charged and counted here, once. The requests to nodes have no account, or a stream would take two of its
-client's concurrent requests for as long as it lasts. While the relay is down, a stream takes the fallback of `finalized`.
+client's concurrent requests for as long as it lasts. While the relay is down, a stream takes the fallback of
+`finalized`.
 """
 
 from __future__ import annotations
@@ -35,23 +37,28 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = subscriptions.BACKEND + "events."
-"""The name prefix of the backends, one per policy."""
+"""The name prefix of the backends that hand event streams to the relay, one per policy."""
 
 _IS_STREAM = cond(from_guard(Part.METHOD), "-m", "str", EVENTS_LANE)
 
 _IS_RECHECK = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
-"""The relay asks whether an open stream would still be admitted."""
+"""The condition that the request is the relay's check whether an open event stream would still be admitted."""
 
 IF_HANDED_OVER = (*if_outcome(Outcome.FAN_OUT), *_IS_STREAM)
 
 
 def is_enabled(policy: EnforcedPolicy) -> bool:
-    """Other APIs' streams may begin with a snapshot or have a cursor, so a second one would not continue the first."""
+    """Whether the relay serves the policy's event streams, and reopens them on another node after a failure.
+
+    Only the beacon API qualifies. Other APIs' streams may begin with a snapshot or have a cursor, so a second stream
+    would not continue the first.
+    """
     return policy.style is Style.BEACON and EVENTS_LANE in policy.lanes
 
 
 def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
-    """Must follow the validation, and precede the rules that remove API keys and forwarding headers."""
+    """Yield the rules that mark an allowed event stream for the relay. They must follow the guard's validation, and
+    precede the rules that remove API keys and forwarding headers."""
     is_allowed = if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES)
     for policy in filter(is_enabled, gateway.policies):
         here = gateway.under(policy)
@@ -64,7 +71,8 @@ def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
             *cond("method", "GET"),
             *(_IS_RECHECK if returned else finalized.IF_ROOM),
         )
-        if not returned:  # or a recheck would take a proxy's client for a local one
+        # Without the mark, the relay's later checks of the stream would mistake a proxy's client for a local one.
+        if not returned:
             yield mark_proxied(*IF_HANDED_OVER, *here, *HAS_PROXY_HEADERS)
 
 
@@ -98,6 +106,6 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
     relay = relay_backend(BACKEND + policy.name, gateway, headers, *lines)
-    # The main process takes them, because the relay stops its workers when the load falls.
+    # Event streams go to the relay's main process, because the relay stops its workers when the load falls.
     with_fallback = finalized.with_fallback(gateway, policy, relay, gateway.paths.subscriptions_socket)
     return Backend(name=relay.name, lines=with_fallback.lines)

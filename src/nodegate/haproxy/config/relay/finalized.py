@@ -1,8 +1,8 @@
 """Calls about finalized blocks: the relay serves them from its persistent cache. See docs/decisions/caching.md.
 
-A miss returns through the frontend `calls`, where it is charged and logged like any request. Hits are charged and logged
-when the relay's response passes, by the decision that it attaches. Those of a split batch or a large body are reported in
-a request without a body, because HAProxy still has to admit them.
+A miss returns through the frontend `calls`, where it is charged and logged like any request. Hits are charged and
+logged when the relay's response passes, by the decision that it attaches. Those of a split batch or a large body are
+reported in a request without a body, because HAProxy still has to admit them.
 """
 
 from __future__ import annotations
@@ -35,13 +35,14 @@ from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "bodies:finalized."
-"""The name prefix of the backends, one per policy: those for large bodies, with a fallback."""
+"""The name prefix of the backends that lead to the relay, but bypass it while it is down. Each policy has one."""
 
 
 REPORTS_BACKEND = "hit_reports"
 
 MIN_FREE_BYTES = 3400
-"""Of HAProxy's buffer, for the headers to the relay. A request that leaves less is handled as a large body."""
+"""Bytes of HAProxy's buffer that must be free for the internal headers to the relay. A request that leaves less is
+handled as a large body."""
 
 IF_ROOM = cond("internal.htx.free", "ge", MIN_FREE_BYTES)
 
@@ -49,28 +50,36 @@ MAX_EVIDENCE_CONNECTIONS = 1000
 
 
 def if_finalized() -> Words:
+    """Return the condition that a request goes to the relay, although a single node could serve it while the relay is
+    down."""
     return (*if_route(Route.FINALIZED, Route.VALIDATOR, Route.HELD), *IF_ROOM)
 
 
 def if_broadcast() -> Words:
-    """Under a REST policy. A broadcast has the same fallback: one node is better than none."""
+    """Return the condition that the relay is to broadcast a REST request. While the relay is down, the request goes to
+    a single node, which is better than none."""
     return if_route(Route.REST_BROADCAST)
 
 
 def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """For the frontend `calls`: name the node that responded, which a cache entry has to remember."""
-    is_named = cond("be_name", "-m", "str", FILL_BACKEND)  # by a further trip
+    """Return the rules that tell the relay which node has responded, because a cache entry records its node. They
+    belong to the frontend `calls`."""
+    # A response from the backend `cache_fill` already names its node, from its second trip through HAProxy.
+    is_named = cond("be_name", "-m", "str", FILL_BACKEND)
     is_resent = if_found(Var.RESENT_TO)
     return (
         words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]", "unless", *is_named),
-        # Otherwise that node could be asked to confirm its own result.
+        # If another node's response has replaced the first, name that node, or it could be asked to confirm its own
+        # result.
         words("http-after-response", "set-header", SOURCE, f"%[var({Var.RESENT_TO})]", "if", *is_resent),
-        *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED)),  # a node's
+        # Nodes must not be able to forge these internal headers.
+        *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED)),
     )
 
 
 def hit_lines() -> tuple[Words, ...]:
-    """For every backend whose responses may come from the cache."""
+    """Return the rules that charge hits of the persistent cache, and remove the relay's internal response headers.
+    Every backend whose responses may come from that cache needs them."""
     hit = cond(f"res.hdr({HITS})", "-m", "found")
     return (
         words("http-response", f"set-var({Var.DECISION})", f"res.fhdr({HITS}),b64dec", "if", *hit),
@@ -83,13 +92,17 @@ def hit_lines() -> tuple[Words, ...]:
 
 
 def report_lines() -> tuple[Words, ...]:
-    """For the frontend `calls`: recognise a report of hits, before its headers are removed."""
+    """Return the rule that recognises a request in which the relay only reports hits of the persistent cache. It must
+    run before the frontend `calls` removes the internal headers."""
     return (set_var(Var.HITS, f"req.fhdr({HITS}),b64dec"),)
 
 
 def reports_backend() -> Backend:
-    """Charges and logs reported hits, which have passed the frontend's limits like any request. A refusal leaves no trace:
-    the relay then sends the calls themselves, which are refused in their protocol's format."""
+    """Build the backend that charges and logs the cache hits which the relay reports.
+
+    A report passes the frontend's limits like any request. A refused one is not logged: the relay then sends the calls
+    themselves, which are refused in their protocol's format.
+    """
     refused = ("if", *if_found(Var.RULE))
     lines = (
         words("http-request", "set-log-level", "silent", *refused),
@@ -107,11 +120,13 @@ def reports_backend() -> Backend:
 def with_fallback(
     gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend, socket: Path | None = None
 ) -> Backend:
-    """The `relay` backend with `fallback_lines`, and a decision that leads to a node.
+    """Return a variant of the backend `relay` that sends requests on to a node while the relay is down.
 
-    Their retry also covers a connection that the relay closes while it is idle, so connections are reused. A REST
-    policy's are not: its broadcasts come here too, and may be too large for a retry. `socket` replaces the one that the
-    relay shares with its workers."""
+    The same retry covers an idle connection that the relay closes, so connections are reused. Under a REST policy they
+    are not, because its broadcasts take this backend too, and may be too large for a retry.
+
+    - `socket`: the relay's socket; by default the one that it shares with its workers.
+    """
     direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
     replaced = [words("timeout", "connect"), words("server-template", "service")]
     is_direct = cond("srv_name", "-m", "beg", FALLBACK)
@@ -122,7 +137,8 @@ def with_fallback(
     lines = (
         *(line for line in relay.lines if line[:2] not in replaced),
         *reuse,
-        # A large broadcast may leave no room for these headers. It then fails only if the relay does.
+        # A large broadcast may leave no room for the next two headers. With strict mode off it goes on without them,
+        # and fails only if the relay is down.
         words("http-request", "strict-mode", "off"),
         words("http-request", "set-header", DECISION, direct),
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
@@ -134,8 +150,8 @@ def with_fallback(
 
 
 def evidence_frontend(gateway: GatewaySpec) -> Frontend:
-    """For the cache's own requests. Each goes to the server that it names, and is neither retried nor hedged. It counts
-    for a provider's quota, but for no client."""
+    """Build the frontend for the requests that the persistent cache itself sends to nodes. Each goes to the server that
+    it names, and is neither retried nor hedged. It counts for a provider's quota, but for no client."""
     decision = internal_call_line("evidence", timeout=1000 * EVIDENCE_TIMEOUT, idempotent=False)
     return Frontend(
         name="evidence",

@@ -1,9 +1,9 @@
 """gRPC: which calls go through the relay, and how they return.
 
 A gRPC response ends with its status, in trailers. HAProxy forwards those, but it cannot write them once a response has
-begun, nor convert them to gRPC-Web for browsers. So the relay (`nodegate.relay.grpc`) handles gRPC-Web calls, long-lived
-streams, and calls for data that some nodes have pruned. It sends each call back as plain gRPC through an internal
-listener, where it is validated, counted, logged and forwarded like any other request of its client.
+begun, nor convert them to gRPC-Web for browsers. So the relay (`nodegate.relay.grpc`) handles gRPC-Web calls,
+long-lived streams, and calls for data that some nodes have pruned. It sends each call back as plain gRPC through an
+internal listener, where it is validated, counted, logged and forwarded like any other request of its client.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "grpc:"
-"""The relay's backend. Its server is not a node."""
+"""The name of the backend that hands gRPC calls to the relay. Its server is not a node."""
 
 FRONTEND = "grpc"
 """The frontend for the calls that the relay sends back."""
@@ -81,15 +81,15 @@ def call_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def exposed_headers_line(gateway: GatewaySpec) -> Words:
-    """Let pages read the status. It must follow `rules.cors_lines`."""
+    """Return the rule that lets cross-origin pages read the gRPC status headers. It must follow `rules.cors_lines`."""
     expose = ("set-header", "Access-Control-Expose-Headers", EXPOSED_HEADERS)
     return words("http-after-response", *expose, "if", *if_found(Var.CORS), *if_grpc_pool(gateway))
 
 
 def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Hand gRPC-Web calls and streams to the relay, and calls for pruned data while the nodes differ in their history. Calls
-    that the guard refuses and calls of banned clients stay here, so the relay never reads their bodies. The call that comes
-    back is fully validated, counted and logged."""
+    """Hand gRPC-Web calls and streams to the relay, and calls for pruned data while the nodes differ in their history.
+    Calls that the guard refuses and calls of banned clients stay here, so the relay never reads their bodies. The call
+    that comes back is fully validated, counted and logged."""
     traffic = [gateway.traffic_of(pool) for pool in gateway.grpc]
     lasting = sorted({path for each in traffic for path in each.lasting})
     historic = sorted({path for each in traffic for path in each.historic})
@@ -104,7 +104,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield set_var(Var.GRPC, f"str({STREAM})", *posted, *cond("path", *lasting))
     if gateway.policies:
         keep = ("http-request", f"unset-var({Var.GRPC})", "if", *handed)
-        # The size limit applies to the decoded body: base64 is a third larger.
+        # A call that the guard finds too large still goes to the relay: the limit applies to the decoded body, and
+        # gRPC-Web's base64 is a third larger.
         too_large = cond(f"var({Var.DECISION}),field({RefusalField.RULE},|)", "-m", "str", "body-size")
         yield words(*keep, *if_outcome(Outcome.REFUSED), "!", *too_large)
         yield words(*keep, *bans.if_address_banned(gateway))
@@ -115,7 +116,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    """The relay's backend. It needs no real timeout: the call's second trip through HAProxy has one."""
+    """Return the backend that hands gRPC calls to the relay. It needs no real timeout, because a lane's timeout applies
+    when the call comes back through HAProxy."""
     if not gateway.grpc:
         return ()
     lines: tuple[Words, ...] = (
@@ -127,11 +129,13 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     headers = {
         GRPC: f"%[var({Var.GRPC})]",
         CLIENT_NETWORK: f"%[var({gateway.client_network if gateway.policies else gateway.client})]",
-        # The address that the guard saw, even if a policy trusts it as a proxy: the call comes back with that proxy's
-        # headers, and is validated by them.
+        # Send the source address that the guard saw, even if it is a trusted proxy's: the call comes back with that
+        # proxy's headers, from which the guard finds the client again.
         CLIENT: f"%[src,concat(),{UNMAPPED}]",
     }
-    if gateway.policies:  # some pools may have none, and so no decision that names the client
+    # The id of a client with an API key is set by a conditional rule, because pools without a policy have no decision
+    # that names it.
+    if gateway.policies:
         client_id = f"%[{from_guard(Part.KEY_CLIENT_ID)}]"
         lines += (
             words(
@@ -142,8 +146,11 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Read whether a returning call is for the history lane. Report to the relay which client the call counts for, and its
-    stream limit. Trusted clients have no account."""
+    """Yield the rules for the internal headers of a gRPC call that comes back from the relay.
+
+    The request says whether the call is for the least-pruned nodes. The response tells the relay whether its node lacks
+    old data and, unless the client is exempt from limits, the client's id and stream limit.
+    """
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")
     rule = ("http-after-response", "set-header")
@@ -158,7 +165,8 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
                 *if_equals(Var.POOL, pool),
                 *is_pruned,
             )
-    yield words("http-response", "del-header", PRUNED)  # a node's
+    # Nodes must not be able to forge this internal header.
+    yield words("http-response", "del-header", PRUNED)
     counted = cond(from_guard("account"), "-m", "found")
     if gateway.policies:
         yield words(*rule, ACCOUNT, f"%[{from_guard(Part.CLIENT_ID)}]", "if", *counted)

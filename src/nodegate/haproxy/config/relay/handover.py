@@ -33,10 +33,10 @@ from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.contract.variables import Var
 
 CALLS = "calls"
-"""The frontend for returning requests."""
+"""The name of the frontend for the requests that the relay sends back to HAProxy."""
 
 FALLBACK = "direct"
-"""The name prefix of the server that leads to `CALLS` without the relay."""
+"""The name prefix of the fallback server, which bypasses the relay and leads straight to the frontend `calls`."""
 
 COMPRESSION = (words("compression", "algo", "gzip"), words("compression", "type", "application/json"))
 """Compresses JSON for clients that accept gzip, unless it is compressed already. Lanes leave that to the nodes, because
@@ -51,21 +51,27 @@ _OPTIONAL_HEADERS = {
     PROTO: Var.REPORTED_PROTO,
     RATED: Var.RATED,
 }
-"""Most requests lack their variables. To the relay, an absent header means the same as an empty one, and costs less."""
+"""The headers to the relay that are sent only if their variable is set, which it is not for most requests. To the
+relay, an absent header means the same as an empty one, and costs less."""
 
 
 def relay_backend(
     name: str, gateway: GatewaySpec, headers: Mapping[str, str], *lines: Words, shared: bool = False
 ) -> Backend:
-    """A backend for the relay. It sends the headers that identify the request, and `headers`. `shared`: the
-    requests need no state, so the relay's workers may take them."""
+    """Build a backend that hands requests to the relay, with the headers that identify their client.
+
+    - `headers`: further headers, as log-format strings.
+    - `lines`: further directives.
+    - `shared`: the requests need no state of the relay's main process, so its workers may take them.
+    """
     socket = gateway.paths.requests_socket if shared else gateway.paths.subscriptions_socket
     return Backend(
         name=name,
         lines=(
             words("timeout", "connect", "1s"),
             words("retries", 5),
-            words("http-request", "del-header", "x-nodegate-", "-m", "beg"),  # the client's
+            # Clients must not be able to forge internal headers.
+            words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
             peer_line(),
             *(
                 _header_line(header, text)
@@ -74,19 +80,20 @@ def relay_backend(
             *lines,
             *COMPRESSION,
             *(words("http-response", "del-header", name) for name in ("Server", DECISION)),
-            # `server-template`, because `server` lines are reserved for nodes.
+            # This uses `server-template`, because `server` lines are reserved for nodes.
             words("server-template", "service", 1, f"unix@{socket}"),
         ),
     )
 
 
 def fallback_lines(gateway: GatewaySpec, socket: Path) -> tuple[Words, ...]:
-    """A backend's servers: the relay at `socket`, and `CALLS` if that refuses the connection or dies. That needs no health
-    check, so no request fails."""
+    """Return the lines that send a request to the relay at `socket`, and retry it on the frontend `calls` if the relay
+    refuses the connection or dies. Unlike a health check, the retry loses no request."""
     return (
         words("balance", "first"),
         words("retry-on", "conn-failure", "empty-response"),
-        words("timeout", "connect", "100ms"),  # also the pause before a retry
+        # The connect timeout is short, because HAProxy also pauses this long before a retry.
+        words("timeout", "connect", "100ms"),
         words("server-template", "service", 1, f"unix@{socket}"),
         words("server-template", FALLBACK, 1, f"unix@{gateway.paths.calls_socket}", "pool-max-conn", 0),
     )
@@ -100,12 +107,14 @@ def _header_line(header: str, text: str) -> Words:
 
 
 def peer_line() -> Words:
-    """Default the peer to the connection's address. It must precede `identity_headers`."""
+    """Return the rule that sets `txn.peer` to the connection's address, unless it is set. The rule must precede those
+    that send `identity_headers`."""
     return set_var(Var.PEER, f"var({Var.SESS_CLIENT})", *unless_found(Var.PEER))
 
 
 def charge_hit_lines(*when: str) -> tuple[Words, ...]:
-    """Charge and count a hit of the persistent cache, which takes no second trip, by the current decision."""
+    """Return the rules that charge the client for a hit of the persistent cache, and count it for its method. A hit
+    never reaches a lane, which charges other requests."""
     return (
         words("http-response", f"sc-add-gpc(0,{TRACK_SHORT})", from_guard(Part.COST), "if", *when),
         words("http-response", f"sc-add-gpc(0,{TRACK_LONG})", from_guard(Part.COST), "if", *when),
@@ -117,13 +126,15 @@ def charge_hit_lines(*when: str) -> tuple[Words, ...]:
 
 
 def unbilled_error_line(*when: str) -> Words:
-    """For a backend that leads to `calls` without the relay: an error of the second trip is not billed, whatever its status."""
+    """Return the rule that keeps the gateway's own error responses from being billed, whatever their status. Backends
+    that bypass the relay need it, because an error from the frontend `calls` looks like a node's response to them."""
     is_error = cond(f"res.hdr({RULE})", "-m", "found")
     return words("http-after-response", f"unset-var({Var.VERDICT})", "if", *when, *is_error)
 
 
 def identity_headers(gateway: GatewaySpec) -> dict[str, str]:
-    """The headers that identify a request, to the relay and back. A client's own must not survive."""
+    """Return the internal headers that identify a request and its client to the relay, as log-format strings. The
+    caller must first delete any headers of these names that the client has sent."""
     policy = gateway.policies[0].name if gateway.uniform else f"%[var({Var.POLICY})]"
     return {
         CLIENT: f"%[var({gateway.client})]",
@@ -137,20 +148,23 @@ def identity_headers(gateway: GatewaySpec) -> dict[str, str]:
 
 
 def client_lines() -> tuple[Words, ...]:
-    """Restore from headers what the client frontend knows from the connection."""
+    """Return the rules that restore the client's address, route and request id from the internal headers of the relay
+    or another gateway, and then remove those headers."""
     return (
         # Some load balancing algorithms use the source address.
         words("http-request", "set-src", f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT, f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT_NETWORK, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
         set_var(Var.PEER, f"req.hdr({PEER})"),
-        peer_line(),  # a relay of an earlier release omits the header
+        # A relay of an earlier release does not send the peer's address, so it needs a default.
+        peer_line(),
         set_var(Var.REPORTED_PROTO, f"req.hdr({PROTO})", *cond(f"req.hdr({PROTO})", "-m", "len", "1:")),
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
         *stopping_lines(),
-        set_var(Var.CHARGED, f"req.hdr({CHARGED}),field(1,:)"),  # the receipt stays with the first trip
+        # Keep only the fact that the API key was charged. The original request keeps the receipt, so it is billed once.
+        set_var(Var.CHARGED, f"req.hdr({CHARGED}),field(1,:)"),
         set_var(
             Var.UNBUFFERED,
             "int(1)",
@@ -162,8 +176,9 @@ def client_lines() -> tuple[Words, ...]:
 
 
 def stopping_lines() -> tuple[Words, ...]:
-    """After a reload, the old worker refuses the relay's requests on kept-alive connections, because it no longer learns
-    of new blocks, nodes and policies. The relay repeats them on a new connection."""
+    """Return the rules by which an old HAProxy worker refuses the relay's requests on kept-alive connections. After a
+    reload, the worker no longer learns of new blocks, nodes and policies. The relay repeats the requests on a new
+    connection."""
     is_stale = (*cond("stopping"), *_IS_FROM_RELAY, "!", *cond("http_first_req"))
     return (
         words("http-request", "set-log-level", "silent", "if", *is_stale),

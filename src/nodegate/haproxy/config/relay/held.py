@@ -1,8 +1,8 @@
-"""Gives the relay's executor the reads whose responses HAProxy could not replace or inspect: log ranges, batches that are not
+"""Hands reads to the relay if HAProxy could not inspect or replace their responses: log ranges, batches that are not
 known to be small, and results that may have gaps.
 
-The guard marks them with `Route.HELD`. They are complete without the relay, so they go straight to a lane while it is busy,
-and take the fallback of `finalized` while it is down. See docs/decisions/failover.md.
+The guard marks them with `Route.HELD`. They are complete without the relay, so they go straight to a lane while it is
+busy, and take the fallback of `finalized` while it is down. See docs/decisions/failover.md.
 """
 
 from __future__ import annotations
@@ -19,13 +19,16 @@ from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.variables import Var
 
 MAX_IN_RELAY = 64
-"""Requests of one policy. So the relay never limits the throughput, and needs no memory budget for their bodies."""
+"""The number of a policy's requests in the relay at which reads with large results start to bypass it. So the relay
+never limits the throughput, and needs no memory budget for their bodies."""
 
 
 def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """For clients' requests, before the rules that charge them."""
+    """Yield the rules that send a client's read with a possibly large result to the relay, unless the relay is busy.
+    They must precede the rules that charge the request."""
     is_held = (*cond(from_guard(Part.ROUTE), "-m", "str", Route.HELD), *if_outcome(Outcome.EXTRA_RULES))
-    # The request is in flight twice, which would halve a low limit.
+    # A request through the relay counts as two concurrent ones, so clients with a low concurrency limit bypass the
+    # relay.
     has_headroom = cond(from_guard(Part.CONCURRENT), "ge", DEFAULT_MAX_CONCURRENT)
     for_relay = f"var({Var.DECISION}),regsub(^..,{Outcome.FAN_OUT})"
     for policy in gateway.policies:

@@ -1,9 +1,9 @@
 """Large request bodies, which exceed HAProxy's buffers: the relay reads them and has the guard validate them.
 
-HAProxy's rules see only a request's headers and the start of its body, and larger buffers would slow down every request.
-So the relay (`nodegate.relay.requests.dispatch`) sends such a request back with the guard's decision, through the frontend
-`calls`. There all other rules apply, and HAProxy streams the body to a node. Requests that need several calls to nodes
-take the same path, because HAProxy cannot split a request.
+HAProxy's rules see only a request's headers and the start of its body, and larger buffers would slow down every
+request. So the relay (`nodegate.relay.requests.dispatch`) sends such a request back with the guard's decision, through
+the frontend `calls`. There all other rules apply, and HAProxy streams the body to a node. Requests that need several
+calls to nodes take the same path, because HAProxy cannot split a request.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ OUTCOMES = (Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.FAN_OUT)
 """The guard's outcomes for incomplete bodies, and for requests that need several calls to nodes."""
 
 _SERVER_TIMEOUT = "2h"
-"""The lanes' own timeouts expire first."""
+"""How long HAProxy waits for the relay's response. The time is long, so that the lanes' own timeouts expire first."""
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
@@ -64,9 +64,11 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     lines = (
         words("timeout", "server", _SERVER_TIMEOUT),
         words("http-reuse", "never"),
-        # Not even for the same client: if the relay dies on a reused connection, HAProxy closes the client's without a response.
+        # Not even one client's requests share a connection: if the relay dies on a reused one, HAProxy disconnects the
+        # client without a response.
         words("option", "http-server-close"),
-        # The second trip's log line has the guard's findings and the node.
+        # A request that the relay has sent back through HAProxy is logged there, with its method and node, and not
+        # again here.
         words("http-response", "set-log-level", "silent", "if", *logged),
         words("http-response", "del-header", LOGGED),
         *failover.relay_lines(),

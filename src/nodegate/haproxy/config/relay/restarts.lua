@@ -6,15 +6,23 @@
 --   lua.nodegate_only_reads          a sample: 1 if all calls of the request's batch may be repeated
 
 do
-  local MAX_WAIT_MS = 2020 -- even a busy daemon listens in place of a dead relay within that time
-  local START_TIMEOUT_MS = 10 * 1000 -- after that, the request itself waits in the socket's backlog
+  -- How long a request waits for anything to listen on the relay's socket. Even a busy daemon listens in place of a
+  -- dead relay within this time.
+  local MAX_WAIT_MS = 2020
+  -- How long a starting relay may take to respond. Afterwards the request is sent anyway, and waits in the socket's
+  -- backlog.
+  local START_TIMEOUT_MS = 10 * 1000
   local TIMED_OUT = 504
-  local FILTERS_LANE = "subscriptions" -- the next relay has the filters, and recognises a repeated poll
+  -- The lane of calls for filters. They may be repeated, because a restarted relay still has the filters, and
+  -- recognises a repeated poll.
+  local FILTERS_LANE = "subscriptions"
 
-  -- Other refusals may not apply to the client, whom `guard.calls` does not know.
+  -- The rules that refuse a call for every client, so that repeating the call is harmless. Other refusals may not apply
+  -- to this client, whom `guard.calls` does not know.
   local REFUSED_FOR_ALL = { ["method-denied"] = true, ["method-unknown"] = true }
 
-  -- A connection would prove nothing: a dying process keeps its listener a moment longer than its connections.
+  -- Waits until the relay responds to an HTTP request. Merely connecting would prove nothing: a dying process keeps its
+  -- listener a moment longer than its connections.
   core.register_action("nodegate_await_relay", { "http-req" }, function(_, socket)
     for _ in referrals.relay_tries(MAX_WAIT_MS) do
       local response = core.httpclient():get({ url = "http://relay/alive", dst = "unix@" .. socket, timeout = START_TIMEOUT_MS })
@@ -24,7 +32,8 @@ do
 
   core.register_fetches("nodegate_only_reads", function(txn)
     local body = txn.f:req_body() or ""
-    txn:set_var(Var.RESEND, body) -- an error needs the calls' ids, after the body has left
+    -- Save the body, because an error response needs the calls' ids after HAProxy has sent the body on.
+    txn:set_var(Var.RESEND, body)
     local has_calls = false
     for _, _, decision in string.gmatch(guard.calls(txn:get_var(Var.POOL) or "", body) or "", CALL) do
       local is_repeatable = guard.cut(decision, "idempotent") or guard.cut(decision, "lane") == FILTERS_LANE

@@ -1,7 +1,9 @@
-"""Requests that only the relay can serve outlast its restart: HAProxy's one retry leads to a frontend where they wait for it.
+"""Requests that only the relay can serve outlast its restart: HAProxy's one retry leads to a frontend where they wait
+for it.
 
-The retry cannot go to the relay itself. HAProxy does not pause after a Unix socket has refused a connection, so it would
-use up any number of retries before the daemon listens in the relay's place. See docs/decisions/relay-transport.md.
+The retry cannot go to the relay itself. HAProxy does not pause after a Unix socket has refused a connection, so it
+would use up any number of retries before the daemon listens in the relay's place. See
+docs/decisions/relay-transport.md.
 """
 
 from __future__ import annotations
@@ -20,32 +22,37 @@ from nodegate.haproxy.contract.headers import RULE
 FRONTEND = "restart"
 
 BACKEND = "restart:relay"
-"""Its server is not a node."""
+"""The name of the backend that passes waiting requests to the restarted relay. Its server is not a node."""
 
 _TIMEOUT = "2h"
-"""The timeouts of the request's own frontend and backend expire first."""
+"""The client and server timeout for requests that wait for a restarted relay. It is long, so that the timeouts of the
+request's original frontend and backend expire first."""
 
 _FAILURES = (502, 503)
-"""The relay has closed the connection, or has not come back."""
+"""HAProxy's statuses for a relay that has closed the connection (502), or has not restarted (503)."""
 
 _FAILED = "relay-failed"
-"""The rule of those responses. No client sees it."""
+"""The internal rule name that marks HAProxy's error response for a failed relay. No client sees it."""
 
 
 def surviving_restart(gateway: GatewaySpec, relay: Backend, repeat_lines: tuple[Words, ...]) -> Backend:
-    """The `relay` backend, whose requests wait for a new relay if none listens. The `repeat_lines` select those that
-    also do so if the relay has left them without a response."""
+    """Return a variant of the backend `relay` whose requests wait for a new relay if none is listening.
+
+    - `repeat_lines`: the rules that select which requests are also repeated if the relay dies before it responds.
+    """
     has_failed = cond(f"res.hdr({RULE})", "-m", "str", _FAILED)
     is_upgrade = cond("req.hdr(upgrade)", "-m", "found")
     lines = (
         words("balance", "first"),
-        words("retries", 1),  # the request may be what has killed the relay
-        # A WebSocket would keep the detour, and its second connection, for as long as it is open. So it waits here.
+        # One retry is the limit, because the request itself may have killed the relay.
+        words("retries", 1),
+        # A WebSocket waits for the relay in this backend. A detour through the frontend `restart` would cost it a
+        # second connection for as long as it is open.
         words("force-persist", "if", *is_upgrade),
         (*_await_relay(gateway), "if", *is_upgrade),
         words("retry-on", "conn-failure", "empty-response"),
         *repeat_lines,
-        # Only this backend knows the client's protocol.
+        # Replace the error from the frontend `restart`, because only this backend knows the client's error format.
         *(
             words("http-response", "deny", "deny_status", status, "if", *cond("status", status), *has_failed)
             for status in _FAILURES
@@ -61,14 +68,20 @@ def _await_relay(gateway: GatewaySpec) -> Words:
 
 
 def repeat_lines_for_filters() -> tuple[Words, ...]:
-    """The next relay has the filters, and recognises a repeated poll by its request's id. That includes a part of a batch,
-    because the worker with the batch may live on."""
+    """Return the rule that repeats only calls for filters after the relay has died.
+
+    The next relay has the filters, and recognises a repeated poll by its request id. A call from a split batch is
+    repeated too, because the relay worker that has the batch may still be running.
+    """
     return (words("http-request", "disable-l7-retry", "unless", *if_lane(SUBSCRIPTIONS_LANE)),)
 
 
 def repeat_lines_for_reads() -> tuple[Words, ...]:
-    """A transaction is not repeated: the new relay would not know that "already known" stands for its hash."""
-    # The decision on a batch that has to be split says nothing about its calls.
+    """Return the rules that repeat only reads after the relay has died.
+
+    A transaction is not repeated: the new relay would not know that a node's "already known" error means success.
+    """
+    # The guard's decision on a batch that must be split says nothing about its calls, so Lua checks each of them.
     is_batch = (
         *cond(from_guard(Part.ID), "-m", "str", BATCH_ID),
         *cond("req.body_size", "le", MAX_BUFFERED_BYTES),
@@ -76,13 +89,15 @@ def repeat_lines_for_reads() -> tuple[Words, ...]:
     is_read = (*if_guard(Part.IDEMPOTENT), "or", *is_batch, *cond("lua.nodegate_only_reads", "eq", 1))
     return (
         words("http-request", "disable-l7-retry", "unless", *is_read),
-        # A part of a batch is repeated with that batch, and a WebSocket's call has lost its client.
+        # Calls that came from the dead relay are not repeated: a part of a batch is repeated with its batch, and a
+        # WebSocket's call has lost its client.
         words("http-request", "disable-l7-retry", "if", *cond("fe_name", "-m", "str", CALLS)),
     )
 
 
 def frontend(gateway: GatewaySpec) -> Frontend:
-    """Passes requests on unchanged. Their own frontend has validated them, and counts, bills and logs them."""
+    """Build the frontend in which requests wait until the relay has restarted. It passes them on unchanged: their
+    original frontend validates, counts, bills and logs them."""
     return Frontend(
         name=FRONTEND,
         lines=(
@@ -96,7 +111,8 @@ def frontend(gateway: GatewaySpec) -> Frontend:
 
 
 def backend(gateway: GatewaySpec) -> Backend:
-    """Leads to the relay's main process, which serves all kinds of request."""
+    """Build the backend that passes waiting requests to the restarted relay's main process, which serves all kinds of
+    request."""
     return Backend(
         name=BACKEND,
         lines=(

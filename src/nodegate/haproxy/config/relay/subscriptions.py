@@ -60,7 +60,8 @@ OWN_READ = internal_call_line("eth_blockNumber", timeout=5000)
 """The decision for the relay's own requests: they are free, and may be retried on another node."""
 
 OWN_WRITE = internal_call_line("eth_blockNumber", timeout=5000, idempotent=False)
-"""The same for requests with `ONCE`."""
+"""The decision for those of the relay's own requests that must not be retried, which have the header `ONCE`. They are
+free."""
 
 
 def limit_key(policy: str) -> str:
@@ -91,10 +92,12 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     }
     lines = (
         words("timeout", "server", "30s"),
-        words("timeout", "tunnel", "10m"),  # the relay pings each client every 30 s
+        # The relay pings each client every 30 s, so a live WebSocket never reaches this timeout.
+        words("timeout", "tunnel", "10m"),
         # Two relays run briefly after an upgrade, and a client's calls must reach the one that holds its state.
         words("http-reuse", "never"),
-        # Not even for the same client: if the relay dies on a reused connection, HAProxy closes the client's without a response.
+        # Not even one client's requests share a connection: if the relay dies on a reused one, HAProxy disconnects the
+        # client without a response.
         words("option", "http-server-close"),
         *(
             words("http-request", f"sc-add-gpc(0,{tracked})", from_guard("cost"), "if", *called)
@@ -112,8 +115,9 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
 
 
 def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
-    """The frontend through which the relay fetches blocks and logs. It names the server, or else HAProxy chooses.
-    For a referral, it also reads the record of the nodes here, and asks them for their heads."""
+    """Yield the frontend for the relay's own requests to nodes, such as for blocks, logs and heads. A request may name
+    its server; otherwise HAProxy chooses one. The relay also reads the state of a lane's nodes here, for failover
+    decisions."""
     if not gateway.policies:
         return
     pool = f"pool_%[var({Var.POOL})]"
@@ -146,7 +150,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.DECISION, f"str({OWN_WRITE})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.AHEAD, f"req.hdr({SERVER})"),
-            # Unlike the line above, this also works in pools that do not route by height.
+            # Unlike `txn.ahead`, `txn.pinned` also selects the server in pools that do not route by block height.
             set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.BALANCED, f"req.hdr({BALANCED})"),
             set_var(Var.TRUST, f"req.hdr({TRUSTED_ONLY})"),

@@ -14,7 +14,7 @@ from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 MAX_FORWARDED_HOPS = 8
-"""X-Forwarded-For addresses that an access rule checks. A request with more is denied."""
+"""The most addresses in X-Forwarded-For that an access rule checks. A request with more is denied."""
 
 APR1 = "$apr1$"
 """The prefix of Apache MD5 hashes, the default of `htpasswd`. Userlists cannot hold them, so `apr1.lua` checks them."""
@@ -34,12 +34,14 @@ def userlists(services: Services) -> tuple[Userlist, ...]:
 
 
 def has_program(users: Users) -> bool:
+    """Whether any user has an Apache MD5 password hash, which only the Lua program can verify."""
     return any(secret.startswith(APR1) for _, each in users for _, secret in each)
 
 
 @cache
 def program(users: Users) -> LuaProgram:
-    """The Lua source, with the hashes of these users."""
+    """Return the Lua program that verifies Apache MD5 passwords. It includes the users' hashes, so a change of users
+    reloads HAProxy."""
     lines = [
         f"  [{_quoted(f'{scheme}/{user}')}] = {_quoted(secret)},"
         for scheme, each in users
@@ -55,7 +57,8 @@ def _quoted(text: str) -> str:
 
 
 def access_lines() -> tuple[Words, ...]:
-    """Check the connection's address and each one in X-Forwarded-For. An invalid one is on no list, so `allow` denies it."""
+    """Return the rules that check the connection's address, and each one in X-Forwarded-For, against the route's
+    allowlist or denylist. An invalid address is on no list, so an allowlist denies it."""
     rule = if_found(Var.ACCESS)
     lines = [
         set_var(Var.ACCESS, treatment_of("access"), *if_found(Var.TREATMENT)),
@@ -91,7 +94,8 @@ def _denied(*when: str) -> Words:
 
 
 def authentication_lines(services: Services, fabio: FabioSettings) -> tuple[Words, ...]:
-    """Basic authentication with the scheme that the treatment names. An unknown scheme denies everyone."""
+    """Return the rules that require basic authentication with the scheme that the route names. An unknown scheme denies
+    everyone."""
     others = {
         scheme: ("!", *cond(f"lua.nodegate_apr1({scheme})", "-m", "bool"))
         for scheme, users in services.users

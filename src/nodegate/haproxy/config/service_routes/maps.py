@@ -1,8 +1,9 @@
 """The maps that hold service routes, in Fabio's order of precedence.
 
-A request that matches no route in the settings is looked up by host and path, then by glob hosts, then by path alone.
-Values look like those of the routes map: `POOL/TREATMENT[/KIND]`, with `0` for no treatment, or `~NAME` for a weighted
-route. All of this can change at run time.
+A request that matches no route in the settings is looked up by host and path, then by glob hosts, then by path alone. A
+*treatment* is a route's set of actions (`RouteActions`): access rules, authentication, redirect and rewriting. Values
+look like those of the routes map: `POOL/TREATMENT[/KIND]`, with `0` for no treatment, or `~NAME` for a weighted route.
+All of this can change at run time.
 """
 
 from __future__ import annotations
@@ -48,7 +49,8 @@ CATCH_ALL = "*"
 """The key of the catch-all route in the routes map."""
 
 AFTER_REDIRECT = "!"
-"""The prefix of the keys used when a redirect would lead back to the requested URL."""
+"""The prefix of the map keys for a second route lookup, which ignores redirects. HAProxy makes it when a redirect would
+lead back to the requested URL."""
 
 Entries = dict[str, str]
 Users = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
@@ -57,19 +59,24 @@ Users = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Services:
-    """Service routes, and the features that they need: globs, hosts with ports, treatments, access rules (`guarded`),
-    redirects, weights (`shared`). Unused features add no rules. `rest`: the pool `main` exists as the catch-all."""
+    """The routes that services declare, and the features that these routes need. Unused features add no HAProxy
+    rules."""
 
     routes: tuple[PlacedRoute, ...]
     rules: MatchOptions
     pools: frozenset[str]
     globs: bool = False
+    """Whether any route's host or path is a glob pattern."""
     ports: bool = False
+    """Whether routes are matched against the port in the Host header too."""
     treated: bool = False
+    """Whether any route has actions: access rules, authentication, a redirect or rewriting."""
     has_access_rules: bool = False
     redirects: bool = False
     weighted: bool = False
+    """Whether any route splits its requests between several targets by weight."""
     has_catch_all: bool = True
+    """Whether the pool `main` exists, to take the requests that match no route."""
     users: Users = ()
 
 
@@ -84,7 +91,7 @@ def rules_of(settings: Settings) -> MatchOptions:
 
 
 def services_of(routes: Sequence[PlacedRoute], settings: Settings, users: Users = ()) -> Services:
-    """Determine which features the routes need. `users` are those of each authentication scheme."""
+    """Bundle the service routes with the features that they need, and the users for basic authentication."""
     rules = rules_of(settings)
     hosts = [normal_host(route.host, tls=rules.tls) for route in routes]
     treatments = [variant.treatment for route in routes for variant in route.variants]
@@ -108,7 +115,8 @@ def maps_of(services: Services, guarded: GuardedPools) -> dict[str, Entries]:
     return {name: dict(entries) for name, entries in made.items()}
 
 
-@lru_cache(maxsize=4)  # every reconciliation requests the same routes
+# The maps are cached, because the routes rarely change between reconciliations.
+@lru_cache(maxsize=4)
 def _maps(services: Services, kinds: tuple[tuple[str, str], ...]) -> Mapping[str, Entries]:
     builder = _MapBuilder(rules=services.rules, kinds=dict(kinds))
     builder.add_routes(services.routes, "")
@@ -207,7 +215,7 @@ class _MapBuilder:
         if len(values) == 1:
             return values[0]
         name = hashlib.sha256(f"{route.host}{route.path}".encode()).hexdigest()[:10]
-        # Buckets in proportion to the weights, and at least one for each target.
+        # Each target gets buckets in proportion to its weight, and at least one.
         counts = [max(1, round(variant.share * BUCKET_COUNT)) for variant in route.variants]
         counts[counts.index(max(counts))] += BUCKET_COUNT - sum(counts)
         drawn = chain.from_iterable(map(repeat, values, counts))
@@ -216,12 +224,13 @@ class _MapBuilder:
 
 
 def treatment_of(key: str) -> str:
-    """The sample for `key` (see `treatment_entries`) of the request's treatment."""
+    """Return the sample expression for one action of the request's route, such as `strip` or `auth` (see
+    `treatment_entries`)."""
     return f"var({Var.TREATMENT}),concat(/{key}),map_str({map_reference(TREATMENTS)})"
 
 
 def treatment_entries(treatment: RouteActions) -> Entries:
-    """A treatment's map entries, by the last part of their key."""
+    """Return the map entries for a route's actions, by the last part of their key, such as `strip` or `auth`."""
     access = ""
     if treatment.closed:
         access = "closed"
@@ -257,8 +266,11 @@ def location_entries(url: str) -> Entries:
 
 
 def access_entries(treatments: Mapping[str, RouteActions]) -> tuple[Entries, Entries]:
-    """The two maps for access rules. The first lookup finds the smallest listed network that contains an address. The
-    second, by `TREATMENT/NETWORK`, finds whether that network lies within one of the treatment's."""
+    """Return the two maps for the routes' allowlists and denylists.
+
+    The first maps an address to the smallest listed network that contains it. The second has the key `ID/NETWORK` if
+    that network lies within the list of the route actions with this id.
+    """
     lists = {
         name: [ipaddress.ip_network(text) for text in (*each.allow, *each.deny)]
         for name, each in treatments.items()

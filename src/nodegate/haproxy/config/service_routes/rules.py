@@ -23,13 +23,14 @@ _PATH = f"var({Var.DECODED})"
 
 
 MAX_HEADERS = 1000
-"""Headers per request. HAProxy's default is 101, while Fabio accepts as many as fit."""
+"""The most headers in a request, with service routes. HAProxy's default is 101, while Fabio accepts as many as fit."""
 REWRITE_BYTES = 4096
 """Buffer space that request headers may not use: HAProxy's reserve, and the headers that are added."""
 
 
 def process_lines(services: Services, paths: Paths) -> tuple[Words, ...]:
-    """The `global` lines. Path normalisation is experimental in HAProxy."""
+    """Return the `global` lines for service routes. They enable experimental directives, because HAProxy's path
+    normalisation is one."""
     lines = [words("expose-experimental-directives"), words("tune.http.maxhdr", MAX_HEADERS)]
     if access.has_program(services.users):
         program = paths.directory / access.program(services.users).file_name
@@ -38,16 +39,17 @@ def process_lines(services: Services, paths: Paths) -> tuple[Words, ...]:
 
 
 def buffer_size(services: Services | None, settings: Settings) -> int:
-    """The buffer size in bytes, rounded up to KiB, for the headers of requests to services; 0 without service routes."""
+    """The buffer size in bytes, rounded up to KiB, for the headers of requests to services; 0 without service
+    routes."""
     if services is None or not services.routes:
         return 0
     return -(-(settings.fabio.max_header_bytes + REWRITE_BYTES) // 1024) * 1024
 
 
 def path_lines() -> tuple[Words, ...]:
-    """Normalise the path before any lookup. Otherwise `/open/../closed` would match one route and mean another to the node.
-    Paths that stay ambiguous are refused. If only slashes are doubled, `txn.raw_path` keeps the original path, and
-    `_restore_slashes` decides whether to forward it."""
+    """Normalise the path before any lookup. Otherwise `/open/../closed` would match one route and mean another to the
+    node. Paths that stay ambiguous are refused. If only slashes are doubled, `txn.raw_path` keeps the original path,
+    and `_restore_slashes` decides whether to forward it."""
     dotted = "(^|[/\\\\])\\.\\.?([/\\\\]|$)"
     doubled = cond("path", "-m", "sub", "//")
     dots = cond("path", "-m", "sub", "/.")
@@ -88,7 +90,8 @@ def declared_lookups(path: str) -> tuple[Words, ...]:
 
 
 def lookup_lines(services: Services, settings: Settings) -> tuple[Words, ...]:
-    """Look up `txn.route` among the service routes if none in the settings matched, which `txn.service` records."""
+    """Return the rules that look the request up among the service routes, if no route in the settings has matched. They
+    set `txn.route`, or respond with `fabio.no_route_status`."""
     rules = services.rules
     lines = [set_var(Var.SERVICE, "bool(true)", *unless_found(Var.ROUTE))]
     path = _cased(_PATH, services)
@@ -106,13 +109,13 @@ def lookup_lines(services: Services, settings: Settings) -> tuple[Words, ...]:
 
 
 def treatment_lines(services: Services, settings: Settings) -> tuple[Words, ...]:
-    """Apply the route's treatment: access rules, authentication, redirect and path rewriting."""
+    """Apply the actions of the request's route: access rules, authentication, redirect and path rewriting."""
     if not services.treated:
         return ()
     return (
         *(access.access_lines() if services.has_access_rules else ()),
         *access.authentication_lines(services, settings.fabio),
-        # Return the redirect, or continue with the new path.
+        # Keep the request's query string for a redirect that passes it on.
         set_var_fmt(
             Var.QUERY, "?%[query]", *cond(treatment_of("query"), "-m", "found"), *cond("query", "-m", "found")
         ),
@@ -134,8 +137,8 @@ def treatment_lines(services: Services, settings: Settings) -> tuple[Words, ...]
 
 
 def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Set the forwarding headers that Fabio sets. Incoming values count only from trusted proxies (`proxy_headers`). The
-    `Connection` header is dropped, because the next hop would remove any header that it names."""
+    """Set the forwarding headers that Fabio sets. Incoming values count only from trusted proxies (`proxy_headers`).
+    The `Connection` header is dropped, because the next hop would remove any header that it names."""
     services = gateway.services
     trusted = gateway.trusted_proxies
     if services is None:
@@ -194,9 +197,6 @@ def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     return tuple(lines)
 
 
-# ---- pieces --------------------------------------------------------------------------------------------
-
-
 def _refused(*when: str) -> Words:
     return words("http-request", "deny", "deny_status", 400, "if", *when)
 
@@ -225,8 +225,8 @@ def _cased(path: str, services: Services) -> str:
 
 
 def _restore_slashes(services: Services) -> list[Words]:
-    """Forward doubled slashes if the original path matches the same route. Otherwise the node gets the normalised path, or
-    the request is refused if that cannot be expressed."""
+    """Forward doubled slashes if the original path matches the same route. Otherwise the node gets the normalised path,
+    or the request is refused if that cannot be expressed."""
     has_raw = if_found(Var.RAW_PATH)
     same = cond(f"var({Var.ROUTE}),strcmp({Var.FLAT})", "eq", 0)
     return [
@@ -242,7 +242,8 @@ def _restore_slashes(services: Services) -> list[Words]:
 
 
 def _lookups(services: Services, path: str, prefix: str = "") -> list[Words]:
-    """All lookups in order. Each runs only while no route has been found."""
+    """Return the rules that look a request up in the maps of service routes, in order of precedence. Each runs only
+    while no route has been found."""
     rules = services.rules
     hosts = []
     if services.ports:
@@ -260,7 +261,7 @@ def _lookups(services: Services, path: str, prefix: str = "") -> list[Words]:
 
 
 def _resolve(services: Services) -> list[Words]:
-    """Resolve a lookup's result to one pool, one treatment and the rewritten path."""
+    """Return the rules that pick one target of a weighted route, and find the route's actions and rewritten path."""
     lines: list[Words] = []
     if services.weighted:
         weighted = cond(f"var({Var.ROUTE})", "-m", "beg", "~")
@@ -271,14 +272,16 @@ def _resolve(services: Services) -> list[Words]:
             set_var(Var.ROUTE, buckets, *weighted),
         ]
     if services.treated:
-        # Pools from the settings have a number in this field, treatments a name.
+        # The route's second field is a number for a pool from the settings, and an id that starts with `t` for a
+        # service route with actions.
         is_treated = cond(f"var({Var.ROUTE}),field(2,/)", "-m", "beg", "t")
         lines += [set_var(Var.TREATMENT, f"var({Var.ROUTE}),field(2,/)", *is_treated), *_new_path()]
     return lines
 
 
 def _new_path() -> list[Words]:
-    """Set `txn.new_path` to the path with its prefix replaced, by powers of two: HAProxy strips only constant lengths."""
+    """Set `txn.new_path` to the path with the route's prefix replaced. HAProxy can strip only constant lengths, so the
+    prefix is removed in steps of powers of two."""
     treated = if_found(Var.TREATMENT)
     cut = if_found(Var.STRIP)
     bits = [(bit, cond(f"var({Var.STRIP}),and({bit})", "eq", bit)) for bit in (64, 32, 16, 8, 4, 2, 1)]
@@ -300,7 +303,8 @@ def _new_path() -> list[Words]:
 
 
 def _redirected(services: Services, path: str) -> list[Words]:
-    """Compute the redirect's target. If it is the requested URL itself, look up again among the routes without redirects."""
+    """Compute the redirect's target. If it is the requested URL itself, look up again among the routes without
+    redirects."""
     code = if_found(Var.REDIRECT)
     loops = if_found(Var.LOOP)
     (a, b, c) = map(treatment_of, "abc")
