@@ -23,13 +23,15 @@ static ssize_t send_or_log(int socket, const struct msghdr *message, int flags) 
     bool is_unix = address && message->msg_namelen >= sizeof *address && address->sun_family == AF_UNIX;
     if (!is_unix || strcmp(address->sun_path, log_address) != 0) return sendmsg(socket, message, flags);
 
-    /* A full pipe must not block a thread. This is not set earlier, because `haproxy -c` has no pipe. */
+    /* The pipe is made non-blocking, so that a full one stalls no thread. That waits for the first line, because
+     * `haproxy -c` has no pipe. */
     static _Atomic bool is_nonblocking;
     if (!is_nonblocking) is_nonblocking = fcntl(log_pipe, F_SETFL, O_NONBLOCK) == 0;
     return writev(log_pipe, message->msg_iov, (int)message->msg_iovlen);
 }
 
-/* The log target that leads to the pipe `descriptor`, or NULL. Must be called before HAProxy starts its threads. */
+/* Replace HAProxy's `sendmsg`, and return the log address whose lines now go to the pipe `descriptor`, or NULL on
+ * failure. Must be called before HAProxy starts its threads. */
 const char *guard_log_target(int descriptor) {
     log_pipe = descriptor;
     snprintf(log_address, sizeof log_address, "/dev/fd/%d", descriptor);

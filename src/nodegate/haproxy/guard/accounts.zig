@@ -23,6 +23,7 @@ const Key = @import("keys/key.zig").Key;
 
 const key_prefix = contract.key_client_prefix;
 
+/// Write the decision's last line: the account to which the client's requests are charged.
 pub inline fn write(out: *decisions.Output, client: *const clients.Client, policy: []const u8) void {
     if (client.trusted or client.address.length == 0) return;
     const key = client.key orelse {
@@ -35,7 +36,7 @@ pub inline fn write(out: *decisions.Output, client: *const clients.Client, polic
     out.put(key.name);
 }
 
-/// The account without its policy.
+/// Return who is charged for a request: the `ADDRESS` or `key:NAME` in the decision's last line. Empty if nobody is.
 fn holderOf(decision: []const u8) []const u8 {
     const account = decisions.extract(decision, .account);
     const bar = find(account, 0, '|') orelse return "";
@@ -47,10 +48,12 @@ pub fn hasKey(decision: []const u8) bool {
 }
 
 fn isKey(holder: []const u8) bool {
-    return holder.len > key_prefix.len and holder[0] == key_prefix[0]; // no address begins with that letter
+    // The first letter suffices to recognise `key:`, because no IP address begins with a k.
+    return holder.len > key_prefix.len and holder[0] == key_prefix[0];
 }
 
-/// The request's key, if that is public. It is valid as long as `table.current()`.
+/// Return the request's API key if it is marked as public, or else null. The pointer is valid as long as the current
+/// key table, `table.current()`.
 pub fn publicKey(decision: []const u8) ?*const Key {
     const stored = table.current() orelse return null;
     if (!stored.has_public_keys) return null;
@@ -60,7 +63,8 @@ pub fn publicKey(decision: []const u8) ?*const Key {
     return if (key.isPublic()) key else null;
 }
 
-/// `key:NAME` for a request with a valid key that is not public, unless it is from a trusted network.
+/// Return `key:NAME` for a request with a valid API key that is not public. Return null for any other request, and for
+/// one from a trusted network.
 pub inline fn privateKeyId(decision: []const u8) ?[]const u8 {
     if (decisions.isPlain(decision)) return null;
     const holder = holderOf(decision);
@@ -75,7 +79,8 @@ fn isOneClient(holder: []const u8) bool {
 
 threadlocal var id_buffer: [contract.max_client_id_bytes]u8 = undefined;
 
-/// The client id, which is valid until this thread's next call.
+/// Return the id under which a request's client is banned: `ADDRESS`, `key:NAME` or `key:NAME/ADDRESS`. The slice is
+/// valid until this thread's next call.
 pub fn clientId(decision: []const u8) []const u8 {
     const holder = holderOf(decision);
     if (holder.len == 0) return withNetwork("", "", decision);

@@ -6,15 +6,18 @@
 
 const std = @import("std");
 
-/// True in the build of `make fuzz`. Checks that walk a whole data structure are behind this.
+/// True in the build of `make fuzz`. Checks that walk a whole data structure run only in that build.
 pub const is_fuzzing = @import("builtin").fuzz;
 
-/// Checked in every build. Only for code under `guard.protected` or at compile time, and not in per-byte loops.
+/// An assertion that is checked in every build. Use it only under `guard.protected`, which catches the panic, or at
+/// compile time, and not in per-byte loops.
 pub const assert = std.debug.assert;
 
-/// Checked only while fuzzing. For hot paths, for unprotected code, and for the state of `shared.zig`, where a worker
-/// that is killed can leave an update unfinished. Other builds drop a simple condition, but keep its calls and
-/// bounds checks: put those behind `is_fuzzing`.
+/// An assertion that is checked only while fuzzing. Use it on hot paths, outside `guard.protected`, and for shared
+/// memory, where a killed worker can leave an update unfinished.
+///
+/// Other builds drop a simple condition, but keep its calls and bounds checks. Wrap such a condition in `if
+/// (is_fuzzing)`.
 pub inline fn verify(ok: bool) void {
     if (is_fuzzing) assert(ok);
 }

@@ -20,13 +20,14 @@ pub const Flag = enum(u8) {
     }
 };
 
-/// `TrustNeed` of contract/decision.py, from the weakest to the strongest.
+/// How strongly a request needs a trusted node, from the weakest need to the strongest. It mirrors `TrustNeed` in
+/// contract/decision.py.
 pub const TrustNeed = enum {
     none,
     preferred,
     only,
 
-    /// What precedes the value of its log field.
+    /// The text that precedes the value of the access log's field `trust` in a decision.
     pub const label = "\",\"trust\":\"";
 
     pub inline fn max(self: TrustNeed, other: TrustNeed) TrustNeed {
@@ -34,6 +35,7 @@ pub const TrustNeed = enum {
     }
 };
 
+/// Writes text to a fixed buffer, and drops what does not fit.
 pub const Output = struct {
     buffer: []u8,
     used: usize = 0,
@@ -72,13 +74,13 @@ pub const Output = struct {
 
 pub const Part = contract.Part;
 
-/// True for the parts that are numbers in the first line.
+/// True if this part of a decision is one of the fixed-width numbers in its first line.
 pub fn isNumber(part: Part) bool {
     return @backingInt(part) < @backingInt(Part.key);
 }
 
 const key_offset = fields.key.start;
-/// Only allowed requests have fields beyond the account's limits.
+/// The offset in a decision at which the client's limits end. Only allowed requests have further fixed-width fields.
 const limits_end = fields.idempotent.start;
 
 inline fn span(decision: []const u8, comptime field: contract.Span) *const [field.length]u8 {
@@ -93,7 +95,8 @@ inline fn needsRules(decision: []const u8, comptime value: contract.Rules) bool 
     return decision[fields.rules.start] == @backingInt(value);
 }
 
-/// For an allowed request. The outcomes that allow one differ only in their second letter.
+/// True if an allowed request's decision has this outcome. Only the second letter is compared, because all outcomes
+/// that allow a request share the first.
 inline fn hasOutcome(decision: []const u8, comptime outcome: contract.Outcome) bool {
     return decision[1] == comptime outcome.letters()[1];
 }
@@ -115,7 +118,7 @@ pub fn isForRelay(decision: []const u8) bool {
     return isAllowed(decision) and hasOutcome(decision, .fan_out);
 }
 
-/// True for an allowed request that needs no further rules, which implies that it has no API key.
+/// True for an allowed request that needs neither the relay nor HAProxy's extra rules, and so has no API key.
 pub inline fn isPlain(decision: []const u8) bool {
     return isAllowed(decision) and !hasOutcome(decision, .fan_out) and !hasOutcome(decision, .extra_rules);
 }
@@ -136,14 +139,14 @@ pub fn isFinalized(decision: []const u8) bool {
     return eql(extract(decision, .route), @tagName(contract.Route.finalized));
 }
 
-/// The newest block that the request needs if some nodes may lack it, otherwise 0.
+/// Return the height of the newest block that the request needs, or 0 unless some nodes may lack that block.
 pub fn newestOf(decision: []const u8) u64 {
     if (!isAllowed(decision)) return 0;
     const digits: []const u8 = span(decision, fields.newest_block);
     return if (eql(digits, "0000000000000000")) 0 else std.fmt.parseInt(u64, digits, 10) catch 0;
 }
 
-/// The text before and after the value of the log field `cost`, which is the last one.
+/// Split a decision into the text before and the text after the value of `cost`, its last field for the access log.
 pub inline fn aroundLoggedCost(decision: []const u8) ?struct { []const u8, []const u8 } {
     const call = extract(decision, .call);
     const end = @intFromPtr(call.ptr) - @intFromPtr(decision.ptr) + call.len;
@@ -151,12 +154,14 @@ pub inline fn aroundLoggedCost(decision: []const u8) ?struct { []const u8, []con
     return .{ decision[0 .. colon + 1], decision[end..] };
 }
 
-/// True for an allowed JSON-RPC request. Others have an empty second line.
+/// True if an allowed request is JSON-RPC. The decision's second line has the call's id, and is empty for other
+/// requests.
 pub fn hasCallId(decision: []const u8) bool {
     const end = find(decision, @min(key_offset, decision.len), '\n') orelse return false;
     return end + 1 < decision.len and decision[end + 1] != '\n';
 }
 
+/// Return one part of a decision. `Part` in contract/decision.py describes each part.
 pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     const allowed = isAllowed(decision);
     const needs_relay = allowed and hasOutcome(decision, .fan_out);
@@ -191,7 +196,7 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
             return if (is_known) "" else decision[0..@min(2, decision.len)];
         },
         .idempotent => return if (is_idempotent) span(decision, fields.idempotent) else "",
-        // The relay receives the request and chooses the lanes.
+        // A request for the relay has no lane yet, because the relay chooses the lanes for its calls.
         .lane => if (needs_relay) return "-",
         .newest => return if (newestOf(decision) > 0) span(decision, fields.newest_block) else "",
         else => {},
@@ -204,7 +209,7 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
         for (0..fields_before_reason) |_| _ = refusal.next();
         return refusal.rest();
     }
-    // A single line is not a decision; it holds only the log fields.
+    // Input with only one line is not a whole decision, but only the fields for the access log.
     if (end == decision.len) return if (part == .call) decision else "";
     const lines: usize = switch (part) {
         .id => 1,
@@ -231,18 +236,20 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     return line[start .. find(line, start, '"') orelse return "-"];
 }
 
-/// In a refusal: the outcome with the limits, the rule, the status, the method and the error code.
+/// The number of `|`-separated fields before the reason in a refusal's first line: the outcome with the limits, the
+/// rule, the status, the method and the error code.
 const fields_before_reason = 5;
 
-/// The prefix of each log field's value, starting at the previous value's closing quote.
+/// The text that precedes each access log field's value in a decision, from the previous value's closing quote.
 const labels = [_][]const u8{ "\"key\":\"", "\",\"method\":\"", "\",\"class\":\"", "\",\"lane\":\"" };
 
-/// A numeric part, or null if the decision lacks it.
+/// Parse one of a decision's fixed-width numbers. Return null if the decision lacks it.
 pub fn numberPart(decision: []const u8, comptime part: Part) ?i64 {
     const digits = extract(decision, part);
     const length = @field(fields, @tagName(part)).length;
     if (digits.len != length) return null;
-    // The guard wrote these digits. Eight at a time: adjacent digits, pairs and fours are combined in one register.
+    // The digits need no validation, because the guard wrote them. The last eight are parsed at once in one register
+    // (SWAR), by combining adjacent digits, then pairs, then fours.
     const leading = length % 8;
     var number: u64 = 0;
     inline for (digits[0..leading]) |digit| number = number *% 10 +% (digit & 15);
@@ -254,13 +261,13 @@ pub fn numberPart(decision: []const u8, comptime part: Part) ?i64 {
     return @bitCast(number *% 100_000_000 +% eight);
 }
 
-/// Stands for no limit in the decision.
+/// The value of a limit in a decision if the client has no such limit.
 pub const unlimited = 9_999_999_999;
 
-/// What an account has used. `concurrent` includes the current request.
+/// A client's current usage: its requests in flight, including this one, and its compute units in each time window.
 pub const Usage = struct { concurrent: i64 = 0, units_10s: i64 = 0, units_1m: i64 = 0 };
 
-/// The account's limits and the request's cost.
+/// A client's concurrency and rate limits, and the request's cost in compute units, as a decision states them.
 pub const Limits = struct {
     concurrent: i64,
     per_10s: i64,
@@ -276,7 +283,7 @@ pub const Limits = struct {
         };
     }
 
-    /// The rule that refuses the request, if any.
+    /// Return the name of the limit that the request would exceed at this usage, or null if it fits.
     pub inline fn exceeded(self: Limits, used: Usage) ?[]const u8 {
         if (used.concurrent > self.concurrent) return "concurrent";
         if (used.units_10s +| self.cost > self.per_10s) return "budget-10s";
@@ -292,5 +299,6 @@ pub fn queueDelay(units: ?i64) i64 {
     return 2000 * @as(i64, 64 - @clz(used));
 }
 
-/// Assumed units per 10 s of trusted clients, which are not counted: more than a wallet, less than an indexer.
+/// The compute units per 10 s that fair queuing assumes for exempt clients, whose usage is not counted. It is more than
+/// a wallet uses, and less than an indexer.
 const trusted_units = 1000;

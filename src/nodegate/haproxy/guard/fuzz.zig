@@ -22,14 +22,14 @@ extern "c" fn getenv(name: [*:0]const u8) ?[*:0]const u8;
 extern "c" fn fopen(path: [*:0]const u8, mode: [*:0]const u8) ?*anyopaque;
 extern "c" fn fread(into: [*]u8, size: usize, count: usize, file: *anyopaque) usize;
 
-// Zig does not register its coverage counters with libFuzzer.
+// These symbols serve to register the coverage counters with libFuzzer, which Zig does not do itself.
 extern fn __sanitizer_cov_8bit_counters_init(start: *u8, stop: *u8) void;
 extern var __start___sancov_cntrs: u8;
 extern var __stop___sancov_cntrs: u8;
 
 var loaded: std.ArrayList(policies.Policy) = .empty;
 
-/// Load the policies, which are separated by empty lines.
+/// Set up the fuzzer, and load the policies from the file $POLICIES, in which empty lines separate them.
 export fn LLVMFuzzerInitialize(_: *c_int, _: *[*][*:0]u8) c_int {
     __sanitizer_cov_8bit_counters_init(&__start___sancov_cntrs, &__stop___sancov_cntrs);
     const file = fopen(getenv("POLICIES") orelse @panic("POLICIES is not set"), "r") orelse @panic("no such file");
@@ -44,10 +44,10 @@ export fn LLVMFuzzerInitialize(_: *c_int, _: *[*][*:0]u8) c_int {
     return 0;
 }
 
-/// The same as `Target` in scripts/fuzz_guard.py.
+/// The part of the guard that gets a fuzz input. It must match `Target` in scripts/fuzz_guard.py.
 const Target = enum { body, calls, request, cache, errors, gzip };
 
-/// The first byte selects the policy, and the second the `Target`, which gets the rest.
+/// Run one fuzz input. Its first byte selects the policy, and its second the `Target`, which gets the rest.
 export fn LLVMFuzzerTestOneInput(data: [*]const u8, size: usize) c_int {
     if (size < 2) return 0;
     const policy = &loaded.items[data[0] % loaded.items.len];
@@ -69,7 +69,7 @@ export fn LLVMFuzzerTestOneInput(data: [*]const u8, size: usize) c_int {
     return 0;
 }
 
-/// `input` is `METHOD TARGET`, a newline, headers, an empty line, and the body.
+/// Validate a fuzz input as an HTTP request: `METHOD TARGET`, a newline, headers, an empty line, and the body.
 fn validateRequest(validator: *Validator, input: []const u8) void {
     const line = std.mem.findScalar(u8, input, '\n') orelse return;
     const verb, const target = std.mem.cutScalar(u8, input[0..line], ' ') orelse return;

@@ -1,16 +1,18 @@
--- The guard's Lua program: loads the native library into HAProxy and supplies it with policies. It follows contract.lua.
+-- The guard's Lua program: loads the native library into HAProxy and supplies it with policies. It is appended to
+-- contract.lua, whose names it uses.
 --
--- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,… [lua]`; `lua` forces the Lua binding. It provides
+-- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,… [lua]`; `lua` forces the Lua binding.
+-- The program provides
 --   ${NODEGATE_GUARD}              a sample: the decision on the current request, for the pool in txn.pool
---   ${NODEGATE_LIMIT}              the account limit, if any, that refuses the request whose decision is in txn.decision
+--   ${NODEGATE_LIMIT}              the limit, if any, that refuses the request whose decision is in txn.decision
 --   ${NODEGATE_QUEUE_DELAY}        the request's fair queuing delay in ms, based on its account's usage
 --   lua.nodegate_cost and others   converters that extract a part of a decision: see `Part` in contract/decision.py
 --   lua.nodegate_policy(POLICY)    the version active on this thread, "none" before the first
 --   lua.nodegate_heights           a converter from a pool to its heights
 --   nodegate heights POOL HEIGHTS  a command on the runtime socket
 --
--- Policies are read from the map, so a map transaction changes them without a reload. A version is activated atomically.
--- Until then the previous one stays active, and without any, every request is refused. Each thread has its own copy of
+-- Policies are read from the map, so a map transaction changes them without a reload. Activation is atomic.
+-- The old version stays active until then. Without any, every request is refused. Each thread has its own copy of
 -- a policy and replaces it between requests.
 
 local MAP_FILE, LIBRARY, POOLS, BINDING = ...
@@ -21,7 +23,8 @@ local guard = open_guard()
 
 if not guard.pools(POOLS) then error("the guard cannot read its pools: " .. POOLS, 0) end
 
--- The sample expressions differ between the bindings, so the configuration reads them from the environment.
+-- The guard is called through native converters if possible, or else through Lua. The two need different sample
+-- expressions, so HAProxy's configuration reads them from environment variables.
 local native = BINDING ~= "lua" and guard.register()
 local SAMPLES = {
   NODEGATE_GUARD = "var(" .. Var.POOL .. "),nodegate_guard",
@@ -42,7 +45,7 @@ if not native then
   end)
   core.register_fetches("nodegate_guard", function(txn)
     local f = txn.f
-    -- `OPTIONS *` has no path; the empty target is refused.
+    -- `OPTIONS *` has no path. It is passed as an empty target, which the guard refuses.
     return guard.validate(txn:get_var(Var.POOL) or "", f:method(), f:pathq() or "", f:req_hdrs(), f:req_body() or "", f:req_body_size(), f:src())
   end)
   core.register_converters("nodegate_heights", guard.get_heights)
@@ -53,7 +56,9 @@ end
 for name, sample in pairs(SAMPLES) do guard.setenv(name, sample) end
 
 local entries = Map.new(MAP_FILE, Map._str)
-local active = {} -- by policy name: this thread's active version, and the last pointer that was tried
+-- This thread's state for each policy, by name: the active `version`, and as `pointer` the map entry ("VERSION LINES")
+-- that it last tried to load.
+local active = {}
 for name in string.gmatch(POOLS, "=([^,]+)") do active[name] = { version = "none" } end
 
 local function read_source(name, version, count)
@@ -66,7 +71,8 @@ local function read_source(name, version, count)
   return table.concat(lines, "\n")
 end
 
--- A version read during a map update is retried at the next poll; an invalid one only after the pointer changes.
+-- Load a policy's current version from the map into this thread, if it has changed. A version that is incomplete during
+-- a map update is retried at the next poll. An invalid one is skipped until the policy's map entry changes.
 local function activate(name, state, at_start)
   local pointer = entries:lookup(name)
   if not pointer or pointer == state.pointer then return end
@@ -100,14 +106,16 @@ core.register_cli({ "nodegate", "heights" }, "nodegate heights POOL HEAD|OLD|FIR
   if not guard.set_heights(words[#words - 1], words[#words]) then applet:send("no such pool\n") end
 end)
 
--- The relay has found that these hashes are not final yet: see recent_hashes.zig.
+-- This action records the hashes that the relay's response header lists as not finalized yet, with their block heights.
+-- See chain/recent_hashes.zig.
 core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
   for hash, height in string.gmatch(txn.f:res_fhdr(Header.UNFINALIZED), "(%S+)=(%d+)") do
     guard.unfinalized(txn:get_var(Var.POOL), hash, tonumber(height))
   end
 end)
 
--- Takes over the previous worker's state (shared.zig). The library's name has its digest, so both have the same layout.
+-- Attach the previous worker's shared memory (shared.zig), or create a new segment. Its handle is stored under the
+-- library's name, which contains a digest, so only workers with the same memory layout share a segment.
 local function share_state()
   local path, previous = LIBRARY .. ".shm", ""
   local file = io.open(path)
@@ -130,7 +138,8 @@ end)
 
 local POLL_MS = 100
 
--- Functions of the other parts, which must not yield. Waking a task of their own would cost more than they do.
+-- Callbacks that the guard's other Lua files add, to be run every POLL_MS. They must not yield. They share one task,
+-- because waking a task costs more than their work.
 local on_poll = {}
 
 core.register_task(function()

@@ -1,32 +1,34 @@
 //! Lets a client that closes its sending side get its response. See docs/decisions/haproxy-process.md.
 //!
-//! With `option abortonclose`, HAProxy takes the end of a client's input for the client's departure. This file wraps
-//! two functions of HAProxy's transport layers. They hide an end that follows its request at once, until the response
-//! is sent.
+//! With `option abortonclose`, HAProxy aborts a request when it reads EOF from the client. This file wraps two
+//! functions of HAProxy's transport layers. An EOF that directly follows its request counts as a half-close, and is
+//! hidden from HAProxy until the response is sent.
 
 const std = @import("std");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
 const sockets = @import("sockets.zig");
 
-/// A client's process may be preempted between sending and closing.
+/// The minimum time after a request, in ms, within which a client's EOF counts as a half-close instead of an abort. The
+/// client's process may be preempted between sending and closing.
 const min_grace_ms = 25;
-/// The end may wait for an acknowledgement, or be lost and sent again.
+/// The round trips that are added to the time within which a client's EOF counts as a half-close. Its FIN may wait for
+/// an acknowledgement, or be lost and sent again.
 const grace_round_trips = 3;
 const max_grace_ms = 1000;
 
 // ---- HAProxy's structs, as far as they are needed
 
-/// What differs between the known versions.
+/// The struct offsets and flags that differ between the supported HAProxy versions.
 const Layout = struct {
     version: []const u8,
     mux_name_offset: usize = 196,
     endpoint_flags_offset: usize = 64,
-    /// `SE_FL_RCV_MORE`
+    /// HAProxy's flag `SE_FL_RCV_MORE`: the multiplexer may have more input for the stream.
     has_unparsed_input: u32 = 0x40000,
-    /// 0 if it is found at run time.
+    /// The offset of the socket's descriptor in HAProxy's `struct connection`; 0 if it must be found at run time.
     descriptor_offset: usize = 0,
-    /// Whether `rcv_buf` has parameters for control messages.
+    /// Whether HAProxy's receive function, `rcv_buf`, has extra parameters for socket control messages.
     receives_control: bool = false,
 };
 const layouts = [_]Layout{
@@ -42,13 +44,18 @@ const layouts = [_]Layout{
     .{ .version = "3.3.", .mux_name_offset = 180, .receives_control = true },
     .{ .version = "3.4.", .mux_name_offset = 180, .receives_control = true },
 };
-const input_has_ended: u32 = 0x40000; // CO_FL_SOCK_RD_SH
-const has_failed = 0x100000; // CO_FL_ERROR
-const request_is_complete = 0x4000; // SE_FL_EOI
-const listener_type = 1; // OBJ_TYPE_LISTENER
-const input_event = 1; // SUB_RETRY_RECV
+/// HAProxy's connection flag `CO_FL_SOCK_RD_SH`: EOF has been read from the socket.
+const input_has_ended: u32 = 0x40000;
+/// HAProxy's connection flag `CO_FL_ERROR`: the connection has had a fatal error.
+const has_failed = 0x100000;
+/// HAProxy's stream flag `SE_FL_EOI`: the whole request has been received.
+const request_is_complete = 0x4000;
+/// HAProxy's `OBJ_TYPE_LISTENER`: the target type of a connection that was accepted from a client.
+const listener_type = 1;
+/// HAProxy's `SUB_RETRY_RECV`: the event that a connection has become readable.
+const input_event = 1;
 
-/// `struct xprt_ops`
+/// The start of HAProxy's `struct xprt_ops`: the functions of a transport layer, raw or TLS.
 const Transport = extern struct {
     receive: extern union {
         plain: *const fn (*Connection, ?*anyopaque, *anyopaque, usize, c_int) callconv(.c) usize,
@@ -67,7 +74,7 @@ const Transport = extern struct {
     subscribe: *const fn (*Connection, ?*anyopaque, c_int, *anyopaque) callconv(.c) c_int,
 };
 
-/// `struct connection`
+/// The leading fields of HAProxy's `struct connection`.
 const Connection = extern struct {
     unused: u32,
     flags: u32,
@@ -79,7 +86,7 @@ const Connection = extern struct {
     owner: usize,
     target_type: ?*const u8,
 
-    /// The socket, or -1 while its offset is unknown.
+    /// Return the connection's socket descriptor, or -1 while its offset in HAProxy's struct is unknown.
     fn descriptor(self: *const Connection) c_int {
         const known = @atomicLoad(usize, &layout.descriptor_offset, .monotonic);
         const offset = if (known != 0) known else self.findDescriptor() orelse return -1;
@@ -87,8 +94,9 @@ const Connection = extern struct {
         return fields[offset / @sizeOf(c_int)];
     }
 
-    /// Find and record the descriptor's offset, which a fix has changed within the 3.2 branch. `tlv_list` lies at a
-    /// fixed distance behind it, and points to itself unless a proxy has sent fields for this connection.
+    /// Find and record the offset of the socket's descriptor in `struct connection`, which varies within HAProxy 3.2.
+    /// The landmark is `tlv_list`, at a fixed distance after the descriptor: this list head points to itself, unless a
+    /// proxy has sent PROXY protocol fields.
     fn findDescriptor(self: *const Connection) ?usize {
         const list_distance = 40;
         for ([_]usize{ 104, 120 }) |offset| {
@@ -101,26 +109,29 @@ const Connection = extern struct {
     }
 };
 
-/// `struct h1c`
+/// The leading fields of HAProxy's `struct h1c`, the state of an HTTP/1 connection.
 const Http1Connection = extern struct { connection: ?*const Connection, stream: ?*const Http1Stream };
 
-/// `struct h1s`
+/// The leading fields of HAProxy's `struct h1s`, the state of one HTTP/1 request and its response.
 const Http1Stream = extern struct { parent: ?*const Http1Connection, endpoint: ?[*]const u32 };
 
 const registered_xprt = api.symbol(*const [transport_names.len]?*Transport, "registered_xprt");
 const transport_names = [_][]const u8{ "RAW", "SSL" };
 var layout: Layout = undefined;
 
-// ---- The wrappers
+// ---- Wrappers around HAProxy's transport functions
 
+/// The state of a client's EOF: not seen yet, a half-close that awaits the response, or an abort.
 const End = enum(u8) { unseen, half_close, departure };
 const Input = struct { read_at_ms: i64 = 0, end: End = .unseen };
 
-/// By descriptor. A connection's first read replaces the entry of its predecessor. Unused entries take no memory.
+/// Each client connection's last read time and EOF state, indexed by socket descriptor. A connection's first read
+/// resets the entry. Unused entries take no memory.
 var inputs: []Input = &.{};
 const max_descriptors = 1 << 20;
 
-/// Null unless this is a client's HTTP/1 connection, with `transport` as its top layer.
+/// Return a connection's last read time and EOF state. Return null unless it is a client's working HTTP/1 connection
+/// with `transport` as its top layer.
 fn inputOf(connection: *const Connection, transport: ?*const Transport) ?*Input {
     if (connection.transport != transport or connection.flags & has_failed != 0) return null;
     const target_type = connection.target_type orelse return null;
@@ -132,7 +143,8 @@ fn inputOf(connection: *const Connection, transport: ?*const Transport) ?*Input 
     return &inputs[@intCast(descriptor)];
 }
 
-/// False for an idle connection, a truncated request and a WebSocket, once HAProxy has parsed what it has read.
+/// True if the connection has a complete request that awaits its response, or input that HAProxy has yet to parse.
+/// Otherwise it is idle, has a truncated request, or is a WebSocket.
 fn awaitsResponse(connection: *const Connection) bool {
     const http1 = connection.http1 orelse return false;
     if (http1.connection != connection) return false;
@@ -143,10 +155,12 @@ fn awaitsResponse(connection: *const Connection) bool {
     return flags & (request_is_complete | layout.has_unparsed_input) != 0;
 }
 
-/// The kernel's times hold even if HAProxy reads late. The relay has Unix sockets, so its ends are departures.
+/// Decide whether a client's EOF is a half-close or an abort, by how soon it followed the request. The kernel's times
+/// are used, because HAProxy may read late. An EOF on a Unix socket, as from the relay, is always an abort.
 fn classify(descriptor: c_int, ms_since_read: i64, is_tls: bool) End {
     const info = sockets.tcpInfo(descriptor) orelse return .departure;
-    // For the kernel, the alert that ends TLS is data too, and acknowledgements of the handshake look like an end.
+    // With TLS, only HAProxy's last read dates the request: the kernel counts the closing alert as data too, and the
+    // handshake's acknowledgements look like an EOF.
     const ms_since_request: i64 = if (is_tls) ms_since_read else @max(ms_since_read, info.ms_since_data_received);
     const ms_since_end = @min(info.ms_since_ack_received, info.ms_since_data_received);
     const delay_ms = ms_since_request - ms_since_end;
@@ -160,7 +174,7 @@ fn hideHalfClose(connection: *Connection, input: *Input) void {
         input.end = classify(connection.descriptor(), clock.monotonic() - input.read_at_ms, is_tls);
     if (input.end == .departure) return;
     connection.flags &= ~input_has_ended;
-    // TLS can end without a FIN, and then nothing would make HAProxy read the end again.
+    // Shutting down the reading side makes HAProxy see the EOF again later, even if TLS has ended without a FIN.
     _ = std.c.shutdown(connection.descriptor(), std.c.SHUT.RD);
 }
 
@@ -195,12 +209,14 @@ fn Wrapper(comptime index: usize) type {
             const input = inputOf(connection, registered_xprt.?[index]) orelse return bytes;
             if (bytes > 0) input.* = .{ .read_at_ms = clock.monotonic() };
             if (connection.flags & input_has_ended == 0) return bytes;
-            // New bytes may complete a request. If they do not, the next read reports the end.
+            // An EOF that comes with new bytes may be hidden too, because they may complete a request. If they do not,
+            // the next read reports the EOF.
             if (bytes > 0 or awaitsResponse(connection)) hideHalfClose(connection, input);
             return bytes;
         }
 
-        /// A hidden end is always readable, so polling would spin. HAProxy subscribes again after the response.
+        /// Wrap the transport's `subscribe`, so that HAProxy does not poll a half-closed connection for input. Its EOF
+        /// is always readable, so polling would spin. HAProxy subscribes again after the response.
         fn subscribe(
             connection: *Connection,
             context: ?*anyopaque,
@@ -215,7 +231,8 @@ fn Wrapper(comptime index: usize) type {
     };
 }
 
-/// Does nothing in an unknown HAProxy. Must first be called before HAProxy starts its threads.
+/// Install the half-close wrappers in HAProxy's raw and TLS transports, unless its version is unknown. The first call
+/// must come before HAProxy starts its threads.
 pub fn install() void {
     if (inputs.len > 0) return;
     layout = knownLayout() orelse return;

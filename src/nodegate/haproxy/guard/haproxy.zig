@@ -43,7 +43,7 @@ extern "c" fn setenv(name: [*:0]const u8, value: [*:0]const u8, overwrite: c_int
 
 /// setenv(NAME, VALUE): set a variable for the configuration that HAProxy is parsing.
 fn luaSetenv(lua: *Lua) callconv(.c) c_int {
-    // Lua strings end in NUL.
+    // The casts to C strings are safe, because Lua ends every string with NUL.
     const name: [*:0]const u8 = @ptrCast(api.toString(lua, 1).ptr);
     const value: [*:0]const u8 = @ptrCast(api.toString(lua, 2).ptr);
     return api.pushBoolean(lua, setenv(name, value, 1) == 0);
@@ -51,7 +51,8 @@ fn luaSetenv(lua: *Lua) callconv(.c) c_int {
 
 extern fn guard_log_target(descriptor: c_int) ?[*:0]const u8;
 
-/// log_target(DESCRIPTOR): see `access_log.c`.
+/// log_target(DESCRIPTOR): the HAProxy log target that writes to this pipe without dropping lines, or nil if this build
+/// of HAProxy does not allow it. See `access_log.c`.
 fn luaLogTarget(lua: *Lua) callconv(.c) c_int {
     const target = guard_log_target(@intCast(api.toInteger(lua, 1))) orelse return 0;
     return api.pushString(lua, std.mem.span(target));
@@ -67,7 +68,7 @@ fn luaLimit(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, admit(api.toString(lua, 1), used) orelse return 0);
 }
 
-/// The rule of the limit that refuses a request, if any.
+/// Check a request against its client's rate and concurrency limits. Return the rule that refuses it, or null.
 inline fn admit(decision: []const u8, used: decisions.Usage) ?[]const u8 {
     const limits: decisions.Limits = .of(decision);
     const exceeded = limits.exceeded(used);
@@ -76,7 +77,7 @@ inline fn admit(decision: []const u8, used: decisions.Usage) ?[]const u8 {
     return address_limits.admit(key, decision, limits, exceeded);
 }
 
-/// A part of a decision. Those that identify the client also depend on the stored keys.
+/// Extract one part of a decision. The parts that identify the client also depend on the stored API keys.
 inline fn partOf(decision: []const u8, comptime part: decisions.Part) []const u8 {
     return switch (part) {
         .client_id => accounts.clientId(decision),
@@ -87,13 +88,13 @@ inline fn partOf(decision: []const u8, comptime part: decisions.Part) []const u8
     };
 }
 
-/// queue_delay(DECISION, UNITS_10S): see `decisions.queueDelay`.
+/// queue_delay(DECISION, UNITS_10S): the request's fair queuing delay in ms. See `decisions.queueDelay`.
 fn luaQueueDelay(lua: *Lua) callconv(.c) c_int {
     const counted = decisions.extract(api.toString(lua, 1), .account).len > 0;
     return api.pushInteger(lua, decisions.queueDelay(if (counted) api.toInteger(lua, 2) else null));
 }
 
-/// cut(DECISION, PART): see `decisions.Part`.
+/// cut(DECISION, PART): the named part of a decision (`decisions.Part`), or nil if it is empty or unknown.
 fn luaCut(lua: *Lua) callconv(.c) c_int {
     const part = std.meta.stringToEnum(decisions.Part, api.toString(lua, 2)) orelse return 0;
     const found = switch (part) {
@@ -108,7 +109,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
     return api.pushInteger(lua, @intCast(guard.panics.swap(0, .monotonic)));
 }
 
-/// The module: a table of functions.
+/// The entry point for Lua: install the guard's patches to HAProxy, and return the table of the guard's functions.
 export fn luaopen_guard(lua: *Lua) c_int {
     ack_timeout.allowAtRunTime();
     half_close.install();
@@ -138,6 +139,7 @@ export fn luaopen_guard(lua: *Lua) c_int {
 // ---- Native converters
 
 pub const Buffer = extern struct { size: usize, area: ?[*]u8, data: usize, head: usize };
+/// The start of HAProxy's `struct sample`: the typed value that fetches and converters pass on.
 pub const Sample = extern struct {
     flags: c_uint,
     type: c_int align(8),
@@ -205,14 +207,15 @@ var fetches: struct {
     method: *const Fetch,
     client: *const Fetch,
 } = undefined;
-/// The fetches for `decisions.Usage`.
+/// HAProxy's sample fetches that read a client's requests in flight and spent compute units from the stick tables.
 var counters: struct { concurrent: *const Fetch, units_10s: *const Fetch, units_1m: *const Fetch } = undefined;
-/// The id of the server that the account last used.
+/// HAProxy's sample fetch that reads, from the client's stick table entry, the id of the server that it last used.
 pub var last_server: *const Fetch = undefined;
 const verbs = [_][]const u8{ "GET", "POST", "OPTIONS", "HEAD", "PUT", "DELETE", "TRACE", "CONNECT" };
 var verb_numbers: [verbs.len]u8 = undefined;
 
-/// Not an assertion: another HAProxy may have another layout, and then gets the Lua binding.
+/// Return `error.Unknown` if an assumption about HAProxy's structs is false. This is no assertion, because another
+/// HAProxy may have another layout, and the guard then falls back to Lua.
 fn expect(is_as_expected: bool) error{Unknown}!void {
     if (!is_as_expected) return error.Unknown;
 }
@@ -228,7 +231,8 @@ pub fn findFetch(name: []const u8) error{Unknown}!*const Fetch {
     return found;
 }
 
-/// Like `findFetch`, for a fetch with an optional stick table argument.
+/// Look up one of HAProxy's sample fetches by name. Unlike with `findFetch`, it may take an optional stick table
+/// argument.
 fn findTableFetch(name: []const u8) error{Unknown}!*const Fetch {
     const find = find_sample_fetch orelse return error.Unknown;
     const found = find(name.ptr, @intCast(name.len)) orelse return error.Unknown;
@@ -244,7 +248,8 @@ fn findConverter(name: []const u8) error{Unknown}!*const Converter {
     return found;
 }
 
-/// Verify the struct layouts by inspecting adjacent keyword entries and running two built-in converters.
+/// Verify that HAProxy's structs have the layouts declared here, by inspecting adjacent keyword entries and running two
+/// built-in converters. Also look up the fetches and sample types that the native converters need.
 fn verifyLayout() error{Unknown}!void {
     fetches = .{
         .body = try findFetch("req.body"),
@@ -260,7 +265,8 @@ fn verifyLayout() error{Unknown}!void {
         .units_1m = try findTableFetch("sc2_gpc0_rate"),
     };
     last_server = try findTableFetch("sc1_get_gpt0");
-    const distance = @intFromPtr(fetches.size) -% @intFromPtr(fetches.body); // req.body_len lies between them
+    // These two fetches are two entries apart in HAProxy's keyword table, with `req.body_len` between them.
+    const distance = @intFromPtr(fetches.size) -% @intFromPtr(fetches.body);
     try expect(distance >= 2 * @sizeOf(Fetch) and distance <= 4 * @sizeOf(Fetch) and distance % 16 == 0);
     const next: *const Fetch = @ptrFromInt(@intFromPtr(fetches.body) + distance / 2);
     try expect(hasKeyword(next, "req.body_len"));
@@ -275,7 +281,8 @@ fn verifyLayout() error{Unknown}!void {
     number_type = @intCast(length.out_type);
     try expect(string_type == number_type + type_offset.string);
     const address = fetches.client.out_type -% @as(c_uint, @intCast(number_type));
-    try expect(address == type_offset.any_address or address == type_offset.ipv4); // 2.8 declares it as IPv4
+    // HAProxy 2.8 declares the type of `src` as IPv4, and later versions as any address.
+    try expect(address == type_offset.any_address or address == type_offset.ipv4);
 
     var buffer: [64]u64 = @splat(0);
     const sample: *Sample = @ptrCast(&buffer);
@@ -319,7 +326,8 @@ pub fn addConverter(keyword: [:0]const u8, process: @FieldType(Converter, "proce
     return addTypedConverter(keyword, process, private, string_type);
 }
 
-/// Each converter gets its own keyword list. The zeros after the entry end the list, whatever size entries have.
+/// Register a converter that returns `out_type` with HAProxy. It gets a keyword list of its own, in a zeroed page, so
+/// that the list ends after one entry whatever size HAProxy's entries have.
 fn addTypedConverter(
     keyword: [:0]const u8,
     process: @FieldType(Converter, "process"),
@@ -342,7 +350,7 @@ fn addTypedConverter(
     if (try findConverter(keyword) != &list.first) return error.Unknown;
 }
 
-/// Converter: pool name to the decision on the current request.
+/// The converter that takes a pool's name, validates the current request, and returns the decision.
 fn validate(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     var name: [256]u8 = undefined;
     const input = sample.bytes();
@@ -355,7 +363,7 @@ fn validate(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) 
         if (sample.type == number_type + type_offset.ipv4) request.peer = .fromV4(sample.value.v4);
         if (sample.type == number_type + type_offset.ipv6) request.peer = .fromV6(sample.value.v6);
     }
-    // The body first: reading it may move what else is there.
+    // The body is fetched before the target and the headers, because fetching it may move them in memory.
     if (fetches.body.of(sample)) request.body = sample.bytes();
     if (fetches.target.of(sample)) request.target = sample.bytes();
     if (fetches.headers.of(sample)) request.headers = sample.bytes();
@@ -369,7 +377,7 @@ fn verbOf(sample: *const Sample) []const u8 {
     return if (other.area) |area| area[0..other.data] else "";
 }
 
-/// Converter: pool name to its heights.
+/// The converter that takes a pool's name and returns its block heights as text.
 fn heights(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     setString(sample, pools.formatHeights(sample.bytes()));
     return 1;
@@ -386,7 +394,7 @@ pub fn setString(sample: *Sample, string: []const u8) void {
     } };
 }
 
-/// The most recently formatted second.
+/// This thread's last formatted timestamp, cached so that the date is computed only once per second.
 threadlocal var last: struct { second: u64 = 0, text: [24]u8 = "1970-01-01T00:00:00.000Z".* } = .{};
 
 /// Converter: ms since the epoch to a UTC timestamp such as 2026-12-23T19:30:45.123Z.
@@ -401,7 +409,8 @@ fn formatTime(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c
 fn formatSecond(seconds: u64) void {
     // Counting years from March puts the leap day last.
     const days = seconds / 86_400 + 719_468;
-    const era = days / 146_097; // 400 years
+    // An era is the Gregorian calendar's cycle of 400 years.
+    const era = days / 146_097;
     const in_era = days % 146_097;
     const years = (in_era - in_era / 1460 + in_era / 36_524 - in_era / 146_096) / 365;
     const in_year = in_era - (365 * years + years / 4 - years / 100);
@@ -424,9 +433,10 @@ fn formatSecond(seconds: u64) void {
     }
 }
 
-/// Converter: decision to the limit that the request would exceed, if any.
+/// The converter that takes a decision, and returns the rate or concurrency limit that its request exceeds, if any.
 fn exceededLimit(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const decision = sample.bytes(); // stays valid: fetching a counter uses no buffer
+    // This slice stays valid while the fetches below overwrite the sample, because counters use no buffer.
+    const decision = sample.bytes();
     var used: decisions.Usage = .{};
     if (counters.concurrent.of(sample)) used.concurrent = sample.value.number;
     if (counters.units_10s.of(sample)) used.units_10s = sample.value.number;
@@ -435,7 +445,7 @@ fn exceededLimit(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv
     return 1;
 }
 
-/// Converter: decision to the request's queue delay in ms.
+/// The converter that takes a decision and returns its request's fair queuing delay in ms.
 fn queueDelay(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const counted = decisions.extract(sample.bytes(), .account).len > 0 and counters.units_10s.of(sample);
     sample.value = .{ .number = decisions.queueDelay(if (counted) sample.value.number else null) };
@@ -443,7 +453,7 @@ fn queueDelay(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c
     return 1;
 }
 
-/// Converter: decision to one of its parts. Each part has its own function, which then needs few instructions.
+/// Generate the converter that extracts one part from a decision. A separate function per part needs few instructions.
 fn Cut(comptime part: decisions.Part) type {
     return struct {
         fn convert(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {

@@ -6,16 +6,19 @@
 const std = @import("std");
 const api = @import("lua.zig");
 
-/// Versions whose parser and multiplexers are known. Another one may have reasons of its own for the refusal.
+/// The HAProxy versions that are patched to allow per-node Host headers. Only their parsers and multiplexers are known:
+/// another version may have a real reason to refuse the header.
 const versions = [_][]const u8{ "3.3.", "3.4." };
 
-/// Tells the configuration that it may name the header: see config/backend/backends.py.
+/// The environment variable that tells HAProxy's configuration that it may use `http-send-name-header Host`. See
+/// config/backend/backends.py.
 const variable = "NODEGATE_HOST_HEADER";
 
 extern fn guard_replace_import(name: [*:0]const u8, function: *const anyopaque) bool;
 extern "c" fn setenv(name: [*:0]const u8, value: [*:0]const u8, overwrite: c_int) c_int;
 
-/// `strcasecmp` in HAProxy's locale, except for the configuration's spelling against the parser's.
+/// The replacement for HAProxy's `strcasecmp`. It differs only in reporting "Host" and "host" as unequal, so that the
+/// configuration parser does not recognise the header that it would refuse.
 fn compare(configured: [*:0]const u8, known: [*:0]const u8) callconv(.c) c_int {
     const left = std.mem.span(configured);
     const right = std.mem.span(known);
@@ -27,7 +30,8 @@ fn compare(configured: [*:0]const u8, known: [*:0]const u8) callconv(.c) c_int {
     };
 }
 
-/// Does nothing in another HAProxy. Must be called before HAProxy starts its threads.
+/// Patch HAProxy 3.3 or 3.4 to allow per-node Host headers, and leave other versions alone. Must be called before
+/// HAProxy starts its threads.
 pub fn allow() void {
     for (versions) |version| {
         if (api.isHaproxy(version) and guard_replace_import("strcasecmp", &compare)) _ = setenv(variable, "1", 1);

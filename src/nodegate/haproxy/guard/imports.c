@@ -13,7 +13,7 @@ static const ElfW(Phdr) *find_segment(const struct dl_phdr_info *program, ElfW(W
     return NULL;
 }
 
-/* A value of the dynamic section, or 0. */
+/* Return the value with this tag in the program's ELF dynamic section, or 0 if there is none. */
 static uintptr_t dynamic_value(const struct dl_phdr_info *program, ElfW(Sxword) tag) {
     const ElfW(Phdr) *segment = find_segment(program, PT_DYNAMIC);
     if (!segment) return 0;
@@ -23,13 +23,14 @@ static uintptr_t dynamic_value(const struct dl_phdr_info *program, ElfW(Sxword) 
     return 0;
 }
 
-/* Only some loaders relocate the addresses in the dynamic section. */
+/* Return the address of the table with this tag in the ELF dynamic section. The program's base address is added if
+ * necessary, because only some loaders relocate that section. */
 static const void *dynamic_table(const struct dl_phdr_info *program, ElfW(Sxword) tag) {
     uintptr_t address = dynamic_value(program, tag);
     return (const void *)(address < program->dlpi_addr ? program->dlpi_addr + address : address);
 }
 
-/* Where the program keeps the address of the function `wanted`, according to one table of relocations, or 0. */
+/* Return the address of the GOT slot for the imported function `wanted`, or 0 if this relocation table has none. */
 static uintptr_t find_slot(const struct dl_phdr_info *program, const char *wanted, ElfW(Sxword) table_tag,
                            ElfW(Sxword) size_tag) {
     const ElfW(Rela) *relocations = dynamic_table(program, table_tag);
@@ -43,7 +44,8 @@ static uintptr_t find_slot(const struct dl_phdr_info *program, const char *wante
     return 0;
 }
 
-/* Whether the loader has made this page read-only. It rounds both ends of the segment down. */
+/* Whether the loader has made this page read-only (RELRO). The loader rounds both ends of the RELRO segment down to
+ * a page boundary. */
 static bool is_read_only(const struct dl_phdr_info *program, uintptr_t page, size_t page_bytes) {
     const ElfW(Phdr) *segment = find_segment(program, PT_GNU_RELRO);
     if (!segment) return false;
@@ -52,7 +54,8 @@ static bool is_read_only(const struct dl_phdr_info *program, uintptr_t page, siz
     return start < page_end && page_end <= start + segment->p_memsz;
 }
 
-/* Neither result is 0, so the iteration ends with the first object, which is the program. */
+/* The results of the callback `replace`. Neither is 0, so `dl_iterate_phdr` stops after the first object, which is
+ * the main program. */
 enum { REPLACED = 1, FAILED };
 
 struct replacement {
@@ -63,7 +66,8 @@ struct replacement {
 static int replace(struct dl_phdr_info *program, size_t size, void *context) {
     const struct replacement *replacement = context;
     uintptr_t slot = find_slot(program, replacement->name, DT_JMPREL, DT_PLTRELSZ);
-    if (!slot) slot = find_slot(program, replacement->name, DT_RELA, DT_RELASZ); /* built with -fno-plt */
+    /* A program that was built with -fno-plt has its imports in the general relocation table. */
+    if (!slot) slot = find_slot(program, replacement->name, DT_RELA, DT_RELASZ);
     if (!slot) return FAILED;
 
     size_t page_bytes = (size_t)sysconf(_SC_PAGESIZE);

@@ -22,10 +22,12 @@ const allocator = std.heap.page_allocator;
 pub const max_decision_bytes = 16_384;
 threadlocal var decision_buffer: [max_decision_bytes]u8 = undefined;
 
-/// Pool state shared by all threads. `heights` is protected by a seqlock, whose writer holds the lock of `shared.zig`.
+/// A pool's state, shared by all threads of this worker.
 const Pool = struct {
+    /// The index of the pool's policy in the list of policy names.
     policy: u32,
     heights: validation.Heights = .{},
+    /// The counter of the seqlock that protects `heights`. The writer must hold the lock of `shared.zig`.
     sequence: std.atomic.Value(u32) = .init(0),
 
     fn readHeights(self: *Pool) validation.Heights {
@@ -62,7 +64,7 @@ pub fn cacheableOf(pool: []const u8) i64 {
     return (pools.getPtr(pool) orelse return -1).readHeights().cacheable;
 }
 
-/// Needs the lock of `shared.zig`.
+/// Publish a pool's block heights to all threads. The caller must hold the lock of `shared.zig`.
 pub fn setHeights(name: []const u8, heights: validation.Heights) void {
     verify(node_heights.isLocked()); // a seqlock allows only one writer
     const pool = pools.getPtr(name) orelse return;
@@ -75,6 +77,7 @@ fn activePolicy(pool: *const Pool) ?*const guard.LoadedPolicy {
     return per_thread[pool.policy] orelse initial[pool.policy];
 }
 
+/// Validate a request under its pool's policy. The returned decision is in a buffer that this thread reuses.
 pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     const found = pools.getPtr(pool) orelse return no_policy;
     const loaded = activePolicy(found) orelse return no_policy;
@@ -100,14 +103,16 @@ fn isBatch(body: []const u8) bool {
     return std.mem.startsWith(u8, std.mem.trimStart(u8, body, " \t\r\n"), "[");
 }
 
-/// It changes with any response and with time, so the copy of the heights does not have it.
+/// True if the pool's nodes may disagree about a recent reorg. This is read from shared memory instead of being stored
+/// with the heights, because it can change with any response, and with time.
 fn isContested(name: []const u8) bool {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return false;
     return pool.isContested(clock.monotonic());
 }
 
-/// Whether the request being validated is a write. Its key's session is known only from the decision.
+/// Whether the request that this thread is validating is a write. The write is recorded for its API key's session after
+/// the validation, because only the decision identifies the session.
 threadlocal var is_write = false;
 
 fn addWriter(pool: []const u8, client: []const u8) void {
@@ -146,7 +151,8 @@ fn luaLoad(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, true);
 }
 
-/// set_heights(POOL, HEIGHTS): false for an unknown pool. HEIGHTS is the fields of `Heights`, separated by `|`.
+/// set_heights(POOL, HEIGHTS): set a pool's block heights; false if the pool is unknown or a number is invalid. HEIGHTS
+/// has the fields of `Heights`, separated by `|`.
 fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
     if (!pools.contains(name)) return api.pushBoolean(lua, false);
@@ -178,13 +184,14 @@ fn luaRestoreHeights(_: *Lua) callconv(.c) c_int {
     while (names_of_pools.next()) |name| {
         defer node_heights.unlock();
         const shared = node_heights.lock(name.*) orelse continue;
-        shared.heights.cacheable = -1; // the reload may have turned the persistent cache off
+        // No block counts as cacheable yet, because the reload may have turned the persistent cache off.
+        shared.heights.cacheable = -1;
         setHeights(name.*, shared.heights);
     }
     return 0;
 }
 
-/// form(POOL): the request format of its policy, or nil without a policy.
+/// form(POOL): the request format that the pool's policy expects, or nil if the pool has no policy.
 fn luaForm(lua: *Lua) callconv(.c) c_int {
     const loaded = policyOf(api.toString(lua, 1)) orelse return 0;
     const name = @tagName(loaded.policy.form);
@@ -209,7 +216,8 @@ const RangeTask = struct {
     }
 };
 
-/// range_blocks(POOL, CALL): the blocks in a call's range, counting both ends. 1 if it has no range, or an unknown one.
+/// range_blocks(POOL, CALL): the number of blocks in a call's block range, counting both ends. It is 1 if the call has
+/// no range, or an unknown one.
 fn luaRangeBlocks(lua: *Lua) callconv(.c) c_int {
     const pool = pools.getPtr(api.toString(lua, 1)) orelse return api.pushInteger(lua, 1);
     const loaded = activePolicy(pool) orelse return api.pushInteger(lua, 1);
@@ -220,7 +228,8 @@ fn luaRangeBlocks(lua: *Lua) callconv(.c) c_int {
 
 threadlocal var heights_buffer: [10 * 21]u8 = undefined;
 
-/// The pool's heights in the format of `set_heights`, followed by `is_contested`. Valid until this thread's next call.
+/// Format a pool's block heights as `|`-separated numbers: those of `set_heights`, then 1 if a recent reorg is
+/// unsettled, or else 0. The slice is valid until this thread's next call.
 pub fn formatHeights(name: []const u8) []const u8 {
     const heights: validation.Heights = if (pools.getPtr(name)) |pool| pool.readHeights() else .{};
     return std.fmt.bufPrint(&heights_buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
@@ -237,12 +246,12 @@ pub fn formatHeights(name: []const u8) []const u8 {
     }) catch "";
 }
 
-/// get_heights(POOL): see `formatHeights`.
+/// get_heights(POOL): the pool's block heights as text, in the format of `formatHeights`.
 fn luaGetHeights(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, formatHeights(api.toString(lua, 1)));
 }
 
-/// validate(POOL, METHOD, TARGET, HEADERS, BODY, SIZE, CLIENT): the decision.
+/// validate(POOL, METHOD, TARGET, HEADERS, BODY, SIZE, CLIENT): validate a request, and return the decision.
 fn luaValidate(lua: *Lua) callconv(.c) c_int {
     const result = validate(api.toString(lua, 1), .{
         .verb = api.toString(lua, 2),
@@ -258,7 +267,8 @@ fn luaValidate(lua: *Lua) callconv(.c) c_int {
 /// Buffer size for the decisions on a batch of 1000 calls.
 const max_calls_bytes = 1000 * 4096;
 
-/// calls(POOL, BODY): a decision per call, in the format of `batches.calls`. The client is not identified.
+/// calls(POOL, BODY): validate each call of a batch, and return their decisions in the format of `batches.calls`. The
+/// client's address and API key are not considered.
 fn luaCalls(lua: *Lua) callconv(.c) c_int {
     const found = pools.getPtr(api.toString(lua, 1)) orelse return 0;
     const loaded = activePolicy(found) orelse return 0;
@@ -273,7 +283,7 @@ fn luaCalls(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, result);
 }
 
-/// The Lua functions that depend on a pool.
+/// The functions for pools that this file exports to Lua, with their names there.
 pub const functions = .{
     .{ "pools", luaPools },
     .{ "load", luaLoad },

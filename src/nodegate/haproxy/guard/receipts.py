@@ -1,4 +1,7 @@
-"""Python bindings for the guard's billing. `keys/usage.zig` describes each function. All raise GuardUnavailable."""
+"""Python bindings for the guard's billing of API keys (`keys/usage.zig`). Calls into the guard raise GuardUnavailable.
+
+Admitting a request reserves its calls in the key's quotas. That reservation is a *hold*, and the *receipt* is the text
+by which it is later billed or released."""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from pathlib import Path
 from nodegate.haproxy.guard.library import load
 
 CHARGED = "charged"
-"""The start of every receipt. Alone, it marks calls that need none."""
+"""The prefix of every billing receipt. On its own, it marks admitted calls for which there is nothing to settle."""
 
 _NO_TICKET = "a" * 16
 _MAX_RECEIPT_BYTES = 4096
@@ -40,38 +43,45 @@ def _encode(text: str) -> bytes:
 
 
 def count_in(directory: Path) -> None:
-    """Use the counters and holds of the HAProxy in `directory`."""
+    """Make this process share the usage counters and quota reservations of the HAProxy whose files are in
+    `directory`."""
     _library().guard_count_in(bytes(directory))
 
 
 def charge(decision: str) -> str:
-    """What HAProxy does to admit a request: returns a receipt, or the rule of a quota."""
+    """Reserve a request's calls in its API key's quotas, as HAProxy does at admission. Return a receipt to settle
+    later, or the name of the quota's rule that refuses the request."""
     out = ctypes.create_string_buffer(_MAX_RECEIPT_BYTES)
     length = _library().guard_charge(_encode(decision), out)
     return out.raw[:length].decode()
 
 
 def without_hold(key: str, tally: str) -> str:
-    """A receipt for calls that were admitted with another one."""
+    """Return a billing receipt that reserves no quota, for calls whose quota another receipt has reserved."""
     return f"{CHARGED}:{_NO_TICKET}|{key}|{tally}"
 
 
 def is_served(status: int, *, is_own_error: bool) -> bool:
+    """Whether a response is billed: it is no error of the gateway's own, nor from an unavailable or overloaded node."""
     return bool(_library().guard_is_served(status, is_own_error))
 
 
 def settle(receipt: str, pool: str, *, is_served: bool) -> None:
+    """Release the quota that a receipt has reserved, and bill its calls if they were served."""
     _library().guard_settle(_encode(receipt), _encode(pool), is_served)
 
 
 def adopt(receipt: str) -> bool:
+    """Make this process responsible for settling a receipt. Return False if its request is not in flight."""
     return bool(_library().guard_adopt(_encode(receipt)))
 
 
 def void(receipt: str) -> None:
+    """Prevent the billing of a receipt that another process will settle."""
     _library().guard_void(_encode(receipt))
 
 
 def count_notification(key: str, pool: str, method: str) -> bool:
-    """False if the key is exhausted, and must not get the notification."""
+    """Count one subscription notification for an API key. Return False if the key's quota is exhausted, in which case
+    the notification must not be sent."""
     return bool(_library().guard_count_notification(_encode(key), _encode(pool), _encode(method)))

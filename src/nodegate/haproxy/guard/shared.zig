@@ -22,12 +22,13 @@ const Lua = api.Lua;
 const Mutex = std.c.pthread_mutex_t;
 const Table = @import("table.zig").Table;
 
-/// With more pools, they displace each other's state.
+/// The number of pools whose state fits into shared memory. Further pools overwrite the state of others.
 const max_pools = 1024;
-/// Further pools track only as many nodes as a small one.
+/// The number of pools that can get a large node table. Further pools track only as many nodes as a small table holds.
 const max_large_pools = 64;
 
-/// Zeroed memory is the initial state. Pages take up memory only once they are used.
+/// The guard's state in shared memory. All zeros is the initial state, and pages take up memory only once they are
+/// used.
 pub const State = struct {
     clients: Table(floors.Client, 1 << 17),
     sightings: Table(sightings.Sighting, 1 << 16),
@@ -37,7 +38,7 @@ pub const State = struct {
     address_usage: Table(address_limits.Usage, 1 << 16),
     key_users: Table(address_limits.Users, 1 << 12),
     key_addresses: Table(sessions.Addresses, 1 << 14),
-    /// The hash of each pool's name, or 0.
+    /// For each slot of `pools`, the hash of its pool's name, or 0 if the slot is free.
     pool_keys: [max_pools]u64,
     pools: [max_pools]node_heights.Pool,
     large_tables: [max_large_pools]node_table.Large,
@@ -59,7 +60,8 @@ pub const State = struct {
 };
 
 const Segment = extern struct {
-    /// Distinguishes this segment from another program's that has the same id, for example after a reboot.
+    /// A pseudo-random value that tells this shared memory segment from another program's with the same id, for example
+    /// after a reboot.
     token: u64,
     mutex: Mutex,
     state: [@sizeOf(State)]u8 align(@alignOf(State)),
@@ -72,9 +74,10 @@ threadlocal var locked = false;
 /// before this one, but must not be taken after it.
 pub fn lock() ?*State {
     verify(!locked); // the mutex is not recursive
-    if (current == null) current = createPrivate(); // HAProxy's threads start after `luaShare`
+    // This needs no synchronisation, because `luaShare` sets `current` before HAProxy starts its threads.
+    if (current == null) current = createPrivate();
     const segment = current orelse return null;
-    // A worker that is killed may leave an update unfinished. That costs one node's or client's record at most.
+    // The lock of a killed worker is taken over. Its unfinished update costs one node's or client's record at most.
     if (std.c.pthread_mutex_lock(&segment.mutex) == .OWNERDEAD) _ = pthread_mutex_consistent(&segment.mutex);
     locked = true;
     return @ptrCast(&segment.state);
@@ -85,14 +88,15 @@ pub fn isLocked() bool {
     return locked;
 }
 
-/// Release the lock if this thread holds it, which it may also do after a panic.
+/// Release the shared state's lock if this thread holds it. It is therefore safe to call after a panic.
 pub fn unlock() void {
     if (!locked) return;
     locked = false;
     _ = std.c.pthread_mutex_unlock(&current.?.mutex);
 }
 
-/// The index of an empty table for a large pool; null if all are taken. Needs the lock.
+/// Allocate a node table for a large pool, and return its index, or null if all are taken. The caller must hold the
+/// lock.
 pub fn takeLargeTable() ?u16 {
     const state = lockedState();
     if (state.large_tables_taken == max_large_pools) return null;
@@ -100,7 +104,7 @@ pub fn takeLargeTable() ?u16 {
     return state.large_tables_taken - 1;
 }
 
-/// Needs the lock.
+/// Return the large node table with this index. The caller must hold the shared state's lock.
 pub fn largeTable(index: u16) *node_table.Large {
     return &lockedState().large_tables[index];
 }
@@ -110,7 +114,7 @@ fn lockedState() *State {
     return @ptrCast(&current.?.state);
 }
 
-// ---- The memory
+// ---- Creating and attaching the shared memory segment
 
 const ipc_private = 0;
 const ipc_create = 0o1000;
@@ -130,7 +134,7 @@ extern "c" fn pthread_mutexattr_setrobust(attributes: *MutexAttributes, value: c
 extern "c" fn pthread_mutex_init(mutex: *Mutex, attributes: *const MutexAttributes) c_int;
 extern "c" fn pthread_mutex_consistent(mutex: *Mutex) c_int;
 
-/// What another process needs to attach a segment.
+/// The id and token by which another worker attaches a shared memory segment.
 const Handle = struct {
     id: c_int,
     token: u64,

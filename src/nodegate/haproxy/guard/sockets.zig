@@ -1,4 +1,4 @@
-//! What the kernel knows about a client's TCP connection, and HAProxy does not show.
+//! Queries the kernel for details of a client's TCP connection that HAProxy does not report.
 
 const std = @import("std");
 const api = @import("lua.zig");
@@ -18,7 +18,7 @@ const TcpInfo = extern struct {
     round_trip_us: u32,
 };
 
-/// Null for anything but a TCP socket.
+/// Return the kernel's TCP statistics for a descriptor, or null if it is no TCP socket.
 pub fn tcpInfo(descriptor: c_int) ?TcpInfo {
     var info: TcpInfo = undefined;
     var length: c.socklen_t = @sizeOf(TcpInfo);
@@ -26,7 +26,7 @@ pub fn tcpInfo(descriptor: c_int) ?TcpInfo {
     return if (length == @sizeOf(TcpInfo)) info else null;
 }
 
-/// silent_ms(DESCRIPTOR): for how long no data has been on its way, in either direction.
+/// silent_ms(DESCRIPTOR): the ms since a connection last sent or received data; 0 while sent data is unacknowledged.
 fn luaSilentMs(lua: *api.Lua) callconv(.c) c_int {
     const descriptor = std.math.cast(c_int, api.toInteger(lua, 1)) orelse return 0;
     const info = tcpInfo(descriptor) orelse return 0;

@@ -3,27 +3,27 @@
 const assert = @import("assertions.zig").assert;
 const is_fuzzing = @import("assertions.zig").is_fuzzing;
 
-/// Holds `capacity` values, in sets of four. A new value replaces the least recently used one of its set. Keys must be
-/// hashes. The key 0 marks a free entry, so it is never found.
+/// A four-way set-associative hash table with `capacity` entries. A new value replaces the least recently used one of
+/// its set. Keys must be hashes. The key 0 marks a free entry, so it is never found.
 pub fn Table(comptime Value: type, comptime capacity: usize) type {
     return struct {
         sets: [capacity / ways][ways]Entry,
 
         const ways = 4;
-        /// `used_at` is in ms.
+        /// A slot of the table, with the time of its last use in ms.
         const Entry = struct { key: u64, used_at: i64, value: Value };
 
         comptime {
             assert(capacity % ways == 0);
         }
 
-        /// The pointer is valid until the next `getOrAdd`.
+        /// Return the key's value, or null. The pointer is valid until the next `getOrAdd`.
         pub fn get(self: *@This(), key: u64) ?*Value {
             const entry = self.find(key) orelse return null;
             return &entry.value;
         }
 
-        /// Like `get`, but adds a default value for a new key, and counts as a use.
+        /// Return the key's value, adding a default one if the key is new, and mark the entry as recently used.
         pub fn getOrAdd(self: *@This(), key: u64, now: i64) *Value {
             const entry = self.find(key) orelse self.replace(key);
             entry.used_at = now;
@@ -31,7 +31,7 @@ pub fn Table(comptime Value: type, comptime capacity: usize) type {
             return &entry.value;
         }
 
-        /// Give the key `to` the value of `from`, if there is one.
+        /// Copy the value of the key `from` to the key `to`. Do nothing if there is no value.
         pub fn copy(self: *@This(), from: u64, to: u64, now: i64) void {
             const value = (self.get(from) orelse return).*;
             self.getOrAdd(to, now).* = value;

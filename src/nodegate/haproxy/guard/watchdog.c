@@ -1,4 +1,4 @@
-/* The daemon's watchdog timer: see `gateway/daemon/watchdog.py`. It is native, because a hung interpreter runs no Python.
+/* The daemon's watchdog timer: see `gateway/daemon/watchdog.py`. It is in C, because Python itself may hang.
  *
  * Its signal is SIGCONT, by which the kernel also resumes a stopped process. Expirations that the process misses count
  * as one, so a paused machine or container restarts nothing. */
@@ -21,10 +21,11 @@ static long max_descriptors;
 static char *const *restart_command;
 static char *const *restart_environment;
 
-/* Replace this process with the command, if there is one. Async-signal-safe. */
+/* Restart the daemon by executing the restart command, unless that is empty. Async-signal-safe. */
 void watchdog_restart(void) {
     if (!restart_command[0]) return;
-    /* Descriptors that came over a socket, such as HAProxy's listeners, would be inherited. */
+    /* All but the standard descriptors are marked close-on-exec. The new daemon would otherwise inherit any that
+     * were received over a socket, such as HAProxy's listeners. */
     if (syscall(SYS_close_range, FIRST_OWN_DESCRIPTOR, ~0U, SET_CLOEXEC) != 0) {
         for (int each = FIRST_OWN_DESCRIPTOR; each < max_descriptors; each++) fcntl(each, F_SETFD, FD_CLOEXEC);
     }
@@ -32,7 +33,8 @@ void watchdog_restart(void) {
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
     execve(restart_command[0], restart_command, restart_environment);
-    _exit(1); /* leaves the restart to a service manager */
+    /* `execve` has failed, so the restart is left to a service manager. */
+    _exit(1);
 }
 
 static void on_signal(int number, siginfo_t *info, void *context) {
@@ -45,7 +47,8 @@ int watchdog_reset(void) {
     return atomic_exchange(&expirations, 0);
 }
 
-/* The arrays end with NULL, and must stay valid until `watchdog_stop`. */
+/* Start the timer, which executes `command` once it has expired `periods` times without a reset. Return false on
+ * failure. Both arrays end with NULL, and must stay valid until `watchdog_stop`. */
 bool watchdog_start(long period_ms, int periods, char *const *command, char *const *environment) {
     period.it_value = (struct timespec){.tv_sec = period_ms / 1000, .tv_nsec = period_ms % 1000 * 1000000};
     period.it_interval = period.it_value;

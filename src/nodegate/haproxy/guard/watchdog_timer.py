@@ -10,12 +10,13 @@ from nodegate.common.errors import Unavailable
 from nodegate.haproxy.guard.library import load
 
 PERIODS = 4
-"""The timer expires this often within its timeout. Each time, it resumes the process if that is stopped."""
+"""How often the watchdog's timer expires within its timeout. Each expiry sends SIGCONT, which resumes a stopped
+daemon."""
 
 
 class WatchdogTimer:
-    """Replaces this process with `command`, unless `reset` is called within `timeout` seconds. An empty command replaces
-    nothing."""
+    """A timer that restarts a hung process: it executes `command` unless `reset` is called within `timeout` seconds.
+    With an empty command, the process is never restarted."""
 
     def __init__(self, timeout: float, command: Sequence[str], environ: Mapping[str, str]) -> None:
         self._period = timeout / PERIODS
@@ -23,14 +24,15 @@ class WatchdogTimer:
         self._environ = _c_strings(f"{name}={value}" for name, value in environ.items())
 
     def start(self) -> None:
-        """Raises Unavailable."""
+        """Start the timer. Raises Unavailable if it cannot be created."""
         start = load().watchdog_start
         start.restype = ctypes.c_bool
         if not start(ctypes.c_long(round(1000 * self._period)), PERIODS, self._command, self._environ):
             raise Unavailable("the watchdog's timer cannot be created")
 
     def reset(self) -> float:
-        """Returns the seconds since the last reset, rounded down to whole periods."""
+        """Restart the timeout, and return the seconds since the last reset, rounded down to whole periods of the
+        timer."""
         return int(load().watchdog_reset()) * self._period
 
     def restart_process(self) -> None:

@@ -1,4 +1,5 @@
-"""Subtracts blameless redispatches from HAProxy's error counters. Pure.
+"""Corrects HAProxy's error counters for *blameless* redispatches: retries on another node that were not the first
+node's fault. Pure.
 
 HAProxy counts every redispatch alike, even that of a lookup whose node was only a moment behind. The guard reports the
 blameless ones separately, just before HAProxy counts them."""
@@ -9,23 +10,26 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 ServerKey = tuple[int, str, str]
-"""HAProxy's process id, a backend and a server's name."""
+"""The key of a server's error counter: the worker's pid, the backend's name and the server's name."""
 
 
 class ErrorCount(NamedTuple):
-    """`total` is HAProxy's counter as last read, and `errors` the part of it that the node is to blame for. `credit` is
-    the number of blameless redispatches that have not been subtracted yet."""
+    """One server's error count, as HAProxy reports it and without the retries that were not the node's fault."""
 
     total: int = 0
+    """HAProxy's count of errors and redispatches, as last read."""
     errors: int = 0
+    """The part of HAProxy's count that is the node's fault."""
     credit: int = 0
+    """The redispatches that were not the node's fault, and have yet to be subtracted from HAProxy's count."""
 
 
 ErrorCounts = Mapping[ServerKey, ErrorCount]
 
 
 def with_blameless(counts: ErrorCounts, blameless: Mapping[ServerKey, int]) -> ErrorCounts:
-    """Add redispatches to subtract from the next increases of the totals, so that `errors` never decreases."""
+    """Return the counts with a credit for redispatches that were not the nodes' fault. The credit offsets later
+    increases of HAProxy's counters, so that a node's error count never decreases."""
     updated = dict(counts)
     for key, number in blameless.items():
         last = counts.get(key, ErrorCount())
@@ -34,7 +38,8 @@ def with_blameless(counts: ErrorCounts, blameless: Mapping[ServerKey, int]) -> E
 
 
 def with_totals(counts: ErrorCounts, totals: Mapping[ServerKey, int]) -> ErrorCounts:
-    """Apply a reading of all servers' counters. Servers that are gone, or have never counted anything, are left out."""
+    """Return the error counts, updated with a new reading of HAProxy's counters. Servers that are gone, or have never
+    counted anything, are left out."""
     return {
         key: _advanced(counts.get(key, ErrorCount()), total)
         for key, total in totals.items()
@@ -43,7 +48,8 @@ def with_totals(counts: ErrorCounts, totals: Mapping[ServerKey, int]) -> ErrorCo
 
 
 def _advanced(last: ErrorCount, total: int) -> ErrorCount:
-    if total < last.total:  # the server was deleted and added again
+    # A counter that has decreased means that the server was deleted and added again.
+    if total < last.total:
         last = ErrorCount(credit=last.credit)
     increase = total - last.total
     blameless = min(increase, last.credit)

@@ -14,20 +14,24 @@ from nodegate.haproxy.protocol.streams import Connection
 SHOW_DESCRIPTORS = "show fd"
 
 MIN_SILENCE_MS = 500
-"""A client that has just had a response is the most likely to be sending another request."""
+"""Milliseconds without traffic before an idle connection may be closed. A client that has just had a response is the
+most likely to be sending another request."""
 
 _IDLE = re.compile(r" *(\d+) : .* lport=(\d+) .* \.maxid=[1-9].* \.nbst=0 .* \.dbuf=0@.*,h=\[0@")
-"""A connection that has had a stream, has none now, and has nothing in its buffers."""
+"""Matches the `show fd` line of an idle HTTP/2 connection: it has had a stream, has none now, and its buffers are
+empty."""
 
 _SOCKET = re.compile(r"([0-9a-f]{8}|[0-9a-f]{32}) (\d+)")
 
 
 class IdleConnection(NamedTuple):
-    """A connection without a request. `peer` is the address of its client, or of a proxy."""
+    """A client's HTTP/2 connection that has no request in flight."""
 
     connection: Connection
     peer: IPv4Address | IPv6Address
+    """The IP address of the other end: the client, or a proxy in front of the gateway."""
     silent_ms: int
+    """Milliseconds since data was last sent or received."""
 
 
 def parse_descriptors(reply: str) -> list[Connection]:
@@ -37,6 +41,7 @@ def parse_descriptors(reply: str) -> list[Connection]:
 
 
 def show_socket(connection: Connection) -> str:
+    """The command that queries a connection's peer address, and how long it has been silent."""
     return f"nodegate socket {connection.descriptor}"
 
 
@@ -62,9 +67,12 @@ def to_close(
     excess_by_address: Mapping[str, int],
     balancers: Sequence[str],
 ) -> Iterator[IdleConnection]:
-    """The connections that make room, longest idle first. `excess` is the number that the whole gateway has too many.
+    """Choose the idle connections to close, longest idle first.
 
-    The networks `balancers` use the PROXY protocol, so any of their connections may be that of a crowded address."""
+    - `excess`: how many connections the whole gateway has too many.
+    - `excess_by_address`: how many connections each client address has too many.
+    - `balancers`: the networks of load balancers that use the PROXY protocol. Any of their connections may belong to an
+      address that has too many."""
     remaining = Counter(excess_by_address)
     unattributed = remaining.total()
     networks = [ip_network(each, strict=False) for each in balancers]

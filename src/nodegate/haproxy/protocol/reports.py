@@ -24,10 +24,13 @@ from nodegate.haproxy.protocol.wire import check_reply
 
 Key = tuple[str, str]
 
-_DRAIN = 0x08 | 0x10  # forced, inherited (HAProxy's SRV_ADMF_FDRAIN, SRV_ADMF_IDRAIN)
+_DRAIN = 0x08 | 0x10
+"""The bits of a server's admin state that mean draining: HAProxy's SRV_ADMF_FDRAIN and SRV_ADMF_IDRAIN."""
 _MAINT = 0x01 | 0x02 | 0x20 | 0x40
-"""Forced, inherited, by DNS, by name. Not 0x04 (disabled in the configuration file), which stays set after the server
-is made ready; the file sets 0x01 along with it."""
+"""The bits of a server's admin state that mean maintenance: forced, inherited, by DNS and by host name.
+
+0x04 (disabled in the configuration file) is left out, because it stays set after the server is made ready. The file
+sets 0x01 along with it."""
 _NON_NODE_BACKENDS = (
     registration.BACKEND,
     acme.BACKEND,
@@ -45,7 +48,8 @@ _NON_NODE_BACKENDS = (
 """Name prefixes of the backends whose servers are not nodes."""
 _STOPPED = 0
 _UNIX = "-"
-"""The address reported for a UNIX socket. A node's server has one only if its requests are rewritten."""
+"""The address that HAProxy reports for a server on a Unix socket. A node's server is on one only if the gateway
+rewrites its requests."""
 _SERVER_ROW = "2"
 _STATE_COLUMNS = (
     "be_name", "srv_name", "srv_id", "srv_addr", "srv_port", "srv_op_state", "srv_admin_state", "srv_uweight",
@@ -70,15 +74,17 @@ _SUCCESS = re.compile(r"Success=(?P<done>[01])")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Info:
-    """A worker's `show info`. `uptime` is in seconds, `description` is the operator's, and `dropped_logs` counts
-    access log lines lost to a full pipe."""
+    """The parsed reply of an HAProxy worker to `show info`."""
 
     pid: int
     uptime: float
+    """Seconds since the worker started."""
     version: str
     description: str
+    """The `description` line of HAProxy's configuration, in which nodegate stores the configuration's hash."""
     stopping: bool
     dropped_logs: int = 0
+    """The number of access log lines that were lost to a full pipe."""
     connections: int = 0
     max_connections: int = 0
 
@@ -127,7 +133,8 @@ def parse_processes(reply: str) -> Processes:
 
 
 def parse_reload(reply: str) -> str:
-    """A reload's messages. Raises Refused with them if it failed (the old worker remains), Malformed without a result."""
+    """Parse the master's reply to `reload`, and return HAProxy's messages. Raises Refused if the reload failed, which
+    leaves the old worker serving, or Malformed if the reply has no result."""
     match = _SUCCESS.search(reply)
     if match is None:
         raise Malformed(f"HAProxy's reply to `reload` cannot be understood: {reply[:200]!r}")
@@ -153,15 +160,16 @@ Row = tuple[str, ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerReport:
-    """The nodes' `servers` and their `traffic`. `ids` has one of them for each numeric id, which its lanes share.
-
-    The rest is for the next report: the cells that this one was made from."""
+    """The nodes' servers in HAProxy, and their traffic counters."""
 
     servers: Mapping[Key, Server]
     traffic: Mapping[Key, ServerTraffic]
     ids: Mapping[int, Server]
+    """One server for each numeric id. A node's servers in different lanes have the same id."""
     state_rows: Sequence[Row] = field(compare=False)
+    """The raw rows of `show servers state`, kept so that the next report can skip unchanged servers."""
     stat_rows: Sequence[Row] = field(compare=False)
+    """The raw rows of `show stat`, kept so that the next report can skip unchanged servers."""
 
 
 def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -> ServerReport:
@@ -202,8 +210,8 @@ def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -
 
 
 def _updated(previous: ServerReport, states: Sequence[Row], stats: Sequence[Row]) -> ServerReport | None:
-    """The `previous` report with the rows that differ; None if servers may have come, gone or been renamed. HAProxy
-    lists them in the same order in both replies."""
+    """Update the previous report by parsing only the rows that have changed. Return None if servers may have been
+    added, deleted or renamed. This relies on HAProxy listing servers in the same order in both replies."""
     if stats == previous.stat_rows and states == previous.state_rows:
         return previous
     if not len(stats) == len(states) == len(previous.stat_rows) == len(previous.state_rows):
@@ -225,7 +233,8 @@ def _updated(previous: ServerReport, states: Sequence[Row], stats: Sequence[Row]
         server, counters = _parse_server(cells, row)
         key = (server.backend, server.name)
         old = servers[key]
-        if old.host != server.host:  # the former server of a renamed node
+        # A different host means that this row is a renamed node's old server, which only a full parse handles.
+        if old.host != server.host:
             return None
         servers[key] = server
         traffic[key] = counters
@@ -235,7 +244,10 @@ def _updated(previous: ServerReport, states: Sequence[Row], stats: Sequence[Row]
 
 
 def _parse_server(cells: Row, row: Row) -> tuple[Server, ServerTraffic]:
-    """From its `cells` of `show servers state` and its `row` of `show stat`. Raises Malformed."""
+    """Parse one server and its traffic. Raises Malformed.
+
+    - `cells`: its row of `show servers state`.
+    - `row`: its row of `show stat`."""
     backend, name, current, limit, total, connect_errors, response_errors, redispatches, backup, cookie = row
     try:
         return (
@@ -262,14 +274,14 @@ def parse_sessions(stat: str) -> int:
 
 def parse_failures(stat: str) -> dict[tuple[str, str], int]:
     """Failed attempts by backend and server name, for servers that have any. Raises Malformed."""
-    # HAProxy counts a failure as an error only if no retry follows. Blameless redispatches count too: they only delay
-    # a deletion.
+    # Retries and redispatches are included, because HAProxy counts a failure as an error only if no retry follows. Some
+    # are not the node's fault, but counting them only delays the server's deletion.
     rows = stat_rows(stat, ("type", "pxname", "svname", "econ", "wretr", "wredis"))
     return {(backend, name): count for backend, name, *counts in rows if (count := sum(map(_count, counts)))}
 
 
-# Polled every second, and most rows are unchanged, so reusing values is cheaper. Rows are read in a cycle, so an LRU
-# cache helps only if it holds them all: this one fits 10,000 nodes with their lanes.
+# Parsed servers are cached, because HAProxy is polled every second and most rows are unchanged. Rows are read in a
+# cycle, so an LRU cache helps only if it holds them all: this one fits 10,000 nodes with their lanes.
 @fleet_cache
 def _server(
     backend: str, name: str, cells: tuple[str, ...], cookie: str, limit: str, current: str, backup: str
@@ -303,7 +315,8 @@ def _server(
 def _traffic(total: str, errors: tuple[str, ...], current: str) -> ServerTraffic:
     return ServerTraffic(
         requests=_count(total),
-        errors=sum(map(_count, errors)),  # with all redispatches; see `error_counts`
+        # The sum includes redispatches that were not the node's fault. `error_counts` subtracts them later.
+        errors=sum(map(_count, errors)),
         sessions=_count(current),
     )
 
@@ -330,8 +343,8 @@ def _state_rows(reply: str) -> Iterator[tuple[str, ...]]:
 
 
 def stat_rows(reply: str, columns: Sequence[str] = _STAT_COLUMNS) -> Iterator[tuple[str, ...]]:
-    """The given columns of `show stat` server rows. The first must be `type`, and is not returned; at least two
-    must follow. Raises Malformed."""
+    """Yield the given columns of each server's row in the reply to `show stat`. The first column must be `type`, which
+    is not returned, and at least two must follow. Raises Malformed."""
     header, *lines = check_reply(reply).split("\n")
     positions = _positions("show stat", header.removeprefix("# ").split(","), columns)
     kind = positions[0]
@@ -359,12 +372,13 @@ def _positions(command: str, header: Sequence[str], wanted: Sequence[str]) -> tu
 
 
 def _count(text: str) -> int:
-    """Parse a counter that is empty when it does not apply."""
+    """Parse a counter of `show stat`. HAProxy leaves it empty where it does not apply, which counts as 0."""
     return int(text) if text else 0
 
 
 _FRONTEND_ROW = re.compile(r"\n((?!exporter,)[^,\n]++,FRONTEND,.*)")
-"""The exporter's requests are the daemon's own."""
+"""Matches a frontend's row of `show stat`. The exporter's frontend is skipped, because its requests are the daemon's
+own."""
 
 
 def count_requests(stat: str) -> int:

@@ -21,10 +21,11 @@ _COLUMNS = ("type", "pxname", "svname", "scur", "stot", "cookie", *_RESPONSE_COL
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeActivity:
-    """A node's requests and started responses since HAProxy started, and its requests now in flight."""
+    """A node's request counters in the current HAProxy worker."""
 
     requests: int = 0
     responses: int = 0
+    """The number of responses that the node has begun to send."""
     in_flight: int = 0
 
 

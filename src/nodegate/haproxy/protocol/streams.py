@@ -18,7 +18,7 @@ from nodegate.haproxy.protocol.wire import check_reply
 SHOW_STREAMS = "show sess all"
 
 LIST_STREAMS = "show sess"
-"""One line for each stream: a tenth of the size."""
+"""The command that lists HAProxy's streams, one per line. Its reply is a tenth of the size of the detailed listing."""
 
 _RUNTIME_FRONTEND = "GLOBAL"
 _PATH = re.compile(r" fe=(\S+) be=(\S+) srv=(\S+)")
@@ -37,7 +37,7 @@ _DESCRIPTOR = re.compile(r"^ +co1=\S+ .* mux=H1 .*\n +flags=\S+ fd=(?P<descripto
 _TX_L7_RETRY = 0x80000
 """HAProxy's TX_L7_RETRY: the request may be retried, and is still fully buffered."""
 _TX_D_L7_RETRY = 0x100000
-"""HAProxy's TX_D_L7_RETRY: a rule has forbidden that, because the request is not idempotent."""
+"""HAProxy's transaction flag TX_D_L7_RETRY: a rule has forbidden retries, because the request is not idempotent."""
 
 
 class StreamPath(NamedTuple):
@@ -47,20 +47,23 @@ class StreamPath(NamedTuple):
 
 
 def parse_paths(reply: str) -> list[StreamPath]:
-    """Parse `LIST_STREAMS`. Raises Malformed for another reply: a real one lists at least the command's own stream."""
+    """Return each stream's frontend, backend and server from the reply to `show sess`. Raises Malformed if no stream is
+    listed, because a valid reply has at least the command's own."""
     if not reply.startswith("0x"):
         raise Malformed(f"HAProxy's list of streams cannot be understood: {reply[:200]!r}")
     return [StreamPath(*each) for each in _PATH.findall(reply)]
 
 
 def has_requests(reply: str) -> bool:
-    """Whether `LIST_STREAMS` shows work that ends by itself: a request, or the transfer of stick tables to a successor."""
+    """Whether the reply to `show sess` lists work that ends by itself: an ordinary request, or the transfer of stick
+    tables to a new worker."""
     for line in reply.splitlines():
         match = _PATH.search(line)
         if match is None:
             continue
         path = StreamPath(*match.groups())
-        is_tunnel = path.server != "<none>" and line.count(",an=00h") == 2  # neither direction is analysed
+        # In a tunnel, such as a WebSocket, HAProxy has no analysers (`an=00h`) in either direction.
+        is_tunnel = path.server != "<none>" and line.count(",an=00h") == 2
         is_event_stream = (
             path.backend.startswith(events.BACKEND) or pool_and_lane(path.backend)[1] == EVENTS_LANE
         )
@@ -70,35 +73,41 @@ def has_requests(reply: str) -> bool:
 
 
 class Connection(NamedTuple):
-    """HAProxy's end of a connection to a node. `local_port` is 0 for a Unix socket."""
+    """HAProxy's end of a connection to a node or a client."""
 
     descriptor: int
     local_port: int
+    """The TCP port on HAProxy's side; 0 for a Unix socket."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stream:
-    """One stream on a server; `server` is its name in HAProxy. HAProxy reuses an `id`, but not a `label`.
-
-    A `movable` request has no response yet, and is repeated if it loses its node: by HAProxy, or by the relay's executor.
-    A stream that is still connecting would end without a response; HAProxy retries it itself after the connect timeout.
-    Only HTTP/1 has a `connection` of its own. `long_lived` streams are WebSockets, gRPC streams and event streams.
-    `internal` ones belong to the relay's subscriptions, not to a client.
-    """
+    """A request in flight or a long-lived connection, on one of HAProxy's servers."""
 
     id: str
+    """The stream's memory address, by which runtime commands name it. HAProxy reuses it for later streams."""
     label: str
+    """A text that identifies the stream and, unlike its memory address, is never reused."""
     backend: str
     server: str
+    """The server's name in HAProxy, which may differ from the node's id."""
     long_lived: bool
+    """Whether this is a WebSocket, a gRPC stream or an event stream."""
     internal: bool
+    """Whether the stream belongs to the relay's own subscriptions, not to a client."""
     movable: bool
+    """Whether the request still awaits its response, and HAProxy or the relay would retry it if it lost its node.
+
+    False while it is connecting, when it would end without a response. HAProxy retries it after the connect timeout."""
     retries: int
     connection: Connection | None
+    """The stream's connection to its node. Only with HTTP/1 does a stream have one of its own."""
 
 
 def parse_streams(reply: str, at: Container[tuple[str, str]]) -> tuple[Stream, ...]:
-    """Parse `SHOW_STREAMS` for the servers `at` (backend, name). Unparsable streams are omitted, so never ended."""
+    """Parse the reply to `show sess all`. Streams that cannot be parsed are omitted, and so are never closed.
+
+    - `at`: the servers whose streams are wanted, as pairs of backend and server name."""
     found = []
     for text in _START.split(check_reply(reply)):
         route = _ROUTE.search(text)
@@ -142,13 +151,14 @@ def end_stream(stream: Stream) -> str:
 
 
 def move_request(stream: Stream, version: str) -> str | None:
-    """The command that sends a `movable` request to another server. None if this HAProxy version cannot be made to, or
-    does so itself (`config.retries.hedging`)."""
+    """Return the command that makes a waiting request fail over to another server. Return None if this HAProxy version
+    has no command for that, or if HAProxy moves the request itself (`config.retries.hedging`)."""
     is_main_lane = pool_and_lane(stream.backend)[1] == MAIN_LANE
-    if is_main_lane and stream.retries:  # it may have been hedged
+    # A request that the main lane has already retried may have been hedged, and is not moved again.
+    if is_main_lane and stream.retries:
         return None
-    # Only a pool with a policy has other lanes, so the guard is loaded.
+    # The guard's `disconnect` command is available here, because only pools with a policy have further lanes.
     if not is_main_lane and stream.connection:
         return f"nodegate disconnect {stream.connection.descriptor} {stream.connection.local_port}"
-    # From 3.0 on, the client would lose its connection instead.
+    # HAProxy 2 retries a request whose stream is shut down. From 3.0 on, the client would lose its connection instead.
     return end_stream(stream) if version.startswith("2.") else None

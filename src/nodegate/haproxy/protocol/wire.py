@@ -18,7 +18,8 @@ from nodegate.haproxy.config.language.syntax import section_name
 from nodegate.haproxy.contract.paths import NODES, map_reference
 
 SESSION_SETUP = ("prompt", "set severity-output number")
-"""The first commands of a session; both have an empty reply."""
+"""The commands that open each session on the runtime socket, and turn on prompts and severity prefixes. Both have an
+empty reply."""
 
 PROMPT = b"\n> "
 MAX_PAYLOAD_BYTES = 8_000
@@ -34,7 +35,8 @@ SHOW_PROCESSES = "show proc"
 RELOAD = "reload"
 
 _MESSAGE = re.compile(r"(?:\+ )*(?:\[(?P<severity>\d)\]: )?(?P<text>.*)", re.DOTALL)
-_WARNING_SEVERITY = 4  # syslog's warning; 3 is an error
+_WARNING_SEVERITY = 4
+"""The syslog severity of a warning. A reply from HAProxy with a lower number is an error."""
 _UNWRITABLE = re.compile(r"[\x00-\x1f\x7f]|<<")
 _MAP_WORD = re.compile(r"[!-~]+")
 _MAP_VALUE = re.compile(r"[!-~]+(?: [!-~]+)*")
@@ -52,12 +54,14 @@ def command_word(text: str) -> str:
 
 
 def target(server: Server) -> str:
-    """`BACKEND/NAME`. Raises Unsafe for names that are invalid in HAProxy."""
+    """Return `BACKEND/NAME`, by which runtime commands address a server. Raises Unsafe for a name that is invalid in
+    HAProxy."""
     return f"{section_name(server.backend)}/{server_name(server)}"
 
 
 def add_server(server: Server, transport: Transport, number: int) -> tuple[str, ...]:
-    """Includes its check and state. `number` is an id unused in the backend. Raises Unsafe as `server_options`."""
+    """The commands that add a server, enable its health check and set its state. `number` is a server id that is unused
+    in the backend. Raises Unsafe as `server_options`."""
     options = " ".join(command_word(word) for word in server_options(server, transport))
     return (
         f"add server {target(server)} {target_address(server, transport)} {options} id {number}",
@@ -67,15 +71,18 @@ def add_server(server: Server, transport: Transport, number: int) -> tuple[str, 
 
 
 def without_ack_timeout(command: str) -> str:
-    """One of the commands of `add_server`, without that option."""
+    """Remove the option for the TCP acknowledgement timeout from an `add server` command."""
     return re.sub(rf" {ACK_TIMEOUT_KEYWORD} \d+ms", "", command)
 
 
 def update_node_map(
     servers: Iterable[Server], known: Mapping[str, str], key: str | None = None
 ) -> tuple[str, ...]:
-    """Map the servers to their nodes. Entries already in `known`, the current map, are not sent again, because
-    removing an entry makes HAProxy scan the whole map. `key` is the key for node aliases."""
+    """The commands that enter these servers into HAProxy's map from server names to node ids.
+
+    - `known`: the map's current entries. They are not sent again, because removing an entry makes HAProxy scan the
+      whole map.
+    - `key`: the secret from which the nodes' aliases are derived."""
     names: dict[str, str] = {}
     for each in servers:
         names |= node_entries(each.backend, server_name(each), each.name, key)
@@ -97,7 +104,7 @@ def set_weight(server: Server) -> tuple[str, ...]:
 
 
 def set_maxconn(server: Server) -> tuple[str, ...]:
-    """Set the server's limit on concurrent requests; 0 means unlimited."""
+    """The command that sets a server's limit on concurrent requests, where 0 means unlimited."""
     return (f"set maxconn server {target(server)} {server.maxconn or 0}",)
 
 
@@ -108,8 +115,8 @@ def set_address(server: Server) -> tuple[str, ...]:
 
 
 def delete_server(server: Server) -> tuple[str, ...]:
-    """Delete the server. HAProxy refuses while it has connections, even idle ones. It closes those on entering
-    maintenance, so the server must leave maintenance first."""
+    """The commands that delete a server. HAProxy refuses that while the server has connections, even idle ones. It
+    closes idle ones only on entering maintenance, so the server is first set to drain, and then to maintenance."""
     name = target(server)
     return (f"set server {name} state drain", f"set server {name} state maint", f"del server {name}")
 
@@ -124,7 +131,7 @@ def show_map(name: str) -> str:
 
 
 def prepare_map(name: str) -> str:
-    """Open a new version of a map; `map_version` parses the reply."""
+    """The command that opens a new, empty version of a map. `map_version` parses the reply."""
     return f"prepare map {command_word(map_reference(name))}"
 
 
@@ -146,18 +153,20 @@ def map_lines(entries: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def set_heights(pool: str, heights: Heights) -> str:
-    """Send a pool's heights to the guard. The head must be known."""
+    """The command that sends a pool's block heights to the guard. The pool's head must be known."""
     return f"nodegate heights {command_word(pool)} {encode_heights(heights)}"
 
 
 def encode_heights(heights: Heights) -> str:
-    """`HEAD|OLD|FIRST|OLD|FIRST|OLD|FIRST|FINAL|CACHEABLE`; the pairs are the history of state, blocks and receipts."""
+    """Encode a pool's block heights for the guard, as `HEAD|OLD|FIRST|OLD|FIRST|OLD|FIRST|FINAL|CACHEABLE`.
+
+    The pairs are for state, blocks and receipts: only some nodes have the data below OLD, and none below FIRST."""
     final = (-1 if each is None else each for each in (heights.final, heights.cacheable))
     return "|".join(map(str, (heights.head, *heights.state, *heights.blocks, *heights.receipts, *final)))
 
 
 SHOW_CACHE = "nodegate entries"
-"""Lists the cache entries. `guard/cache/binding.lua` implements this command and the next four."""
+"""The command that lists the head cache's entries. `guard/cache/binding.lua` implements all of the cache's commands."""
 
 
 SHOW_CACHE_STATS = "nodegate stats"
@@ -169,7 +178,8 @@ def set_cache_trust(pool: str, chain: int, distrusted: Iterable[int]) -> str:
 
 
 def set_cache_state(pool: str, *numbers: int) -> str:
-    """Update the pool state that cache entries depend on: `PoolState` in `guard/cache/store.zig`."""
+    """The command that updates the pool state by which the head cache invalidates entries. `PoolState` in
+    `guard/cache/store.zig` describes the numbers."""
     return f"nodegate seen {command_word(pool)} {' '.join(map(str, numbers))}"
 
 
@@ -208,7 +218,7 @@ def set_certificate(file: str, pem: str) -> tuple[str, ...]:
 
 
 def commit_certificate(file: str) -> str:
-    """Serve new connections with the staged certificate."""
+    """The command that makes HAProxy serve new connections with the certificate that `set_certificate` has staged."""
     return f"commit ssl cert {command_word(file)}"
 
 
@@ -239,9 +249,11 @@ def split_replies(data: bytes, count: int) -> tuple[str, ...]:
 
 
 def check_reply(reply: str) -> str:
-    """The reply without its severity. Raises Refused with HAProxy's message if it is an error."""
+    """Return HAProxy's reply without its severity prefix. Raises Refused with HAProxy's message if the reply is an
+    error."""
     match = _MESSAGE.match(reply)
-    assert match is not None  # every part may be empty
+    # The pattern matches any text, because all of its parts are optional.
+    assert match is not None
     text = match["text"].strip()
     severity = match["severity"]
     if (severity is not None and int(severity) < _WARNING_SEVERITY) or text.startswith("Unknown command"):
@@ -260,7 +272,8 @@ def is_refusal(reply: str) -> bool:
 
 
 def map_version(reply: str) -> int:
-    """The version that `prepare map` opened. Raises Malformed, or Refused with HAProxy's message."""
+    """Return the new map version's number from the reply to `prepare map`. Raises Malformed, or Refused with HAProxy's
+    message."""
     _, colon, number = check_reply(reply).rpartition(":")
     if not colon or not (number.strip().isascii() and number.strip().isdigit()):
         raise Malformed(f"HAProxy's reply to `prepare map` cannot be understood: {reply[:200]!r}")

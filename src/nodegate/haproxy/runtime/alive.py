@@ -26,9 +26,10 @@ def find_processes(program: str | tuple[str, ...], path: Path) -> list[int]:
     respond or that an earlier nodegate started. Blocks."""
     found = []
     for pid in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError):  # it has ended, or belongs to another user
+        # The process may have exited, or belong to another user.
+        with suppress(OSError):
             arguments = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
-            # Resolve through its root directory: in a container, the same path belongs to another gateway.
+            # Paths are resolved from the process's root: in a container, the same path belongs to another gateway.
             paths = (f"/proc/{pid}/root{word}" for word in arguments if word.startswith("/"))
             if any(word.endswith(program) for word in arguments) and any(
                 map(path.samefile, filter(os.path.exists, paths))
@@ -38,7 +39,7 @@ def find_processes(program: str | tuple[str, ...], path: Path) -> list[int]:
 
 
 def send_signal(pids: Iterable[int], number: signal.Signals) -> None:
-    """Signal those of the processes that still exist."""
+    """Send a signal to each process, ignoring processes that have exited."""
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, number)

@@ -18,24 +18,27 @@ from nodegate.common.errors import Unsafe
 from nodegate.haproxy.guard import library
 
 MIN_VERSION = (2, 8)
-"""The first version whose servers can be added at run time with checks, and that is still maintained."""
+"""The oldest supported HAProxy: the first maintained version that can add servers with health checks at run time."""
 
 NEWEST_VERSION = (3, 4)
-"""The newest version that is tested. The guard's library depends on HAProxy's internals."""
+"""The newest HAProxy version that is tested. Later ones may not work, because the guard depends on HAProxy's
+internals."""
 
 PREFERRED_VERSIONS = "{}.{} to {}.{}".format(*MIN_VERSION, *NEWEST_VERSION)
 
 NO_HOST_HEADER_VERSION = (3, 3)
-"""The first version that gives each node its own Host header only with `guard/host_header.zig`."""
+"""The first HAProxy version that refuses to send each node its own Host header, unless the guard patches it
+(`guard/host_header.zig`)."""
 
 SYSTEM_PATH = ("/usr/local/sbin", "/usr/sbin")
-"""Searched after PATH, which lacks them for users other than root."""
+"""Directories that are searched for HAProxy after PATH, which includes them only for root."""
 
 FEATURES = {"LUA": "Lua", "OPENSSL": "TLS", "PROMEX": "its Prometheus exporter"}
-"""Required build options, and their names in messages. Lua loads the guard."""
+"""The build options that HAProxy must have, each with its name in error messages. Lua loads the guard."""
 
 MAX_RELEASE_AGE = timedelta(days=90)
-"""The age after which an unpackaged build is outdated. Stable branches release every month or two, mostly with security fixes."""
+"""The age after which an HAProxy that is not from a system package counts as outdated. Stable branches have a release
+every month or two, mostly with security fixes."""
 
 _VERSION = re.compile(
     r"^HAProxy version (?P<text>\d+(?:\.\d+)+\S*)(?: (?P<date>\d{4}/\d{2}/\d{2}))?", re.MULTILINE
@@ -65,21 +68,25 @@ class NoHaproxy(Unsafe):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Binary:
-    """A usable HAProxy binary. `bugs` is the URL of its known bugs, `environment` the extra variables that it needs.
-    `bundled`: it is the PyPI build. `jit`: it compiles regular expressions to machine code.
-    `packaged`: a system package owns it. Distributions backport fixes, so its release date says nothing about them.
-    `names_nodes`: it can send each node its own Host header. `passed_over` says why each of the system's was not chosen."""
+    """A usable HAProxy binary."""
 
     path: Path
     version: str
     released: date | None = None
     bugs: str | None = None
+    """The URL of the list of this version's known bugs."""
     environment: Mapping[str, str] = field(default_factory=dict)
+    """Extra environment variables that the binary needs to run."""
     bundled: bool = False
+    """Whether this is the build from PyPI that is installed with nodegate."""
     packaged: bool = False
+    """Whether a system package owns the binary. Distributions backport fixes, so its release date may be old."""
     jit: bool = False
+    """Whether the binary compiles regular expressions to machine code."""
     names_nodes: bool = True
+    """Whether the binary can send each node its own Host header."""
     passed_over: tuple[str, ...] = ()
+    """For each other HAProxy binary that was inspected, the reason why it was not chosen."""
 
     @property
     def drawback(self) -> str | None:
@@ -110,8 +117,9 @@ class Binary:
 
 
 def find_haproxy(setting: Path | None = None) -> Binary:
-    """Find HAProxy, in this order: `setting`; the system's if it has no drawback, because it gets the distribution's security
-    fixes; the bundled PyPI build; any other usable one on the system. Raises Unsafe if `setting` is not usable, or NoHaproxy.
+    """Find HAProxy, in this order: `setting`; the system's if it has no drawback, because it gets the distribution's
+    security fixes; the bundled PyPI build; any other usable one on the system. Raises Unsafe if `setting` is not
+    usable, or NoHaproxy.
 
     The choice ignores the settings and the nodes: a pool that needs its nodes' Host headers may appear at any time."""
     if setting is not None:
@@ -139,7 +147,7 @@ def find_haproxy(setting: Path | None = None) -> Binary:
 
 
 def _system_binaries() -> list[Path]:
-    """Each appears once, although /sbin may be a link to /usr/sbin."""
+    """List the HAProxy binaries in PATH and `SYSTEM_PATH`, each only once even if /sbin links to /usr/sbin."""
     by_file: dict[Path, Path] = {}
     for folder in filter(os.path.isabs, (*os.get_exec_path(), *SYSTEM_PATH)):
         if found := shutil.which("haproxy", path=folder):
@@ -181,7 +189,8 @@ def _inspect(path: Path) -> Binary:
 
 
 def _accepts_host_header(path: Path) -> bool:
-    """Whether the guard's library makes this build accept per-node Host headers. No file is written: the disk may be full."""
+    """Whether this HAProxy accepts per-node Host headers once it has loaded the guard. The test configuration is passed
+    on standard input, because the disk may be full."""
     files = {
         "NODEGATE_PROGRAM": str(library.FILE.with_name("access_log.lua")),
         "NODEGATE_LIBRARY": str(library.FILE),
@@ -213,13 +222,13 @@ def _is_jit_allowed() -> bool:
 
 
 def _parse_version(version: str) -> tuple[int, int]:
-    """`3.0.11-1+deb13u1` → (3, 0)."""
+    """Return the major and minor number of a version: (3, 0) for `3.0.11-1+deb13u1`."""
     major, minor, *_ = re.findall(r"\d+", version)
     return int(major), int(minor)
 
 
 def bundled_path() -> Path | None:
-    """The binary in the installed wheel, found without importing the package."""
+    """Return the path of the HAProxy from PyPI, or None if it is not installed. Its package is not imported."""
     spec = importlib.util.find_spec(_WHEEL)
     if spec is None or spec.origin is None:
         return None
@@ -235,7 +244,7 @@ def is_bundled(path: str) -> bool:
 
 
 def _library_path(path: Path) -> dict[str, str]:
-    """The wheel ships its own libraries, next to the binary."""
+    """Return the LD_LIBRARY_PATH by which the bundled HAProxy finds its own libraries; nothing for any other binary."""
     libraries = path.parent / "lib"
     if path != bundled_path() or not libraries.is_dir():
         return {}

@@ -34,7 +34,7 @@ def nodes_warning(hosts: Iterable[str]) -> str | None:
 
 
 class BundledTls:
-    """The `warnings` that apply to the running HAProxy. Each is logged when it begins to apply."""
+    """Warns if the running HAProxy is the bundled build and uses TLS with other hosts."""
 
     def __init__(self, runtime: RuntimeSocket, gateway: GatewaySettings) -> None:
         self._runtime = runtime
@@ -43,14 +43,18 @@ class BundledTls:
         self._checked_pid: int | None = None
         self._is_bundled = False
         self.warnings: tuple[str, ...] = ()
+        """The current warnings about the bundled HAProxy's OpenSSL. Each is logged when it first appears."""
 
     def set_nodes(self, nodes: Iterable[Node]) -> None:
         over_tls = (node for node in nodes if node.url.lower().startswith("https:"))
         self._nodes_warning = nodes_warning(url_host_port(node.url)[0] for node in over_tls)
 
     async def check(self, pid: int, sharing: Sharing) -> None:
-        """Update `warnings` for the worker `pid`. HAProxy itself is queried, because an adopted one may be another binary
-        than nodegate would choose now, and the service's sandbox hides it in /proc. Raises Unavailable."""
+        """Check whether the running HAProxy is the bundled build and uses TLS with other hosts, and update `warnings`.
+        Raises Unavailable.
+
+        HAProxy itself is queried, because an adopted one may be another binary than nodegate would choose now, and the
+        service's sandbox hides its path in /proc."""
         for_gateways = (sharing.listen,) if sharing.listen and sharing.tls else ()
         on_listeners = listeners_warning((*self._gateway.https_addresses, *for_gateways))
         if_bundled = tuple(filter(None, (on_listeners, self._nodes_warning)))

@@ -1,4 +1,4 @@
-"""The response cache in the running HAProxy: invalidation, statistics, listing and purging."""
+"""The head cache in the running HAProxy: invalidation, statistics, listing and purging."""
 
 from __future__ import annotations
 
@@ -14,32 +14,38 @@ from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 MAX_DISTRUSTED = 1500
-"""Server ids per pool that fit into one command. The entries of further nodes are left to expire."""
+"""The most nodes per pool that one runtime command can exclude from caching. Cache entries from further nodes are left
+to expire."""
 
 
 @dataclass(frozen=True, slots=True)
 class CacheStats:
-    """A pool's calls since the HAProxy process started: served from an entry (`hits`), looked up and sent to a node
-    (`misses`), and served after waiting for an identical call (`coalesced`). `entries` and `bytes` are current."""
+    """A pool's head cache statistics. Calls are counted from the start of the HAProxy worker."""
 
     hits: int
+    """Calls that were served from the cache."""
     misses: int
+    """Calls that were not found in the cache, and were sent to a node."""
     coalesced: int
+    """Calls that were served after waiting for an identical call in flight."""
     entries: int
+    """The current number of cache entries."""
     bytes: int
+    """The current size of the cache entries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CacheEntry:
-    """A cache entry for a call of `method`. `size` is the bytes that it counts towards the policy's limit."""
+    """The description of one entry in the head cache."""
 
     pool: str
     method: str
     size: int
+    """The bytes that the entry counts towards the policy's limit on the cache's size."""
 
 
 class Cache:
-    """The cache of the HAProxy behind `runtime`. A new process starts with an empty one."""
+    """Controls the head cache over HAProxy's runtime socket. Each new worker starts with an empty cache."""
 
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime
@@ -53,8 +59,13 @@ class Cache:
         trust: Mapping[str, Cacheable],
         servers: Mapping[int, Server],
     ) -> None:
-        """Send the pools' generations, heads and distrusted nodes to HAProxy's `process` if they changed. `servers` are by
-        numeric id, and include those that have just been deleted. Raises Refused, Unavailable."""
+        """Send the guard the state by which it invalidates cache entries, if that has changed. Raises Refused or
+        Unavailable.
+
+        - `process`: the current worker's pid. A new worker gets the whole state again.
+        - `pools`: each pool's current state, from which its cache generations and head are derived.
+        - `trust`: each pool's chain id, and the nodes whose responses may be cached.
+        - `servers`: HAProxy's servers by numeric id, including any that have just been deleted."""
         self._generations = self._generations.updated(pools)
         distrusted: dict[str, list[int]] = {pool: [] for pool in trust}
         for number, server in servers.items():
@@ -75,18 +86,20 @@ class Cache:
         self._sent = (process, commands)
 
     async def stats(self) -> dict[str, CacheStats]:
-        """By pool. Raises as `stored`."""
+        """Return each pool's cache statistics. Raises Unavailable, or Refused if HAProxy has no cache."""
         (reply,) = await self._runtime.send([wire.SHOW_CACHE_STATS])
         rows = map(str.split, check_reply(reply).splitlines())
         return {pool: CacheStats(*map(int, numbers)) for pool, *numbers in rows}
 
     async def stored(self) -> tuple[CacheEntry, ...]:
-        """The entries, briefly including invalid ones. Raises Unavailable, or Refused if HAProxy has no cache."""
+        """List the cache's entries, which may include recently invalidated ones. Raises Unavailable, or Refused if
+        HAProxy has no cache."""
         (reply,) = await self._runtime.send([wire.SHOW_CACHE])
         found = []
         for line in check_reply(reply).splitlines():
             pool, _, rest = line.partition(" ")
-            method, _, size = rest.rpartition(" ")  # a method's name may have spaces
+            # The size is split off from the right, because a method's name may contain spaces.
+            method, _, size = rest.rpartition(" ")
             found.append(CacheEntry(pool=pool, method=method, size=int(size)))
         return tuple(found)
 

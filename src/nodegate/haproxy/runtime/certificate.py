@@ -17,7 +17,8 @@ from nodegate.common.systemfile.text import UnusableFile
 def system_ca_bundle() -> Path | None:
     """The system's CA bundle, None if there is none. HAProxy's `@system-ca` is not used: it relies on OpenSSL, and the
     wheel's OpenSSL points to a directory on its build machine."""
-    cafile: str | None = ssl.get_default_verify_paths().cafile  # None when there is no such file
+    # Python reports None if the default CA file does not exist.
+    cafile: str | None = ssl.get_default_verify_paths().cafile
     if cafile is None:
         return None
     return Path(cafile)
@@ -36,7 +37,8 @@ PLACEHOLDER_HEADER = "# Nobody trusts this certificate. It stands in until there
 
 
 def make_placeholder() -> str:
-    """Self-signed, so that HAProxy can start for the first ACME challenge. Raises Unavailable without `openssl`."""
+    """Create a self-signed certificate with its key, so that HAProxy can start for the first ACME challenge. Raises
+    Unavailable if `openssl` is missing or fails."""
     command = [
         "openssl",
         "req",
@@ -67,8 +69,8 @@ def make_placeholder() -> str:
 
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 _VALIDITY = re.compile(rb"(?:\x17\x0d|\x18\x0f)\d{12,14}Z(?:\x17\x0d|\x18\x0f)(\d{12,14})Z")
-"""A certificate's notBefore and notAfter (RFC 5280, 4.1.2.5), which are its first two consecutive times. The standard
-library can read them only from a live connection."""
+"""Matches notBefore and notAfter (RFC 5280, 4.1.2.5), the first two consecutive times in a DER certificate. The
+standard library can read them only from a live connection."""
 
 
 def certificate_expiry(text: str) -> Instant | None:

@@ -21,15 +21,17 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 log = logging.getLogger("nodegate.dataplane")
 
 Key = tuple[str, str]
+"""Identifies a server by its backend and a name: the node's id (`key_of`) or HAProxy's name for it (`haproxy_key`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class ChangeCommands:
-    """A change and the commands that apply it. An unsafe change has an `error` instead."""
+    """A server change, and the runtime commands that apply it."""
 
     change: Change
     commands: tuple[str, ...] = ()
     error: str | None = None
+    """Why the change cannot be written as commands; None if it can."""
 
 
 CREATING = frozenset({ChangeKind.ADD, ChangeKind.SET_HOST})
@@ -58,9 +60,10 @@ def commands_for(change: Change, transports: Transports, ids: Mapping[str, int])
 
 
 def for_old_config(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -> tuple[Plan, Routing]:
-    """Adapt a plan and its result to an HAProxy that rejected the new static config. Per-node Host headers are part of it,
-    so servers keep their current naming. So are policies: their maps stay unchanged, because they could name lanes that
-    HAProxy does not have."""
+    """Adapt a plan and its desired routing to an HAProxy that has rejected a reload, and keeps its old configuration.
+
+    Servers keep their current naming, because per-node Host headers need a reload. The policies' maps stay unchanged,
+    because they could name lanes that HAProxy does not have."""
     unnamed = {server.backend for server in running.values() if server.host is None}
 
     def named(server: Server) -> Server:
@@ -88,7 +91,10 @@ def for_old_config(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -
 def latest_failures(
     known: Mapping[Key, tuple[int, float]], counts: Mapping[Key, int], now: float
 ) -> dict[Key, tuple[int, float]]:
-    """By server: the count of failed connections, and when that count was first seen. `counts` are the current ones."""
+    """Return each server's number of failed connections, with the time at which that number was first seen.
+
+    - `known`: the result of the previous call.
+    - `counts`: HAProxy's current counters."""
     latest = {}
     for key, count in counts.items():
         if key in known and known[key][0] == count:
@@ -99,7 +105,8 @@ def latest_failures(
 
 
 def defer_deletions(changes: Sequence[Change], keys: Set[Key]) -> list[Change]:
-    """Turn deletions of the servers `keys` into maintenance, and drop their other changes, such as re-creation."""
+    """Return the changes with each server in `keys` put into maintenance instead of deleted. Other changes to these
+    servers, such as their re-creation, are dropped."""
     kept = []
     for change in changes:
         if change.server is None or haproxy_key(change.server) not in keys:
@@ -111,7 +118,8 @@ def defer_deletions(changes: Sequence[Change], keys: Set[Key]) -> list[Change]:
 
 
 def first_error(sent: ChangeCommands, replies: Sequence[str]) -> str | None:
-    """None on success, otherwise a message with HAProxy's first error, which explains the others."""
+    """Return the first error in HAProxy's replies to a change, or None on success. Later errors follow from the
+    first."""
     if sent.error is not None:
         return sent.error
     for reply in replies:
@@ -145,7 +153,7 @@ def key_of(server: Server) -> Key:
 
 
 BATCH_SIZE = 500
-"""Server changes per connection to the runtime socket."""
+"""The most server changes that are sent over one connection to the runtime socket."""
 
 ADD_BUDGET = 5.0
 """Seconds that a reconciliation may spend adding servers. HAProxy pauses all its threads for each one, which is slowest
@@ -155,17 +163,18 @@ IDLE_CLOSE_DELAY = 0.1
 """Seconds that HAProxy needs to close a server's idle connections. A failed delete is retried after this delay."""
 
 DELETE_DELAY = 2.0
-"""Seconds between a failed connection to a server and its deletion. Until then a request may still refer to the server
-without being counted, and HAProxy crashes if the server is gone."""
+"""Seconds that must pass after a failed connection to a server before the server is deleted. A request may still refer
+to the server without being counted, and HAProxy crashes if the server is gone."""
 
 
 class ServerChanges:
-    """Applies server changes over the runtime socket. `ids` holds the running servers by numeric id."""
+    """Applies server changes over HAProxy's runtime socket."""
 
     def __init__(self, runtime: RuntimeSocket, alias_key: Callable[[], str | None] = lambda: None) -> None:
         self._runtime = runtime
         self._alias_key = alias_key
         self.ids: Mapping[int, Server] = {}
+        """HAProxy's current servers, by numeric id."""
         self._failures: dict[Key, tuple[int, float]] = {}
 
     async def apply(self, changes: Sequence[Change], transports: Transports, failed: set[Key]) -> list[str]:
@@ -198,7 +207,8 @@ class ServerChanges:
         return [message for _, message in refused]
 
     async def _without_early_deletions(self, changes: Sequence[Change]) -> Sequence[Change]:
-        """Put servers with recent connection failures into maintenance. A later reconciliation deletes them."""
+        """Return the changes without the deletion of servers whose connections have failed within `DELETE_DELAY`. These
+        servers go into maintenance, and a later reconciliation deletes them."""
         leaving = set(map(haproxy_key, _servers(changes, {ChangeKind.DELETE})))
         if not leaving:
             return changes
@@ -212,7 +222,8 @@ class ServerChanges:
         return defer_deletions(changes, early)
 
     async def _update_node_map(self, orders: Sequence[ChangeCommands]) -> None:
-        """Add new servers to the node map before creating them. The map does not exist if no pool needs it."""
+        """Add new servers to HAProxy's map from server names to node ids, before the servers are created. The map does
+        not exist if no pool needs it."""
         new = _servers((item.change for item in orders if item.error is None), CREATING)
         if not new:
             return
@@ -223,7 +234,8 @@ class ServerChanges:
             await self._runtime.send(commands)
 
     def _holders(self, added: Mapping[str, Server]) -> dict[int, str]:
-        """The node that holds each numeric id. A node whose server is renamed cannot reuse its id while the old one exists."""
+        """Return the node that occupies each numeric server id. A server that is about to be renamed counts as another
+        node, because its successor cannot have the same id while both exist."""
         holders = {}
         for number, runs in self.ids.items():
             new = added.get(runs.name)
@@ -234,7 +246,8 @@ class ServerChanges:
         return holders
 
     async def _send_with_fallback(self, orders: Sequence[ChangeCommands]) -> list[tuple[ChangeCommands, str]]:
-        """Like `_send`, but adds a server without its `ack_timeout` if HAProxy refuses that: only the guard allows it."""
+        """Send the changes, and return the refused ones with their errors. A server whose `ack_timeout` option is
+        refused is added again without it: HAProxy accepts the option at run time only if the guard has enabled it."""
         refused = await self._send(orders)
         again = [item for item, message in refused if f"'{ACK_TIMEOUT_KEYWORD}'" in message]
         if not again:
@@ -256,12 +269,15 @@ def _servers(changes: Iterable[Change], kinds: Set[ChangeKind]) -> list[Server]:
 
 
 HEIGHTS_INTERVAL = 3.0
-"""Seconds between updates of the heads by which the guard measures open-ended block ranges."""
+"""Seconds between routine updates of the pools' block heights in the guard, which needs them to measure open-ended
+block ranges."""
 
 
 def _is_urgent(before: Heights | None, after: Heights) -> bool:
-    """True if the persistent cache has become usable, or if some node now lacks blocks or receipts that all had, beyond
-    those that it prunes as the head moves. It would return wrong results for them."""
+    """Whether the guard must get a pool's new heights at once, instead of at the next routine update.
+
+    It must if the persistent cache has become usable. It also must if a node has lost more old blocks or receipts than
+    steady pruning explains, because the node would return wrong results for them."""
     if before is None:
         return False
     if before.cacheable is None and after.cacheable is not None:

@@ -1,4 +1,4 @@
-"""Reads the wanted entries of HAProxy's client tables, in memory that does not depend on the number of clients."""
+"""Reads selected clients' counters from HAProxy's stick tables, in memory that does not grow with the tables."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_sizes
 
 SMALL_TABLE = 500
-"""Entries up to which a table is read whole, and every time."""
+"""The number of entries up to which a stick table is read in full at every query."""
 REUSE_FACTOR = 20.0
-"""The result of reading a larger table is reused for this many times the read's duration."""
+"""The result of reading a large stick table is cached for this many times the duration of the read."""
 MAX_REUSE = 30.0
-"""Seconds."""
+"""The longest time, in seconds, for which the result of reading a large stick table is cached."""
 LOOKUPS_PER_BATCH = 1000
 
 _TABLES = (CLIENTS, CLIENTS_1M)
@@ -34,7 +34,7 @@ def reusable_until(began: float, ended: float) -> float:
 
 
 class Ranking:
-    """The `depth` highest entries by requests, by cost and by refusals."""
+    """Collects the top `depth` clients from stick table dumps, in three rankings: by requests, cost and refusals."""
 
     def __init__(self, depth: int) -> None:
         self.depth = depth
@@ -43,12 +43,12 @@ class Ranking:
         self._by_refusals: list[tuple[int, int, bytes]] = []
 
     def add_requests(self, lines: bytes) -> None:
-        """Add lines of the table `CLIENTS`."""
+        """Rank the clients in these dumped lines of the stick table `CLIENTS` by their request rate."""
         for key, total, rate in _REQUESTS.findall(lines):
             self._add(self._by_requests, (int(rate), int(total), key))
 
     def add_costs(self, lines: bytes) -> None:
-        """Add lines of the table `CLIENTS_1M`."""
+        """Rank the clients in these dumped lines of the stick table `CLIENTS_1M` by their cost and their refusals."""
         for key, cost, refusals in _COSTS.findall(lines):
             if cost != b"0":
                 self._add(self._by_cost, (int(cost), 0, key))
@@ -56,7 +56,7 @@ class Ranking:
                 self._add(self._by_refusals, (int(refusals), int(cost), key))
 
     def clients(self, depth: int) -> Iterator[str]:
-        """The clients of the `depth` highest entries in each order."""
+        """Yield the clients of the top `depth` entries of each ranking. A client may appear more than once."""
         for heap in (self._by_requests, self._by_cost, self._by_refusals):
             for _, _, key in heapq.nlargest(depth, heap):
                 if client := strip_suffix(key.decode()).partition("|")[2]:
@@ -70,7 +70,10 @@ class Ranking:
 
 
 class ClientTables:
-    """Among many clients, the choice of the top ones may be `MAX_REUSE` seconds old. Their counters are always current."""
+    """Reads clients' counters from HAProxy's stick tables.
+
+    For large tables, the choice of the top clients may be `MAX_REUSE` seconds old. Their counters are always
+    current."""
 
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime
@@ -81,8 +84,11 @@ class ClientTables:
     async def read(
         self, guarded: GuardedPools, top: int, also: Collection[str]
     ) -> tuple[dict[str, str], int]:
-        """The lines of at least the `top` clients and of those in `also`, by table, and the number of other entries.
-        Raises Unavailable."""
+        """Return the selected clients' stick table lines by table name, and the number of entries left out. Small
+        tables are returned in full. Raises Unavailable.
+
+        - `top`: how many clients to select from the top of each ranking.
+        - `also`: clients to select whatever their rank."""
         (reply,) = await self._runtime.send([wire.SHOW_TABLE_SIZES])
         sizes = read_sizes(reply)
         if all(sizes.get(name, 0) <= SMALL_TABLE for name in _TABLES):
@@ -90,7 +96,7 @@ class ClientTables:
             return dict(zip(_TABLES, replies, strict=True)), 0
         clients = set(also)
         if top:
-            # A client may have an entry for each gateway.
+            # With shared limits, a client may have one entry per gateway, so more entries must be ranked.
             depth = top * (1 + len(guarded.sharing.peer_suffixes))
             clients.update((await self._ranked(depth)).clients(depth))
         keys = list(_keys_of(clients, guarded))
@@ -118,7 +124,7 @@ class ClientTables:
 
 
 def _keys_of(clients: Iterable[str], guarded: GuardedPools) -> Iterator[str]:
-    """The keys under which any policy and gateway may count these clients."""
+    """Yield every stick table key that these clients may have: one for each policy and gateway."""
     policies = {policy.name for policy in guarded.used}
     suffixes = {guarded.sharing.own_suffix, *guarded.sharing.peer_suffixes}
     for client in clients:

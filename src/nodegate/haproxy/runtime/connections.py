@@ -19,26 +19,31 @@ from nodegate.haproxy.runtime.tables import read_counter
 
 
 class ClientConnections:
-    """Reads and closes clients' connections. `guarded` returns the pools under a policy. Methods raise NodegateError."""
+    """Reads and closes clients' connections in HAProxy. All methods raise NodegateError.
+
+    - `guarded`: a function that returns the pools that have a policy."""
 
     def __init__(self, runtime: RuntimeSocket, guarded: Callable[[], GuardedPools]) -> None:
         self._runtime = runtime
         self._guarded = guarded
 
     async def refused(self) -> dict[str, int]:
-        """The refused connections by address. An address is forgotten a minute after its last one."""
+        """Return the number of refused connections by client address. HAProxy forgets an address a minute after its
+        last refusal."""
         if not self._guarded().used:
             return {}
         (reply,) = await self._runtime.send([wire.show_table(REFUSED_CONNECTIONS)])
         return read_counter(reply, "conn_cnt")
 
     async def close_idle(self, options: GatewaySettings) -> int:
-        """Close the idle HTTP/2 connections that would not have been kept alive with HTTP/1. Returns their number."""
+        """Close idle HTTP/2 connections while the gateway or one address has too many, and return their number. The
+        thresholds are the same at which HAProxy ends keep-alive for HTTP/1."""
         if not self._guarded().used:
             return 0
         (reply,) = await self._runtime.send([wire.SHOW_INFO])
         info = read_info(reply)
-        maxconn = info.max_connections - RESERVED_CONNECTIONS  # less than the setting if open files are few
+        # HAProxy's limit is lower than `gateway.maxconn` if it may not open enough files.
+        maxconn = info.max_connections - RESERVED_CONNECTIONS
         excess = info.connections - kept_of(maxconn)
         by_address = await self._excess_by_address(info.connections, maxconn)
         if excess <= 0 and not by_address:
@@ -62,7 +67,7 @@ class ClientConnections:
         (listing,) = await self._runtime.send([idle_connections.SHOW_DESCRIPTORS])
         connections = await asyncio.to_thread(idle_connections.parse_descriptors, listing)
         replies = await self._runtime.send([idle_connections.show_socket(each) for each in connections])
-        # A shorter silence may have begun with a request that the listing does not show.
+        # A connection must have been silent since before the listing, or it may carry a request that arrived since.
         min_silence_ms = max(idle_connections.MIN_SILENCE_MS, (time.monotonic() - start) * 1000)
         found = map(idle_connections.parse_socket, connections, replies)
         return [each for each in found if each is not None and each.silent_ms > min_silence_ms]

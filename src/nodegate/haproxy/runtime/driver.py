@@ -81,21 +81,24 @@ STOP_GRACE = 10.0
 
 
 class _RejectedReload(Exception):
-    """Ends the reconciliation in `all_or_nothing`, which would only record a NodegateError."""
+    """Aborts a reconciliation under `all_or_nothing` when HAProxy rejects a reload. It is no NodegateError, because the
+    reconciler would only record one of those."""
 
 
 class HaproxyDriver:
-    """One HAProxy, with its files in `state`/haproxy. `pid` is its worker, None until known."""
+    """The daemon's interface to one HAProxy, whose files are in the folder `haproxy` of the state directory."""
 
     def __init__(self, settings: Settings, state: Path, binary: Binary | None = None) -> None:
-        """Finds HAProxy (`gateway.haproxy`) unless `binary` is given; raises Unsafe as `find_haproxy`."""
+        """Set up the driver without starting HAProxy. Raises Unsafe if no `binary` is given and no usable one is
+        found."""
         self.paths = Paths(directory=state.absolute() / "haproxy", ca_bundle=system_ca_bundle())
         self._settings = settings
         users = read_users(settings.fabio)
         self._builder = StaticConfigBuilder(settings, self.paths, users)
         self.static_config = self._builder.get
         self.set_dominant_client = self._builder.set_dominant_client
-        self._builder.set_resources(own_resources())  # an HAProxy that this process starts inherits them
+        # An HAProxy that the daemon starts inherits the daemon's resource limits.
+        self._builder.set_resources(own_resources())
         self._bare = build_static_config(settings, (), {}, self.paths, resources=self._builder.resources)
         self._static = self._bare
         self._file_warning: str | None = None
@@ -123,16 +126,19 @@ class HaproxyDriver:
         self._bundled_tls = BundledTls(self._process.runtime, settings.gateway)
         self.set_nodes = self._bundled_tls.set_nodes
         self.pid: int | None = None
+        """The process id of HAProxy's current worker; None until it is known."""
         self._known: Mapping[Key, Server] = {}
         self._report: reports.ServerReport | None = None
         self._written: StaticConfig | None = None
         self._rejected: tuple[str, str, float] | None = None
         self._lock = asyncio.Lock()
         self._is_all_or_nothing = False
-        self.force_reload = False  # a file that HAProxy reads itself has changed
+        self.force_reload = False
+        """Makes the next reconciliation reload HAProxy. It is set when a file that HAProxy reads itself has changed."""
 
     async def share_aliases(self, secret: Callable[[], Awaitable[bytes]]) -> None:
-        """Derive node aliases from the cluster's secret. Only the first start fetches it, so that aliases never change."""
+        """Derive the key for node aliases from the cluster's secret, so that all gateways show clients the same alias
+        for a node. Only the first start does this, so that aliases never change."""
         if self.paths.alias_key.exists() or not self._store.aliases:
             return
         try:
@@ -147,7 +153,8 @@ class HaproxyDriver:
         """Make sure that HAProxy runs. Returns a message on what was done, None if nothing was needed.
 
         A responding HAProxy is adopted as it is. A dead one is restarted with its former servers and `static`, which
-        defaults to the last one passed here or to `apply`, or else to its last configuration. Raises as `Lifecycle.start`."""
+        defaults to the last one passed here or to `apply`, or else to its last configuration. Raises as
+        `Lifecycle.start`."""
         async with self._lock:
             if static is not None:
                 self._static = static
@@ -162,7 +169,8 @@ class HaproxyDriver:
         return await self.outcomes.without_blameless(self._read_running)
 
     async def count_requests(self) -> int:
-        """`Running.requests`, at a fraction of the cost of `running`. Raises NodegateError."""
+        """Return the number of requests that the worker has received. This is much cheaper than reading the whole state
+        with `running`. Raises NodegateError."""
         (reply,) = await self._process.runtime.send([wire.SHOW_FRONTENDS])
         return reports.count_requests(reply)
 
@@ -181,7 +189,7 @@ class HaproxyDriver:
         await self._bundled_tls.check(info.pid, self._static.guarded.sharing)
         self.access_log.dropped(info.pid, info.dropped_logs)
         try:
-            # Parsing 10,000 servers takes 0.1 s, which must not delay probes.
+            # Large replies are parsed off the event loop: 10,000 servers take 0.1 s, which must not delay probes.
             report = await offload(len(stat), reports.parse_servers, state, stat, self._report)
             requests = reports.count_requests(stat)
             maps = {
@@ -214,7 +222,8 @@ class HaproxyDriver:
         )
 
     def _observe_resources(self, pid: int) -> None:
-        """Read what a new worker is granted, and warn if its open files are too few. A service has limits of its own."""
+        """Read a new worker's resource limits, and warn if it may open too few files. If HAProxy runs as a separate
+        service, its limits differ from the daemon's."""
         if pid != self.pid:
             with suppress(OSError):
                 self._builder.set_resources(resources_of(pid))
@@ -226,7 +235,8 @@ class HaproxyDriver:
         self._file_warning = warning
 
     def _access_of(self, config_hash: str) -> Access | None:
-        """How a worker with this hash admits clients; None if it has another configuration than the desired one."""
+        """Return the access rules of a worker whose configuration has this hash; None unless it is the desired
+        configuration."""
         static = self._static
         if config_hash != static.config_hash:
             return None
@@ -258,7 +268,8 @@ class HaproxyDriver:
                     refused += await self._change_in_old_config(changes, failed)
                 else:
                     refused += await self._servers.apply(changes, self._static.transports, failed)
-            # `wanted` may have nodes in pools that HAProxy lacks. The existing file is then more accurate.
+            # After a rejected reload, `wanted` may have nodes in pools that HAProxy lacks. The stored configuration is
+            # more accurate in that case, and is kept.
             if not (reload and failed) and (plan.changes or self._written is not static):
                 refused += await asyncio.to_thread(self._persist, wanted, failed)
             return tuple(refused)
@@ -277,7 +288,8 @@ class HaproxyDriver:
             self._is_all_or_nothing = False
 
     async def _change_in_old_config(self, changes: Sequence[Change], failed: set[Key]) -> list[str]:
-        """Change servers after a rejected reload. Nodes bound for pools that HAProxy lacks keep serving in their old pool."""
+        """Apply server changes after HAProxy has rejected a reload, and return the errors. A node that should move to a
+        pool that HAProxy lacks keeps serving in its old pool."""
         transports = self._static.transports
         adds = [item for item in changes if item.kind is ChangeKind.ADD]
         refused = await self._servers.apply(adds, transports, failed)
@@ -287,20 +299,23 @@ class HaproxyDriver:
         return refused + await self._servers.apply(kept, transports, failed)
 
     async def set_policies(self, guarded: GuardedPools) -> str:
-        """Activate the maps of `guarded`, each atomically, and return "". If that needs a reload, return the reason and
-        leave it to the next reconciliation. Raises Refused with HAProxy's message, Unavailable if HAProxy is unreachable."""
+        """Activate new policies without a reload, by replacing each of their maps atomically, and return "".
+
+        If the policies need a reload, return the reason instead, and leave the change to the next reconciliation.
+        Raises Refused with HAProxy's message, or Unavailable if HAProxy is unreachable."""
         async with self._lock:
             static = self._builder.with_policies(guarded, self._static)
             if static.config_hash != self._static.config_hash:
                 return reload_reason(self._static.guarded, static.guarded)
-            # A reconciliation that started earlier may have reactivated older policies.
+            # The maps are read from HAProxy, because a reconciliation that started earlier may have restored older
+            # policies.
             present = {**self._static.maps, **(await self.running()).routing.maps}
             changes = [
                 Change(kind=ChangeKind.SET_MAP, why="policy", map_name=name, entries=entries)
                 for name, entries in static.guarded.maps().items()
                 if entries != present.get(name)
             ]
-            # The guard's program goes last: it may refer to limits that must already exist.
+            # The map with the compiled policies is sent last, because they may refer to limits in the other maps.
             changes.sort(key=lambda change: change.map_name == GUARD)
             if refused := await self._maps.apply(changes):
                 raise Refused("; ".join(refused))
@@ -313,17 +328,20 @@ class HaproxyDriver:
             await self._maps.set_heights(heights, self.pid)
 
     async def set_trust(self, pools: Mapping[str, Trust], routing: Routing) -> None:
-        """Send the trusted nodes to the guard, once HAProxy has the `routing`. Raises as `NodeHeights.update`."""
+        """Send each pool's trusted nodes to the guard. HAProxy must already have `routing`. Raises Refused or
+        Unavailable."""
         guarded = {name: trust for name, trust in pools.items() if self._static.guarded.of(name) is not None}
         if not self._servers.ids and any(trust.owners for trust in guarded.values()):
-            await self.running()  # a reload has assigned the ids anew
+            # A reload has reassigned the servers' numeric ids, so they must be read again.
+            await self.running()
         with self._tolerating_old_guard():
             await self._node_heights.update_trust(self.pid, guarded, self._servers.ids, routing)
 
     async def set_node_heights(self, pools: Mapping[str, PoolHeights]) -> None:
         """Send the heights of the pools' nodes to the guard. Raises as `NodeHeights.update`."""
         if not self._servers.ids and any(pool.nodes for pool in pools.values()):
-            await self.running()  # a reload has assigned the ids anew
+            # A reload has reassigned the servers' numeric ids, so they must be read again.
+            await self.running()
         guarded = self._static.guarded
         crowded = guarded.crowded & guarded.names.keys()
         with self._tolerating_old_guard():
@@ -338,8 +356,10 @@ class HaproxyDriver:
                 await self.cache.update(self.pid, pools, trust or {}, self._servers.ids)
 
     def _tolerating_old_guard(self) -> AbstractContextManager[None]:
-        """After a rejected reload, HAProxy may still run an earlier release's guard, which refuses newer commands. That must
-        neither hide the reason for the rejection, nor end the reconciliation."""
+        """Return a context manager that ignores refused commands if the last reload was rejected.
+
+        HAProxy may still run an earlier release's guard, which lacks newer commands. Their refusal must neither hide
+        why the reload was rejected, nor end the reconciliation."""
         if self._rejected is None:
             return nullcontext()
         return suppress(Refused)
@@ -354,6 +374,7 @@ class HaproxyDriver:
         return subscriptions.pools(self._static.guarded)
 
     def names_nodes(self, pool: str) -> bool:
+        """Whether HAProxy sends each node of this pool its own Host header."""
         return self._process.binary.names_nodes and bool(named_pools(self._settings, [pool], None))
 
     def storage_faults(self) -> tuple[str, ...]:
@@ -363,7 +384,8 @@ class HaproxyDriver:
         return tuple(faults)
 
     async def refresh_certificate(self) -> bool:
-        """As `Lifecycle.refresh_certificate`."""
+        """Load changed TLS certificates into the running HAProxy, and return True if there were any. Raises BadDocument
+        or Refused for an invalid one."""
         async with self._lock:
             return await self._lifecycle.refresh_certificate()
 
@@ -372,7 +394,8 @@ class HaproxyDriver:
         return await self._exporter.metrics(self._known.values())
 
     async def stop(self, grace: float = STOP_GRACE) -> bool:
-        """As `Lifecycle.stop`."""
+        """Stop HAProxy, giving requests in flight `grace` seconds. Return False if none was running, or if a service
+        manager owns it."""
         async with self._lock:
             return await self._lifecycle.stop(grace)
 
@@ -414,7 +437,8 @@ class HaproxyDriver:
         return tuple(filter(None, (*self._bundled_tls.warnings, self._file_warning)))
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:
-        """Persist the running state. Blocks. A disk failure is reported, but does not stop the service."""
+        """Write the current servers and maps to the files for HAProxy's next start. Blocks. A disk failure is returned
+        as a message, so that it does not stop the service."""
         static = self._static
         self._written = None
         servers = [item for item in static.writable(wanted.servers.values()) if key_of(item) not in failed]

@@ -15,15 +15,18 @@ from nodegate.haproxy.config.backend.server_names import server_name
 
 METRICS_TIMEOUT = 10.0
 VERSION_CHECKS = 6
-"""Connections on which the policy version is checked. Any thread may accept each one."""
+"""The number of connections on which the active policy's version is queried. Each HAProxy thread has its own copy of
+the policy, and any thread may accept a connection."""
 
 METRICS_BY_SERVER = 1000
-"""Up to this many servers HAProxy's exporter reports each one; beyond, only its pools."""
+"""The most servers for which HAProxy's metrics are exported per server. With more, backends are the finest level."""
 
 _SERVER = re.compile(rb'(?<=[{,])proxy="([^"]*)",server="([^"]*)"')
 
 
 class Exporter:
+    """A client for HAProxy's internal HTTP socket, which serves Prometheus metrics and the policies' versions."""
+
     def __init__(self, path: Path) -> None:
         self._path = str(path)
 
@@ -56,13 +59,14 @@ class Exporter:
         return True
 
     def _session(self, *, force_close: bool = False) -> aiohttp.ClientSession:
-        """With `force_close` each request has a connection of its own."""
+        """Create an HTTP session on the exporter's socket. With `force_close`, each request opens a new connection."""
         connector = aiohttp.UnixConnector(self._path, force_close=force_close)
         timeout = aiohttp.ClientTimeout(total=METRICS_TIMEOUT)
         return aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False)
 
 
 def with_node_ids(text: bytes, servers: Collection[Server]) -> bytes:
+    """Return HAProxy's metrics with node ids in the `server` label, where servers are named after their Host header."""
     ids = {
         f'proxy="{server.backend}",server="{server_name(server)}"'.encode(): (
             f'proxy="{server.backend}",server="{server.name}"'.encode()

@@ -1,4 +1,5 @@
-"""HAProxy's method, rule and client counters, and its bans, which survive reloads, crashes, `nodegate down` and reboots."""
+"""HAProxy's method, rule and client counters, and its bans, which survive reloads, crashes, `nodegate down` and
+reboots."""
 
 from __future__ import annotations
 
@@ -30,7 +31,8 @@ from nodegate.haproxy.runtime.tables import Ban, Tables
 log = logging.getLogger("nodegate.dataplane")
 
 WRITE_BACKOFF_FACTOR = 20.0
-"""After a write, wait this many times its duration: 100,000 constantly changing bans are 8 MB per write."""
+"""The pause after writing the ban file, as a multiple of the write's duration. It limits the disk's load: 100,000
+constantly changing bans take 8 MB per write."""
 
 _NO_TABLE = "No such table"
 
@@ -38,7 +40,7 @@ _BANS = TypeAdapter(dict[str, tuple[Ban, ...]])
 
 
 class BanFile:
-    """The bans by client, in memory and in `file`. `fault` is the reason why the file is out of date, or None."""
+    """The daemon's copy of the bans, kept in memory and saved to a file."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -46,9 +48,10 @@ class BanFile:
         self._stale = False
         self._next_write = 0.0
         self.fault: str | None = None
+        """Why the ban file could not be written; None if the last write succeeded."""
 
     async def load(self) -> None:
-        """Read the file once. A damaged file is moved aside."""
+        """Load the bans from their file, unless they are loaded already. A damaged file is moved aside."""
         if self._bans is not None:
             return
         try:
@@ -56,7 +59,8 @@ class BanFile:
             bans: tuple[Ban, ...] = ()
             if text is not None:
                 bans = _BANS.validate_json(text)["bans"]
-                with suppress(Unavailable):  # its bans were read, so it must not be set aside
+                # The file has been parsed, so a failure to rewrite it must not be treated as damage.
+                with suppress(Unavailable):
                     await asyncio.to_thread(keep, self._file, text)
         except (Unavailable, ValueError, KeyError) as error:
             log.error("%s cannot be parsed, its bans are lost: %s", self._file, error)
@@ -69,7 +73,7 @@ class BanFile:
         return tuple(ban for ban in (self._bans or {}).values() if ban.until > now)
 
     def with_nodes(self, bans: Collection[Ban], now: Instant) -> tuple[Ban, ...]:
-        """Add to HAProxy's bans the nodes that requested them."""
+        """Return the bans with their field `node` filled in. HAProxy does not store which node has requested a ban."""
         nodes = {ban.client: ban.node for ban in self.bans(now) if ban.node is not None}
         return tuple(
             replace(ban, node=nodes[ban.client]) if ban.client in nodes and not ban.automatic else ban
@@ -86,15 +90,18 @@ class BanFile:
             self._stale = True
 
     def learn(self, bans: Collection[Ban], lifted: Collection[str]) -> None:
-        """Merge HAProxy's bans. Those that it lacks are kept, because it may have been restarted."""
+        """Record the bans read from HAProxy, and delete the bans of the `lifted` clients. A stored ban that HAProxy
+        lacks is kept, because HAProxy may have lost it in a restart."""
         for ban in bans:
             self.put(ban)
         for client in lifted:
             self.drop(client)
 
     async def save(self, now: Instant, *, at_once: bool = False) -> None:
-        """Write any changes, unless backing off after the last write. A disk failure sets `fault`. Only changes that are
-        written `at_once` use the reserve, so that an attack's automatic bans cannot use it up."""
+        """Write the bans to their file if they have changed. A disk failure sets `fault`.
+
+        - `at_once`: skip the pause after the previous write, and use the reserved space if the disk is full. Automatic
+          bans are saved without it, so that an attack cannot use up the reserve."""
         reserve = Purpose.CHANGES if at_once else None
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -118,9 +125,11 @@ class BanFile:
 
 
 class HaproxyFirewall:
-    """Reads counters and sets bans over the runtime socket. `guarded` returns the pools under a policy. Bans are persisted
-    in `file` for a restarted HAProxy. That includes a cluster's bans, because its registry may be unreachable then; one
-    that was lifted in the meantime is lifted again when the registry is read."""
+    """Reads the firewall's counters and sets bans, over HAProxy's runtime socket.
+
+    - `guarded`: a function that returns the pools that have a policy.
+    - `file`: stores the bans for a restarted HAProxy. It includes a cluster's bans, because the registry may be
+      unreachable at the restart. A ban that was lifted meanwhile is lifted again once the registry is read."""
 
     def __init__(self, runtime: RuntimeSocket, guarded: Callable[[], GuardedPools], file: BanFile) -> None:
         self._runtime = runtime
@@ -133,7 +142,8 @@ class HaproxyFirewall:
         self._last_bans_expire = 0.0
 
     async def restore_bans(self, pid: int) -> None:
-        """Restore lost bans, once per HAProxy `pid`. Raises Unavailable, or Refused if it has no tables yet."""
+        """Send HAProxy the stored bans that it lacks, once per worker. Raises Unavailable, or Refused if HAProxy has no
+        stick tables yet."""
         if pid == self._restored_pid or not self._guarded().used:
             return
         await self.file.load()
@@ -146,8 +156,12 @@ class HaproxyFirewall:
         self._restored_pid = pid
 
     async def tables(self, *, top: int = 0, also: Collection[str] = ()) -> Tables:
-        """HAProxy's counters and bans. Of many clients, it lists only the `top` ones by requests, cost and refusals, and
-        those in `also`. Raises Unavailable if HAProxy does not respond."""
+        """Return HAProxy's counters and bans. Raises Unavailable if HAProxy does not respond.
+
+        If there are many clients, only these are listed:
+
+        - `top`: this many of the highest by requests, by cost and by refusals.
+        - `also`: these clients, whatever their rank."""
         if not self._guarded().used:
             return Tables()
         clients, unlisted = await self._clients.read(self._guarded(), top, also)
@@ -156,7 +170,8 @@ class HaproxyFirewall:
         return replace(found, bans=bans.bans, lifted=bans.lifted, unlisted=unlisted)
 
     async def refusals(self) -> Tables:
-        """Only rules and bans. Raises as `tables`."""
+        """Return the refusals per rule and the bans, without the counters of methods and clients. Raises
+        Unavailable."""
         if not self._guarded().used:
             return Tables()
         bans = await self._read_bans()
@@ -172,8 +187,8 @@ class HaproxyFirewall:
         return next(iter(self.file.with_nodes(found.bans, Instant(time.time()))), None)
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Ban an address at the request of `node` (None: an operator). Raises Malformed for an invalid address, Refused if
-        no policy is active, Unavailable if HAProxy does not respond."""
+        """Ban an address at the request of `node` (None: an operator). Raises Malformed for an invalid address, Refused
+        if no policy is active, Unavailable if HAProxy does not respond."""
         key = tables.client_network(client)
         if not self._guarded().used:
             raise Refused("no pool has a policy, so nobody can be banned")
@@ -193,12 +208,12 @@ class HaproxyFirewall:
         key = tables.client_id(client)
         if await self.ban_of(key) is None:
             return False
-        # Clear its refusals too, or the next one within the minute would ban it again.
+        # The client's count of refusals is cleared too, or its next refusal within a minute would ban it again.
         sharing = self._guarded().sharing
         strikes = [f"{policy.name}|{key}" for policy in self._guarded().used]
         if is_key_client(key):
             strikes = [key]
-        # Peers replicate updates, but not deletions.
+        # With shared tables, the ban is zeroed instead of deleted, because HAProxy's peers replicate only updates.
         lift = wire.set_table(_table_of(key), key, {"gpt0": 0, "gpc0": 0})
         forget = [lift if sharing.listen else wire.clear_table(_table_of(key), key)]
         forget += [wire.clear_table(CLIENTS_1M, entry + sharing.own_suffix) for entry in strikes]
@@ -211,19 +226,21 @@ class HaproxyFirewall:
         return True
 
     async def _read_bans(self) -> Tables:
-        """The current and the lifted bans. A long list is reused for a while, unless this gateway changes it."""
+        """Read the active and the lifted bans from HAProxy, and update the ban file. A long list is cached for a while,
+        or until `ban` or `unban` is called."""
         began = time.monotonic()
         if began < self._last_bans_expire:
             return self._last_bans
         changes = self._changes
         now = Instant(time.time())
-        # An expired ban stays in its table for weeks.
+        # The query filters by the ban's end time, because an expired ban stays in its stick table for weeks.
         found = await self._parse(await self._show(tables.BAN_TABLES, f" data.gpt0 gt {int(now)}"))
         if self._guarded().sharing.listen:
             zeroed = await self._parse(await self._show(tables.BAN_TABLES, " data.gpt0 eq 0"))
             found = replace(found, lifted=zeroed.lifted)
         found = replace(found, bans=self.file.with_nodes(found.bans, now))
-        if changes == self._changes:  # otherwise the read may predate an operator's change
+        # The result is stored only if no ban was set or lifted during the read, which could make it stale.
+        if changes == self._changes:
             self.file.learn(found.bans, found.lifted)
             self._last_bans = found
             if len(found.bans) + len(found.lifted) > SMALL_TABLE:
@@ -241,7 +258,8 @@ class HaproxyFirewall:
             raise Unavailable(str(error)) from error
 
     async def _show(self, names: Sequence[str], selector: str = "") -> dict[str, str]:
-        """The replies to `show table`, by name. An HAProxy that an earlier release has started lacks `KEY_BANS`."""
+        """Return the replies to `show table`, by table name. The table of banned API keys is left out if HAProxy lacks
+        it, as one from an earlier release does."""
         replies = await self._runtime.send([wire.show_table(name) + selector for name in names])
         pairs = zip(names, replies, strict=True)
         return {name: reply for name, reply in pairs if name != KEY_BANS or _NO_TABLE not in reply}

@@ -1,8 +1,8 @@
 """The files through which the daemon and the guard exchange stored API keys and their usage (`guard/keys/`).
 
-`api-keys` has tab-separated fields, and lists are separated by spaces. Its first line has a digest of the rest, the format
-(1), today and the first day of the next month (in days since the epoch), and the number of keys. Each further line has an
-`EnforcedKey`, and the `CallTotals` that today's counter file does not include (`_line`).
+`api-keys` has tab-separated fields, and lists are separated by spaces. Its first line has a digest of the rest, the
+format (1), today and the first day of the next month (in days since the epoch), and the number of keys. Each further
+line has an `EnforcedKey`, and the `CallTotals` that today's counter file does not include (`_line`).
 
 `key-usage-DAY.v1` has that day's counters: a random id, the number of records, and the records. `Record` in
 `guard/keys/counters.zig` describes them.
@@ -44,10 +44,11 @@ from nodegate.haproxy.runtime.tables import read_counter
 from nodegate.haproxy.runtime.workers import all_workers
 
 PART_RECORDS = 5000
-"""Records in one `UsagePart`, at most. Compressed, they take 60 KiB, and under 400 even with random names of the greatest length."""
+"""The most usage records in one `UsagePart`. Compressed, they usually take 60 KiB, and under 400 KiB even with random
+names of the greatest length."""
 
 MAX_RECORDS = 1_000_000
-"""In a counter file. A greater count in its header is garbage."""
+"""The most records in a file of usage counters. A file whose header claims more is treated as corrupt."""
 
 _EPOCH = date(1970, 1, 1)
 _HEADER = struct.Struct("=QQ")
@@ -59,17 +60,22 @@ _STREAM = re.compile(r"^(0x[0-9a-f]+): \[[^]]*\] id=([0-9]+) ", re.MULTILINE)
 
 
 class KeyFiles:
-    """The files in HAProxy's directory. All methods raise Unavailable."""
+    """Writes the API keys for the guard, and reads its usage counters, in HAProxy's directory. Methods raise
+    Unavailable."""
 
     def __init__(self, paths: Paths) -> None:
         self._paths = paths
         self._runtime = RuntimeSocket(paths.runtime_socket, timeout=2.0)
-        self._digests: dict[str, bytes] = {}  # of the parts last read
+        self._digests: dict[str, bytes] = {}
+        """The hash of each chunk of the counter files when it was last read, so that unchanged chunks are skipped."""
 
     async def publish(
         self, keys: Collection[EnforcedKey], others: Mapping[str, CallTotals], today: date
     ) -> None:
-        """Make these the guard's keys. HAProxy has them when this returns, if it responds, and otherwise as soon as it can."""
+        """Replace the API keys that the guard enforces. They are active on return if HAProxy responds, and otherwise as
+        soon as it can load them.
+
+        - `others`: by key name, the usage that today's counter file does not include."""
         if await asyncio.to_thread(self._write, keys, others, today):
             with suppress(Unavailable):
                 await self._runtime.send(["nodegate keys"])
@@ -92,9 +98,9 @@ class KeyFiles:
         return {_EPOCH + timedelta(int(name[1])): path for name, path in found if name}
 
     def read_counters(self, day: date, file: Path) -> tuple[str, list[UsagePart]]:
-        """The file's id, and its parts that have changed since they were last read. Blocks.
+        """Return a counter file's id, and the parts of its usage that have changed since the last read. Blocks.
 
-        A file with garbage is set aside. Of a truncated one, the whole records count."""
+        A corrupt file is moved aside. From a truncated file, the complete records are read."""
         try:
             data = file.read_bytes()
             number, count = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (0, 0)
@@ -116,7 +122,7 @@ class KeyFiles:
         return f"{number:016x}", parts
 
     async def may_change(self) -> bool:
-        """Whether HAProxy still runs, and so may count further calls."""
+        """Whether the usage counters may still change, because HAProxy is running."""
         try:
             await self._runtime.send(["show version"])
         except Unavailable:
@@ -124,11 +130,12 @@ class KeyFiles:
         return True
 
     def forget_reads(self) -> None:
-        """Have `read_counters` return all parts again."""
+        """Make the next `read_counters` return all usage, including the parts that have not changed."""
         self._digests.clear()
 
     async def close_tunnels(self, names: Collection[str]) -> None:
-        """Close the event streams of these keys, and their WebSockets that go directly to a node. The relay closes the others."""
+        """Close the event streams of these keys, and their WebSockets that go directly to a node. The relay closes the
+        others."""
         async for worker in all_workers(self._runtime, RuntimeSocket(self._paths.master_socket)):
             await _close_tunnels(worker, names)
 
@@ -144,8 +151,10 @@ async def _close_tunnels(worker: RuntimeSocket | WorkerSocket, names: Collection
 
 
 def _line(key: EnforcedKey, others: CallTotals) -> str:
-    """New columns go last, where workers of earlier releases ignore them. Usage without a quota is left out, so that it
-    does not change the file."""
+    """Format one key's line of the file `api-keys`.
+
+    New columns must go last, where workers of earlier releases ignore them. Usage without a quota is written as 0, so
+    that it does not change the file."""
     columns = (
         _first_columns(key),
         others.day * bool(key.calls_per_day),
@@ -169,7 +178,11 @@ def _first_columns(key: EnforcedKey) -> str:
 
 
 def _parts(day: date, source: str, chunk: memoryview, records: memoryview) -> list[UsagePart]:
-    """The counts in a `chunk` of a file's `records`, by pool. Two processes may each have added the same record."""
+    """Decode a chunk of a counter file into usage parts: per pool, one for calls and one for notifications. Records
+    with the same key and method are summed, because two processes may each have added one.
+
+    - `source`: the chunk's name, from which each part's source is built.
+    - `records`: all records of the file, in which the pools' names are looked up."""
     pools = {0: ""}
     sums: defaultdict[str, dict[tuple[str, str], UsageCount]] = defaultdict(dict)
     for calls, units, ready, pool, key, method in _RECORD.iter_unpack(chunk):
@@ -189,7 +202,8 @@ def _parts(day: date, source: str, chunk: memoryview, records: memoryview) -> li
 
 
 def _pool_suffix(records: memoryview, number: int) -> str:
-    """The end of a source, for the pool that the record with this number names. Records are counted from 1."""
+    """Return the suffix `@POOL` for a usage part's source, or "" if the file is too short. The pool's name is stored in
+    the record at position `number`, counted from 1."""
     if number * _RECORD.size > len(records):
         return ""
     *_, pool = _RECORD.unpack_from(records, (number - 1) * _RECORD.size)

@@ -58,7 +58,8 @@ class Lifecycle:
         self._lost_at: float | None = None
 
     async def adopt(self, static: StaticConfig) -> str | None:
-        """Adopt the responding HAProxy. Returns a message the first time."""
+        """Take control of an HAProxy that is already running. Return a message for the log, or None if it was adopted
+        before."""
         known = self._adopted
         self._adopted = True
         if known:
@@ -78,11 +79,13 @@ class Lifecycle:
         )
 
     async def start(self, static: StaticConfig, *, unchanged: bool) -> str:
-        """Start HAProxy with the servers that it had when it died, and return a message.
+        """Start HAProxy with the servers that it had when it died, and return a message for the log.
 
-        `unchanged` uses its last configuration, if there is one. Otherwise try `static` with the old servers, then without
-        them, then the last good configuration. Raises as `HaproxyProcess.start`, and Unavailable if a service manager must
-        start it, or if it runs but does not respond."""
+        The configurations tried are `static` with the old servers, `static` without them, and the last good one. With
+        `unchanged`, HAProxy's last configuration is used if there is one.
+
+        Raises as `HaproxyProcess.start`, and Unavailable if a service manager must start HAProxy, or if HAProxy runs
+        but does not respond."""
         if not self._gateway.start_haproxy:
             now = asyncio.get_running_loop().time()
             if self._lost_at is None:
@@ -100,7 +103,8 @@ class Lifecycle:
             )
             await asyncio.to_thread(self._store.approve)
         except NodegateError:
-            self._process.listeners.release()  # do not queue clients for an HAProxy that may never start
+            # The held sockets are closed, so that clients do not queue for an HAProxy that may never start.
+            self._process.listeners.release()
             raise
         if not self._adopted:
             self._warn(static)
@@ -109,8 +113,10 @@ class Lifecycle:
         return f"started HAProxy {self._process.binary.version}, process {pid}"
 
     async def prepare(self, static: StaticConfig) -> None:
-        """Install a valid configuration whose addresses are free, chosen as by `start` with `unchanged`. Raises Unsafe with
-        HAProxy's message, Conflict if an address is in use or HAProxy is already running."""
+        """Write the configuration for an HAProxy that a service manager is starting. It must be valid and its addresses
+        free; the last one used is preferred.
+
+        Raises Unsafe with HAProxy's message, or Conflict if an address is in use or HAProxy is already running."""
         if (found := await self._process.processes()) is not None:
             directory = self._process.paths.directory
             raise Conflict(
@@ -126,7 +132,8 @@ class Lifecycle:
             try:
                 await wait_for_addresses([each for each in binds if each not in configured], held)
             except Conflict as error:
-                # Only a running HAProxy gets a new configuration, so an address from old settings must not block the start.
+                # Unsafe makes the caller try the next configuration. An occupied address that is only in old settings
+                # must not block the start, because the daemon can reconfigure only a running HAProxy.
                 raise Unsafe(str(error)) from error
             await wait_for_addresses([each for each in binds if each in configured], held)
 
@@ -149,7 +156,8 @@ class Lifecycle:
                 return await attempt(text)
             except Unsafe as error:
                 first_error = first_error or error
-        assert first_error is not None  # the static config itself is always a candidate
+        # The loop has run at least once, because the static config is always a candidate.
+        assert first_error is not None
         raise first_error
 
     async def reload(
@@ -160,7 +168,8 @@ class Lifecycle:
         store = self._store
         before = await asyncio.to_thread(store.config)
         copies = await asyncio.to_thread(store.certificates)
-        # HAProxy shares a port with its predecessor, also if the host changes: from 127.0.0.1 to *, say.
+        # Only new ports must be free. A new worker shares the old worker's ports, even if the host changes, such as
+        # from 127.0.0.1 to *.
         ports = {split_host_port(address)[1] for address in parse_binds(before or "")}
         new = [address for address in static.listen if split_host_port(address)[1] not in ports]
         await wait_for_addresses(new, same_privileges=self._gateway.start_haproxy)
@@ -182,8 +191,8 @@ class Lifecycle:
         await asyncio.to_thread(store.approve)
 
     async def stop(self, grace: float) -> bool:
-        """Stop HAProxy gracefully, giving in-flight requests `grace` seconds. Its servers are forgotten, as they will be
-        stale at the next start. Returns False if none was running, or if a service manager owns it."""
+        """Stop HAProxy gracefully, giving in-flight requests `grace` seconds. Its servers are forgotten, as they will
+        be stale at the next start. Returns False if none was running, or if a service manager owns it."""
         self._adopted = False
         if not self._gateway.start_haproxy:
             return False
@@ -192,12 +201,13 @@ class Lifecycle:
         return ran
 
     def copy_certificate(self) -> None:
-        """As `ServedCertificate.copy`, for all certificates."""
+        """Copy all TLS certificates to where HAProxy reads them at startup. Raises as `ServedCertificate.copy`."""
         for certificate in self._certificates:
             certificate.copy()
 
     async def refresh_certificate(self) -> bool:
-        """As `ServedCertificate.refresh`, for all certificates. An invalid one does not hold back the others."""
+        """Load changed TLS certificates into the running HAProxy, and return True if there were any. An invalid one
+        raises BadDocument or Refused, after the others have been loaded."""
         changed = False
         errors = []
         for certificate in self._certificates:
@@ -215,7 +225,8 @@ class Lifecycle:
         return read_info(reply)
 
     async def init_process(self, info: reports.Info) -> None:
-        """Initialise a new HAProxy process: hold its listeners for a successor, and restore the bans if it has tables."""
+        """Set up a new HAProxy worker: copy its listening sockets, so that they stay open if it dies, and restore the
+        stored bans."""
         self._lost_at = None
         if info.pid != self._initialized_pid and await self._process.listeners.hold():
             self._initialized_pid = info.pid
@@ -225,7 +236,8 @@ class Lifecycle:
             log.debug("no bans are active: %s", error)
 
     def _warn(self, static: StaticConfig) -> None:
-        """Warn if the system's HAProxy was passed over, and if this one is outdated or cannot send per-node Host headers."""
+        """Log why other HAProxy binaries were not chosen, and warn if the chosen one is outdated or cannot send
+        per-node Host headers."""
         binary = self._process.binary
         for reason in binary.passed_over:
             log.warning("passed over: %s", reason)
@@ -240,7 +252,8 @@ class Lifecycle:
             )
 
     async def _stop_orphaned_master(self) -> None:
-        """Stop a master without workers. Raises Unavailable for unresponsive ones: a kill would cut connections."""
+        """Stop an HAProxy master that has no workers left. Raises Unavailable if it still has unresponsive workers,
+        because killing them would cut their connections."""
         found = await self._process.processes()
         if found is None:
             return

@@ -1,5 +1,5 @@
-"""Holds copies of HAProxy's listening sockets, so that clients wait in the kernel's accept queue instead of being refused
-while a dead HAProxy is replaced.
+"""Holds copies of HAProxy's listening sockets, so that clients wait in the kernel's accept queue instead of being
+refused while a dead HAProxy is replaced.
 
 HAProxy passes its listeners on request over its runtime socket, and a new process fetches them from the socket named by
 `-x`, as in a reload. nodegate acts as the intermediary."""
@@ -23,19 +23,21 @@ log = logging.getLogger("nodegate.dataplane")
 
 REQUEST = b"_getsocks\n"
 TRANSFER_TIMEOUT = 2.0
-"""Seconds for one step of the transfer. HAProxy's thread blocks during it, for at most one second."""
+"""The timeout in seconds for each step of passing listening sockets between HAProxy and the daemon. HAProxy's thread
+blocks during a step, for at most one second."""
 MAX_SOCKETS = 252
-"""Sockets per message that HAProxy sends and accepts."""
+"""The most socket descriptors that HAProxy sends or accepts in one message."""
 _COUNT = struct.Struct("i")
 _NO_NAMES = b"\0\0" + _COUNT.pack(0)
-"""HAProxy's record for a socket without a network namespace or a bound interface."""
+"""The metadata that HAProxy expects with each passed socket, here without a network namespace or a bound interface."""
 
 Addresses = frozenset[tuple[str, int]]
 """IP addresses with their ports."""
 
 
 class Listeners:
-    """Copies of HAProxy's client listeners, offered to its successor on the Unix socket `offer`."""
+    """Holds copies of HAProxy's listening sockets for clients, and passes them to the next HAProxy over the Unix socket
+    at `offer`."""
 
     def __init__(self, runtime: Path, offer: Path) -> None:
         self._runtime = runtime
@@ -45,12 +47,14 @@ class Listeners:
 
     @property
     def addresses(self) -> Addresses:
-        """Addresses and ports that clients can connect to, whether HAProxy runs or not."""
+        """The addresses and ports of the held sockets. Clients can connect to them even while HAProxy is down."""
         return _addresses(self._held)
 
     async def hold(self) -> bool:
-        """Copy HAProxy's current listeners and close older copies, which must no longer accept clients. If HAProxy passes
-        none, clients are refused after a crash. Returns False if it was too busy to respond: call again then."""
+        """Fetch copies of HAProxy's current listening sockets, and close the older copies, which must no longer accept
+        clients. If HAProxy passes none, clients are refused after a crash.
+
+        Return False if HAProxy was too busy to respond, in which case the caller should try again."""
         in_time = True
         try:
             found = await asyncio.to_thread(fetch_listeners, self._runtime)
@@ -66,7 +70,8 @@ class Listeners:
         return in_time
 
     def release(self) -> None:
-        """Close all copies. Unless HAProxy listens, clients are refused again."""
+        """Close the daemon's copies of the listening sockets. From now on, clients are refused while HAProxy is
+        down."""
         if self._offering is not None:
             self._offering.cancel()
             self._offering = None
@@ -96,8 +101,8 @@ class Listeners:
 
 
 def fetch_listeners(owner: Path) -> list[socket.socket]:
-    """Fetch copies of the client listeners from `owner`, the socket of HAProxy or of a process that offers them. Blocks.
-    Raises OSError or struct.error if nothing listens there or the transfer fails."""
+    """Fetch copies of the client listeners from `owner`, the socket of HAProxy or of a process that offers them.
+    Blocks. Raises OSError or struct.error if nothing listens there or the transfer fails."""
     handles: list[int] = []
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TRANSFER_TIMEOUT)
@@ -110,7 +115,8 @@ def fetch_listeners(owner: Path) -> list[socket.socket]:
                 break
             connection.sendall(_COUNT.pack(0))
             for handle in more:
-                os.set_inheritable(handle, False)  # `recv_fds` ignores its flags
+                # Close-on-exec must be set here, because `socket.recv_fds` ignores its `flags` argument.
+                os.set_inheritable(handle, False)
             handles += more
     found = [socket.socket(fileno=handle) for handle in handles]
     kept = [each for each in found if _reusable(each)]
@@ -134,8 +140,10 @@ def _addresses(sockets: Iterable[socket.socket]) -> Addresses:
 
 
 def _reusable(listener: socket.socket) -> bool:
-    """Whether a new HAProxy would reuse this socket. Unix sockets must close when HAProxy dies. The kernel marks an IPv6
-    socket on a single address as "IPv6 only", and HAProxy then opens a second one instead."""
+    """Whether the daemon should hold this listening socket for the next HAProxy.
+
+    Unix sockets are excluded, because they must close when HAProxy dies. So is an IPv6 socket on a single address: the
+    kernel marks it as "IPv6 only", and HAProxy would open a second one instead of reusing it."""
     if listener.family == socket.AF_INET6:
         return not listener.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
     return listener.family == socket.AF_INET
@@ -164,10 +172,12 @@ async def wait_for_addresses(
     same_privileges: bool = True,
     key: str = "gateway.listen",
 ) -> None:
-    """Wait until all addresses can be bound or are `held` for HAProxy. Raises Conflict, naming the address, otherwise.
-    Without `same_privileges`, HAProxy may bind ports that this process cannot, so permission errors are ignored.
+    """Wait until HAProxy can bind all addresses in `listen`. Raises Conflict, naming the address, if it cannot. HAProxy
+    itself would not notice, because HAProxies of one user silently share a port (SO_REUSEPORT).
 
-    HAProxies of one user silently share a port (SO_REUSEPORT), so this must be checked in advance."""
+    - `held`: addresses whose sockets the daemon keeps open for HAProxy. They count as free.
+    - `same_privileges`: False if HAProxy may bind ports that this process cannot. Permission errors are then ignored.
+    - `key`: the setting that the error names."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + BIND_TIMEOUT
     for address in listen:

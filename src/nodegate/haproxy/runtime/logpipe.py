@@ -1,8 +1,8 @@
 """The access log's pipe, its writer process, and the rotation of all logs.
 
 HAProxy clears the append flag of a file that it is given, so the file could never be truncated. Instead it writes to a
-pipe, and `logwriter` appends. The writer outlives nodegate and exits with the last worker: workers inherit the pipe, as does
-a master that re-executes itself. The pipe is named, so that a killed writer can be replaced while HAProxy runs."""
+pipe, and `logwriter` appends. The writer outlives nodegate and exits with the last worker: workers inherit the pipe, as
+does a master that re-executes itself. The pipe is named, so that a killed writer can be replaced while HAProxy runs."""
 
 from __future__ import annotations
 
@@ -25,12 +25,13 @@ from nodegate.haproxy.runtime.alive import alive, find_processes, send_signal
 from nodegate.haproxy.runtime.watchdog import HangDetector
 
 PIPE_BYTES = 1_048_576
-"""The pipe's capacity. HAProxy drops lines that do not fit instead of waiting."""
+"""The capacity of the access log's pipe. HAProxy drops lines that do not fit, instead of waiting."""
 
 
 def start_child_writer(paths: Paths) -> tuple[int, int]:
     """Start the log writer as a child of this process. Returns HAProxy's end of the pipe and the writer's pid."""
-    with _lock(paths.lost_lines):  # an AccessLog may check between the two steps
+    # The writer's lock is taken before the pipe exists, or `AccessLog` might find it unread and start a second writer.
+    with _lock(paths.lost_lines):
         reader, lines = _new_pipe(paths.log_pipe)
         try:
             return lines, _spawn_writer(reader, paths)
@@ -42,7 +43,8 @@ def start_child_writer(paths: Paths) -> tuple[int, int]:
 
 
 def start_detached_writer(paths: Paths) -> int:
-    """Start the writer as an orphan, so that HAProxy has no unknown child after exec. Returns its end of the pipe."""
+    """Start the log writer as an orphan, and return HAProxy's end of the pipe. This process is about to become HAProxy,
+    which must have no unknown child."""
     with _lock(paths.lost_lines):
         reader, lines = _new_pipe(paths.log_pipe)
         if (child := os.fork()) == 0:
@@ -56,7 +58,8 @@ def start_detached_writer(paths: Paths) -> int:
 
 
 def has_writer(lost: Path) -> bool | None:
-    """Whether a writer holds the lock on the lost-lines file; None if there is no such file. Blocks."""
+    """Whether a log writer is running, as its lock on the lost-lines file shows; None if that file is missing.
+    Blocks."""
     try:
         with lost.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -68,7 +71,8 @@ def has_writer(lost: Path) -> bool | None:
 
 
 def _new_pipe(path: Path) -> tuple[int, int]:
-    """Create a named pipe and return both ends. On a full disk, use an anonymous one so that HAProxy can still start."""
+    """Create a named pipe and return both ends. On a full disk, use an anonymous one so that HAProxy can still
+    start."""
     try:
         path.unlink(missing_ok=True)
         os.mkfifo(path, 0o600)
@@ -81,7 +85,7 @@ def _new_pipe(path: Path) -> tuple[int, int]:
 
 
 def _reading_end(path: Path) -> int:
-    # Without O_NONBLOCK, this would wait for a writer.
+    # Without O_NONBLOCK, opening a named pipe blocks until some process opens it for writing.
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     os.set_blocking(reader, True)
     return reader
@@ -98,7 +102,8 @@ def _spawn_writer(reader: int, paths: Paths) -> int:
 
 @contextmanager
 def _lock(lost: Path) -> Iterator[int | None]:
-    """The lock that marks a writer as running from the moment it is spawned. None if the disk is full."""
+    """Take the file lock that marks a log writer as running, and yield its descriptor, or None if the disk is full. The
+    writer inherits the descriptor, so it counts as running from the moment it is spawned."""
     try:
         handle = os.open(lost, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError:
@@ -112,17 +117,18 @@ def _lock(lost: Path) -> Iterator[int | None]:
 
 
 MAX_ROTATED_LOGS = 3
-"""Rotated logs that are kept, as NAME.1 (the newest) to NAME.3."""
+"""The number of rotated access logs that are kept, as NAME.1 (the newest) to NAME.3."""
 
 MAX_OUTPUT_BYTES = 5_000_000
 """The size at which HAProxy's and the relay's own logs are rotated. One older file of each is kept."""
 
 LOSS_REPORT_SECONDS = 60.0
-"""Seconds for which a lost line is reported."""
+"""Seconds for which the gateway reports a fault after a line of the access log was lost."""
 
 
 class AccessLog:
-    """Supervises the log writer, rotates the log at `limit` bytes, and the other logs too. `faults` lists the current problems."""
+    """Supervises the log writer, and rotates the access log at `limit` bytes. It also rotates HAProxy's and the relay's
+    own logs."""
 
     def __init__(self, paths: Paths, limit: int) -> None:
         self._paths = paths
@@ -134,8 +140,10 @@ class AccessLog:
         self._hang: HangDetector | None = None
         self._dropped: dict[int, int] = {}
         self._dropped_at = 0.0
-        self._written: list[int] = []  # when the writer's files last changed
+        self._written: list[int] = []
+        """The mtimes of the log writer's files at the last check, which show whether it makes progress."""
         self.faults: tuple[str, ...] = ()
+        """The problems with logging that the last check has found."""
 
     def look(self) -> bool:
         """Rotate the log if it is due, and check for lost lines. Returns True if the writer was restarted. Blocks."""
@@ -164,7 +172,8 @@ class AccessLog:
         return restarted
 
     def inherit(self, previous: AccessLog) -> None:
-        """Take over the pipe's descriptor and the writer, which would otherwise never be closed or reaped."""
+        """Take over the log pipe and the writer process from the instance that this one replaces. They would otherwise
+        never be closed and reaped."""
         self._reader = previous._reader
         self._writer = previous._writer
 
@@ -184,11 +193,13 @@ class AccessLog:
         if self._reader < 0:
             return False
         self._kill_frozen_writer()
-        is_abandoned = self._pipe_has(select.POLLHUP)  # HAProxy has ended, and its writer with it
+        # A hang-up on the pipe means that HAProxy has exited, so no writer is needed.
+        is_abandoned = self._pipe_has(select.POLLHUP)
         if has_writer(self._lost) is not False or is_abandoned:
             return False
         if self._writer is not None:
-            alive(self._writer)  # reaps it
+            # This call reaps the dead writer process.
+            alive(self._writer)
         reader = _reading_end(self._paths.log_pipe)
         try:
             self._writer = _spawn_writer(reader, self._paths)
@@ -197,7 +208,7 @@ class AccessLog:
         return True
 
     def _kill_frozen_writer(self) -> None:
-        """Kill a writer that leaves lines in the pipe and does not run. The lines stay there for the next one."""
+        """Kill the log writer if it hangs while lines wait in the pipe. The lines stay there for the next writer."""
         written = [file.stat().st_mtime_ns for file in (self._log, self._lost) if file.exists()]
         progressed = written != self._written
         self._written = written
@@ -210,7 +221,8 @@ class AccessLog:
             self._hang = None
 
     def _hold_pipe(self) -> None:
-        """Keep the current HAProxy's pipe open, so that lines wait there for the next writer. Each HAProxy has a new one."""
+        """Keep the current HAProxy's pipe open, so that lines wait there for the next writer. Each HAProxy has a new
+        one."""
         with suppress(OSError):
             if os.path.samestat(os.stat(self._paths.log_pipe), os.fstat(self._reader)):
                 return
@@ -218,7 +230,8 @@ class AccessLog:
             os.close(self._reader)
         try:
             self._reader = _reading_end(self._paths.log_pipe)
-        except FileNotFoundError:  # HAProxy was started by an earlier release
+        # An HAProxy that an earlier release has started has no named pipe.
+        except FileNotFoundError:
             self._reader = -1
 
     def _pipe_has(self, event: int) -> bool:
@@ -230,13 +243,17 @@ class AccessLog:
         try:
             return int(self._lost.read_text("ascii"))
         except (OSError, ValueError):
-            return 0  # there is no such file before the first HAProxy
+            # The counter file does not exist until HAProxy has been started once.
+            return 0
 
 
 def rotate(log: Path, limit: int, lost: Path | None = None, *, keep: int = MAX_ROTATED_LOGS) -> bool:
-    """Rotate `log` if it exceeds `limit` bytes, and return True if so. No line is lost if its writer holds the lock on `lost`,
-    because that one reopens the file. Otherwise the log is copied and truncated. Raises Unavailable on a disk failure,
-    and leaves all logs unchanged."""
+    """Rotate `log` if it exceeds `limit` bytes, and return True if so. Raises Unavailable on a disk failure, and leaves
+    all logs unchanged.
+
+    - `lost`: the file that a running log writer locks. If it is locked, the log is renamed and the writer reopens it,
+      which loses no line. Otherwise the log is copied and truncated.
+    - `keep`: the number of rotated files to keep."""
     draft = log.with_name(f"{log.name}.new")
     try:
         if not log.exists() or log.stat().st_size <= limit:
@@ -254,7 +271,8 @@ def rotate(log: Path, limit: int, lost: Path | None = None, *, keep: int = MAX_R
             os.close(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600))
         else:
             draft.replace(_numbered(log, 1))
-            os.truncate(log, 0)  # the writer appends, so its next line is the first
+            # Truncating leaves no hole, because the log is written in append mode.
+            os.truncate(log, 0)
     except OSError as error:
         with suppress(OSError):
             draft.unlink(missing_ok=True)

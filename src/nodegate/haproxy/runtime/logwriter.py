@@ -11,19 +11,21 @@ import sys
 import time
 
 READ_INTERVAL = 0.02
-"""Seconds between reads while lines arrive. Waking the reader for every line would cost HAProxy more than writing it. The
-pipe holds the lines of this interval at 50,000 requests per second."""
+"""Seconds between reads from the log pipe under heavy traffic. Waking this process for every line would cost HAProxy
+more than writing the line. The pipe holds this interval's lines at 50,000 requests per second."""
 
 QUIET_FACTOR = 5
+"""The factor by which the pause between reads grows under light traffic, when a wake-up costs more than its lines. The
+pipe still holds a sudden burst of 20,000 requests per second."""
 QUIET_BYTES = 65_536
-"""The interval is this much longer after a read of fewer bytes, when each wake-up costs more than its lines. The pipe then still holds a sudden
-20,000 requests per second."""
+"""A read of fewer bytes than this from the log pipe counts as light traffic, and is followed by a longer pause."""
 
 CHUNK_BYTES = 1_048_576
-"""Bytes read at once: a whole pipe."""
+"""The most bytes in one read from the log pipe, which equals the pipe's capacity."""
 
 DIGITS = 20
-"""The fixed width of the number in LOST. It is overwritten in place, which works on a full disk."""
+"""The fixed width of the counter in the file of lost log lines. It is overwritten in place, which works on a full
+disk."""
 
 
 def json_lines(lines: bytes) -> bytes:
@@ -32,19 +34,22 @@ def json_lines(lines: bytes) -> bytes:
 
 
 class Log:
-    """The file at `path`, reopened after it is renamed, and the count of lost lines in the file `lost`."""
+    """Appends to the access log at `path`, and reopens it after a rotation. Lines that cannot be written are counted in
+    the file `lost`."""
 
     def __init__(self, path: str, lost: str) -> None:
         self._path = path
         self._handle = -1
         self._lost = _try_open(lost)
         if self._lost >= 0:
-            fcntl.flock(self._lost, fcntl.LOCK_SH)  # shows the rotation that this writer reopens the log
+            # This lock tells the daemon that a writer is running, which will reopen the log after a rotation.
+            fcntl.flock(self._lost, fcntl.LOCK_SH)
         self._count(0)
         self._follow()
 
     def append(self, lines: bytes) -> None:
-        """Write complete `lines`. Those that do not fit on the disk are dropped whole and counted; later ones may fit."""
+        """Write complete `lines`. Those that do not fit on the disk are dropped whole and counted; later ones may
+        fit."""
         self._follow()
         written = 0
         try:
@@ -57,11 +62,13 @@ class Log:
             self._count(lines.count(b"\n", whole))
 
     def _follow(self) -> None:
+        """Reopen the log if its path no longer leads to the open file."""
         try:
             if os.path.samestat(os.stat(self._path), os.fstat(self._handle)):
                 return
         except OSError:
-            pass  # it was renamed a moment ago, or never opened
+            # The log has just been rotated, or was never opened. It is opened below.
+            pass
         new = _try_open(self._path, os.O_APPEND)
         if new >= 0:
             if self._handle >= 0:
@@ -69,16 +76,19 @@ class Log:
             self._handle = new
 
     def _count(self, more: int) -> None:
+        """Add `more` to the number of lost lines in the counter file."""
         try:
             before = os.pread(self._lost, DIGITS, 0)
             if before.isdigit() and not more:
-                return  # the file's mtime must stay the time of the last loss
+                # Nothing is written, because the daemon takes the counter file's mtime for the time of the last loss.
+                return
             total = more
             if before.isdigit():
                 total += int(before)
             os.pwrite(self._lost, b"%0*d\n" % (DIGITS, total), 0)
         except OSError:
-            return  # the disk filled up before the number was first written
+            # Lost lines cannot be counted if the disk filled up before the counter file was first written.
+            return
 
 
 def _try_open(path: str, flags: int = 0) -> int:

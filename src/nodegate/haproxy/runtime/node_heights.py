@@ -18,35 +18,43 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 log = logging.getLogger(__name__)
 
 MAX_LISTED_NODES = 1000
-"""Per pool (`guard/chain/node_table.zig`). A larger one gets a short report, which turns monotonic reads off."""
+"""The most nodes per pool whose heights the guard tracks (`guard/chain/node_table.zig`). Of a larger pool it gets only
+the best few, which turns monotonic reads off."""
 
 SHORT_REPORT_NODES = 48
-"""A report with this many of the longest names fits into one command, and into the guard of release 0.5.0."""
+"""The number of nodes in a shortened report of heights to the guard. Even with the longest names, this many fit into
+one runtime command, and into the guard of release 0.5.0."""
 
 MAX_PART_BYTES = 14_000
-"""Of a report in one command, which must fit into HAProxy's smallest buffer."""
+"""The most bytes of node heights in one runtime command, which must fit into HAProxy's smallest buffer."""
 
 NO_REPORT = "none"
-"""Instead of a report: the guard must forget the last one, because no more follow."""
+"""The word that is sent in place of a pool's node heights to make the guard forget them, because no updates follow."""
 
 MAX_TRUSTED = 1000
-"""Per pool with third parties (`guard/chain/trust.zig`). Further nodes are treated like those."""
+"""The most trusted nodes that the guard records for a pool with third parties (`guard/chain/trust.zig`). It treats
+further ones as third parties."""
 
 CLOCK_MARGIN = 0.05
-"""Seconds by which a probe may have started earlier than its record says: another gateway may have shared it."""
+"""Seconds that are subtracted from a probe's recorded start time, because the record may come from another gateway."""
 
 _HASH_DIGITS = re.compile(r"(?:0x|[0-9a-fA-F]{52}(?=.{12}$))([0-9a-fA-F]{12})")
-"""The digits by which the guard tells blocks apart: the first after `0x`, or else the last, because a proof of work
-begins with zeros. `guard/chain/shown_block.zig` reads the same from responses."""
+"""Matches the 12 hex digits of a block hash by which the guard tells blocks apart. They are the first after `0x`, or
+else the last, because a proof-of-work hash begins with zeros. `guard/chain/shown_block.zig` reads the same digits from
+responses."""
 
 RunningIds = Mapping[tuple[str, str | None], int]
-"""The numeric ids that HAProxy has, by a server's `name` and `host`."""
+"""The numeric ids of HAProxy's current servers, by each server's `name` and `host`."""
 
 
 def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[str]:
-    """The records of a report on these `nodes` of the pool: `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then
-    `ID,HEIGHT,PREFERRED,SERVER` for each. The ids of those with backends follow COMPLETE, where an older guard ignores
-    them. Those of forked nodes come last, each after a `!`, which an older guard may refuse. `ids` are by node id."""
+    """Encode the heights of these nodes for the guard: a header, then `ID,HEIGHT,PREFERRED,SERVER` for each node.
+
+    The header is `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`: four values of `PoolHeights`, and whether all of the pool's
+    nodes are listed. It continues with the ids of nodes that are load balancers themselves, which an older guard
+    ignores. It ends with the ids of forked nodes, each after a `!`, which an older guard may refuse.
+
+    - `ids`: HAProxy's numeric server ids, by node id."""
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
     with_backends = (ids[node.server.name] for node in nodes if node.has_backends)
     header = (
@@ -68,7 +76,8 @@ def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int
 
 
 def encode_heads(nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[str]:
-    """A record `ID,HEIGHT,STARTED,HASH` for each node that a probe has reached. STARTED is in ms since the epoch."""
+    """Encode each node's last probed head for the guard, as `ID,HEIGHT,STARTED,HASH`. STARTED is the probe's start in
+    ms since the epoch. Nodes that no probe has reached are left out."""
     records = []
     for node in nodes:
         if node.head is not None:
@@ -80,7 +89,8 @@ def encode_heads(nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[st
 
 
 def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
-    """`all`, or the ids of the trusted ones among the `servers`, each after a comma."""
+    """Encode a pool's trusted nodes for the guard: `all` without third parties, or else their server ids, as in
+    `,3,7`."""
     if not trust.owners:
         return "all"
     ids = [str(number) for number, server in sorted(servers.items()) if trust.is_trusted(server.node_id)]
@@ -88,7 +98,8 @@ def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
 
 
 def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bool = False) -> Iterator[str]:
-    """The commands that report on a pool. A `short` report has only the best nodes."""
+    """Yield the runtime commands that send a pool's node heights to the guard. With `short`, only the best
+    `SHORT_REPORT_NODES` nodes are sent."""
     nodes = sorted(pool.nodes, key=lambda node: (not node.trusted, not node.preferred, -node.height))
     if short or len(nodes) > MAX_LISTED_NODES:
         nodes = nodes[:SHORT_REPORT_NODES]
@@ -106,14 +117,15 @@ def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bo
 
 
 def _ids_of(servers: Sequence[Server], running: RunningIds) -> dict[str, int]:
-    """The numeric ids by node id. A name's hash does not suffice: among 1,000 nodes, two often have the same."""
+    """Return the servers' numeric ids, by node id. HAProxy's actual id is preferred to the hash of the name, because
+    hashes often collide among 1,000 nodes."""
     found = {server.name: running.get((server.name, server.host)) for server in servers}
     hashed = server_ids(name for name, number in found.items() if number is None)
     return {name: number or hashed[name] for name, number in found.items()}
 
 
 def _parts(records: Iterable[str]) -> Iterator[str]:
-    """The records, separated by `|`, in as few parts as possible."""
+    """Join the records with `|` into as few strings as possible, each of at most `MAX_PART_BYTES`."""
     part: list[str] = []
     size = 0
     for record in records:
@@ -128,6 +140,8 @@ def _parts(records: Iterable[str]) -> Iterator[str]:
 
 
 class NodeHeights:
+    """Keeps the guard's record of node heights and trusted nodes up to date, sending only the pools that change."""
+
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime
         self._process: int | None = None
@@ -139,8 +153,11 @@ class NodeHeights:
     async def update_trust(
         self, process: int | None, pools: Mapping[str, Trust], servers: Mapping[int, Server], routing: Routing
     ) -> None:
-        """Send a pool's trusted nodes if they have changed, or if clients may have moved. `servers` are by numeric id.
-        Raises as `update`."""
+        """Send each pool's trusted nodes to the guard if they have changed, or if a change of weights or states may
+        have moved clients to other nodes. Raises Refused or Unavailable.
+
+        - `process`: the current worker's pid. A new worker gets every pool.
+        - `servers`: HAProxy's servers, by numeric id."""
         commands = []
         states = {}
         for name, trust in pools.items():
@@ -162,8 +179,11 @@ class NodeHeights:
         servers: Mapping[int, Server],
         crowded: Set[str],
     ) -> None:
-        """Send the pools that changed to HAProxy's `process`. `servers` are by numeric id. `crowded` pools are too large
-        for lanes, and get no reports. Raises Refused, Unavailable."""
+        """Send the guard the node heights of each pool that has changed. Raises Refused or Unavailable.
+
+        - `process`: the current worker's pid. A new worker gets every pool.
+        - `servers`: HAProxy's servers, by numeric id.
+        - `crowded`: the pools that have too many nodes for lanes. The guard is told to forget their heights."""
         self._warn_of_size(
             crowded | {name for name, pool in pools.items() if len(pool.nodes) > MAX_LISTED_NODES}
         )
@@ -179,7 +199,8 @@ class NodeHeights:
         try:
             await self._send(commands)
         except Refused:
-            # The guard of release 0.5.0 takes no report in parts.
+            # The guard of release 0.5.0 refuses heights that span several commands, so large pools get a shortened
+            # list.
             for name, pool in changed.items():
                 if len(pool.nodes) > SHORT_REPORT_NODES:
                     await self._send(list(commands_for(name, pool, running, short=True)))

@@ -42,32 +42,39 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 log = logging.getLogger("nodegate.dataplane")
 
 CHECK_INTERVAL = 1.0
-"""Seconds."""
+"""Seconds between checks of the HAProxy workers that reloads have replaced."""
 
 GRACE_SECONDS = 600.0
-"""Time for a replaced worker's requests to finish. Then it is *retired*, and accepts no further ones."""
+"""Seconds that a worker gets to finish its requests after a reload has replaced it. Afterwards the worker is *retired*:
+it accepts no further requests."""
 
 LIST_INTERVAL = 30.0
 """Seconds between two listings of a worker's streams, which may be thousands and seldom change."""
 
 QUIET_SECONDS = 2.0
-"""After a worker's last request, until it has freed its stick tables and its memory counts."""
+"""Seconds after an old worker's last request until its memory counts towards the old workers' limit. It needs this time
+to free its stick tables."""
 
 MAX_TIMEOUTS = 2
-"""In a row, before a worker is killed. Each leaves one of the master's ten connections occupied."""
+"""The number of consecutive command timeouts at which an old worker is killed. Each timeout leaves one of the master
+socket's ten connections occupied."""
 
 
 @dataclass(slots=True)
 class _OldWorker:
-    """`paths` are those of its streams that lead to nodes. Times are on the event loop's clock."""
+    """The daemon's record of one worker that a reload has replaced. Times are on the event loop's clock."""
 
     pid: int
     replaced_at: float
     listed_at: float = -inf
+    """When the daemon last listed the worker's streams."""
     quiet_since: float = inf
+    """Since when the worker has had neither requests nor idle client connections; infinite while it has some."""
     streams: int = 0
     paths: Set[StreamPath] = frozenset()
+    """The frontend, backend and server of each of the worker's streams that leads to a node."""
     drained_at: dict[StreamPath, float] = field(default_factory=dict)
+    """For streams to a drained or removed node: when the daemon first noticed the drain."""
     is_retired: bool = False
     timeouts: int = 0
 
@@ -76,18 +83,22 @@ class _OldWorker:
         return self.listed_at - self.quiet_since >= QUIET_SECONDS
 
     def is_finishing(self, now: float) -> bool:
-        """Whether it was just replaced, and still has requests. Most workers exit when those end."""
+        """Whether the worker was replaced only recently and may still have requests. Most workers exit when their
+        requests end."""
         return now - self.replaced_at < LIST_INTERVAL and not self.is_quiet
 
 
 class OldWorkers:
-    """Reaches them through the `master`'s socket. `granted_bytes` is the memory that HAProxy may use."""
+    """Supervises the workers that reloads have replaced, through HAProxy's master socket."""
 
     def __init__(self, master: RuntimeSocket) -> None:
         self.granted_bytes = Resources().memory
+        """The memory that HAProxy may use in total."""
         self._master = master
         self._workers: dict[int, _OldWorker] = {}
-        self._admitted_by: dict[int, Access] = {}  # by worker; unknown if it predates this daemon
+        self._admitted_by: dict[int, Access] = {}
+        """Each worker's access rules, by pid. They are unknown for a worker that was replaced before the daemon
+        started."""
         self._access: Access | None = None
         self._servers: Mapping[Key, Server] = {}
         self._pid: int | None = None
@@ -99,7 +110,8 @@ class OldWorkers:
         self._access = previous._access
 
     def observe(self, pid: int, servers: Mapping[Key, Server], access: Access | None) -> None:
-        """Record the current worker's state. `access` is None unless it runs the desired configuration."""
+        """Record the current worker's pid, servers and access rules, against which old workers' streams are checked.
+        `access` is None unless the worker runs the desired configuration."""
         self._pid = pid
         self._servers = servers
         if access is not None:
@@ -110,11 +122,13 @@ class OldWorkers:
         while True:
             await asyncio.sleep(until_tick(CHECK_INTERVAL))
             if self._pid is not None and (self._workers or self._pid != self._checked_pid):
-                with suppress(NodegateError):  # the master drops its connections at a reload
+                # HAProxy's master drops its connections at a reload. The next check tries again.
+                with suppress(NodegateError):
                     await self.check(asyncio.get_running_loop().time())
 
     async def check(self, now: float) -> None:
-        """Close the streams that must end, and enforce the bounds. Raises NodegateError if the master does not respond."""
+        """Close the old workers' streams that are no longer allowed, and stop workers beyond the limits on number and
+        memory. Raises NodegateError if the master does not respond."""
         current = self._pid
         known = {*self._workers, *self._admitted_by}
         found = reports.parse_processes(await self._master.ask(wire.SHOW_PROCESSES))
@@ -137,7 +151,8 @@ class OldWorkers:
         try:
             await self._update(worker, socket, now)
             await self._release(worker, socket, now)
-        except NodegateError as error:  # usually it has just exited
+        # A failed command usually means that the worker has just exited, so only timeouts count against it.
+        except NodegateError as error:
             worker.timeouts += isinstance(error.__cause__, TimeoutError)
             if worker.timeouts >= MAX_TIMEOUTS:
                 _stop(worker, "it does not respond", signal.SIGKILL)
@@ -151,7 +166,8 @@ class OldWorkers:
         if now - worker.listed_at < LIST_INTERVAL and not worker.is_finishing(now):
             return
         if not worker.is_retired and now - worker.replaced_at >= GRACE_SECONDS:
-            # Read back, because a command that a reload interrupts has the same empty reply as one that succeeds.
+            # The ACL is read back, because a command that a reload interrupts has the same empty reply as a successful
+            # one.
             _, patterns = await socket.send([f"add acl #{RETIRED_ACL} {RETIRED}", f"show acl #{RETIRED_ACL}"])
             worker.is_retired = RETIRED in patterns
         frontends, reply = await socket.send([wire.SHOW_FRONTENDS, LIST_STREAMS])
@@ -160,16 +176,19 @@ class OldWorkers:
         worker.paths = {each for each in paths if each.backend.startswith(BACKEND_PREFIX)}
         worker.listed_at = now
         is_busy = has_requests(reply)
-        # An idle connection may carry a request at any moment, which would be lost with the worker.
+        # An idle client connection also keeps the worker from counting as quiet: a request may arrive on it at any
+        # moment, and would be lost if the worker were stopped.
         connections = reports.frontend_counts(frontends, "scur").get(CLIENTS, inf)
         has_idle = connections > sum(each.frontend == CLIENTS for each in paths)
         worker.quiet_since = inf if is_busy or has_idle else min(worker.quiet_since, now)
         if not (is_busy and worker.is_finishing(now)):
-            # It no longer reads its head cache. The purge also returns the memory of its stick tables to the system.
+            # An old worker no longer reads its head cache. Purging it also returns the memory of the freed stick tables
+            # to the system.
             await socket.send([wire.purge_cache_entries("", "")])
 
     async def _release(self, worker: _OldWorker, socket: WorkerSocket, now: float) -> None:
-        """Close streams as `release` does in the current worker, and those of pools that may no longer admit them."""
+        """Close an old worker's streams whose node is out of service, or that the current access rules might refuse.
+        The module `release` does the former for the current worker."""
         states = {path: self._state_of(path) for path in worker.paths}
         drained = (path for path, state in states.items() if state is ServerState.DRAIN)
         worker.drained_at = {path: worker.drained_at.get(path, now) for path in drained}
@@ -198,7 +217,8 @@ class OldWorkers:
         return worker.is_retired and (old is None or not self._access.keeps_pool(old, pool))
 
     def _state_of(self, path: StreamPath) -> ServerState:
-        """The state of the path's node in the current worker, which may have other lanes. A removed node counts as drained."""
+        """Return the current worker's state for the node that an old stream leads to, even if the lanes have changed. A
+        removed node counts as drained."""
         backends = (path.backend, backend_name(pool_and_lane(path.backend)[0]))
         for backend in backends:
             if server := self._servers.get((backend, path.server)):

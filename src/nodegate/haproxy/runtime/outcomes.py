@@ -38,30 +38,38 @@ _RESCUES = {f"rescued-{reason}": reason for reason in RetryReason}
 _NO_ERRORS = ErrorCount()
 
 Row = tuple[str, str, str, str]
-"""Backend, server, outcome and subject."""
+"""The key of one of the guard's counters: backend, server, outcome, and a detail such as the method's name."""
 
 
 class Collected(NamedTuple):
-    """The calls at nodes, and how often quorum reads have disagreed, by pool and report (`relay.requests.fan_out.quorum`)."""
+    """The guard's counts since the previous collection."""
 
     calls: tuple[CallCount, ...]
+    """The number of calls by node, method and outcome."""
     disagreements: Mapping[tuple[str, str], int]
+    """How often nodes have disagreed in quorum reads, by pool and by the relay's description of the disagreement
+    (`relay.requests.fan_out.quorum`)."""
     rescues: tuple[RescueCount, ...] = ()
+    """The number of requests that succeeded after a discarded attempt."""
 
 
 class OutcomeCounters:
-    """`unmatched` has the errors without an entry in the error table that `take` has collected, most frequent first.
+    """Collects the guard's counts of call outcomes, and subtracts from HAProxy's error counters the retries that were
+    no node's fault.
 
-    The guard reports each count once, while HAProxy's error counters outlive the daemon. So `file` keeps what has been
-    subtracted from them."""
+    - `file`: stores what has been subtracted, for the next daemon. The guard reports each count only once, while
+      HAProxy's counters outlive the daemon."""
 
     def __init__(self, runtime: RuntimeSocket, file: Path) -> None:
         self._runtime = runtime
         self._file = file
         self._errors = self._saved = _load(file)
-        self._rows = Counter[Row]()  # until the next `take`
-        self._lock = asyncio.Lock()  # replies must be applied in the order in which HAProxy wrote them
+        self._rows = Counter[Row]()
+        """The counts that have been read from the guard, but not yet returned by `take`."""
+        # The lock ensures that replies are applied in the order in which HAProxy wrote them.
+        self._lock = asyncio.Lock()
         self.unmatched: UnmatchedErrors = {}
+        """The nodes' errors that match no entry of the error table, most frequent first."""
 
     def inherit(self, previous: OutcomeCounters) -> None:
         """Continue with the counts from before a reload of the settings."""
@@ -69,7 +77,8 @@ class OutcomeCounters:
         self._rows = previous._rows
 
     async def take(self, routing: Routing) -> Collected:
-        """What was counted since the last call, for the servers of `routing`. Raises Unavailable."""
+        """Return the call outcomes that the guard has counted since the last call, for the servers in `routing`. Raises
+        Unavailable."""
         async with self._lock:
             await self._poll()
         await self._save()
@@ -80,13 +89,15 @@ class OutcomeCounters:
         return collected
 
     async def without_blameless(self, read: Callable[[], Awaitable[Running]]) -> Running:
-        """The result of `read`, without the redispatches that were no errors of their nodes. Raises Unavailable."""
+        """Read HAProxy's state with `read`, and subtract from each server's errors the retries that were not its fault.
+        Raises Unavailable."""
         async with self._lock:
             running = await read()
             keys = self._with_errors(running)
             last = {server: self._errors.get(server, _NO_ERRORS).total for server in keys}
             if any(running.traffic[key].errors != last[server] for server, key in keys.items()):
-                await self._poll()  # after the totals, so that it has every blameless redispatch in them
+                # The guard is polled after HAProxy's error totals, so that its counts cover every retry in the totals.
+                await self._poll()
                 keys = self._with_errors(running)
             totals = {server: running.traffic[key].errors for server, key in keys.items()}
             self._errors = with_totals(self._errors, totals)
@@ -100,7 +111,8 @@ class OutcomeCounters:
         return replace(running, traffic={**running.traffic, **corrected})
 
     def _with_errors(self, running: Running) -> dict[ServerKey, tuple[str, str]]:
-        """The routing's keys of the servers that have errors, or had some."""
+        """Find the servers that have errors or had some, and map each one's key in the error counts to its key in the
+        routing."""
         servers = running.routing.servers
         keys = {key for key, traffic in running.traffic.items() if traffic.errors}
         if names := {name for _, _, name in self._errors}:
@@ -108,7 +120,8 @@ class OutcomeCounters:
         return {(running.pid, key[0], servers[key].host or servers[key].name): key for key in keys}
 
     async def _poll(self) -> None:
-        """Read lines `COUNT BACKEND SERVER OUTCOME SUBJECT`. An HAProxy without the command prints its help: no counts."""
+        """Fetch the guard's new counts, which are lines of `COUNT BACKEND SERVER OUTCOME SUBJECT`. An HAProxy without
+        the command prints its help, which is ignored."""
         info, reply = await self._runtime.send([SHOW_INFO, TAKE_COUNTS])
         pid = read_info(info).pid
         blameless = Counter[ServerKey]()
@@ -124,13 +137,14 @@ class OutcomeCounters:
         counts = {key: each for key, each in self._errors.items() if each.credit or each.errors != each.total}
         if counts != self._saved:
             text = json.dumps([(*key, *each) for key, each in counts.items()])
-            with suppress(Unavailable):  # only the next daemon's statistics depend on it
+            # A failed write is ignored, because only the next daemon's statistics depend on this file.
+            with suppress(Unavailable):
                 await asyncio.to_thread(write_private, self._file, text)
                 self._saved = counts
 
 
 def _load(file: Path) -> ErrorCounts:
-    """The saved counts; none if the file is missing or damaged."""
+    """Return the error counts that a previous daemon has saved; none if the file is missing or damaged."""
     try:
         return {
             (pid, backend, server): ErrorCount(int(total), int(errors), int(credit))

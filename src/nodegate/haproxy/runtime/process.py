@@ -1,5 +1,5 @@
-"""The HAProxy process: validate, start, reload, stop. It runs in its own session with its output in a file, so that neither
-a signal to nodegate nor a closed terminal affects it."""
+"""The HAProxy process: validate, start, reload, stop. It runs in its own session with its output in a file, so that
+neither a signal to nodegate nor a closed terminal affects it."""
 
 from __future__ import annotations
 
@@ -25,22 +25,25 @@ from nodegate.haproxy.runtime.listeners import LISTEN_ERRORS, Listeners, offered
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 START_TIMEOUT = 30.0
-"""Seconds for a started HAProxy to respond. With 10,000 servers it takes 2 on a busy machine."""
+"""Seconds to wait for HAProxy to respond after a start or reload. With 10,000 servers, a busy machine needs 2
+seconds."""
 
 VALIDATE_TIMEOUT = 120.0
-"""Seconds for `haproxy -c`. No change is applied meanwhile, so a check that hangs must end."""
+"""The timeout in seconds for validating a configuration with `haproxy -c`. The daemon applies no change meanwhile."""
 
 TERM_TIMEOUT = 5.0
 """Seconds between SIGTERM and SIGKILL."""
 
 IDLE_GRACE = 3.0
-"""Seconds that idle connections stay open after the last request, because a client may be about to use one."""
+"""Seconds that a stopping HAProxy keeps idle connections open after its last request, because a client may be about to
+use one."""
 
 SOCKET_PATH_LIMIT = 97
 """Longest path of a UNIX socket that HAProxy can bind: the kernel's 108 bytes less its own suffix."""
 
 REEXEC_TIMEOUT = 1.0
-"""Seconds during which the master may drop connections: it re-executes itself after each change of workers."""
+"""Seconds for which dropped connections to HAProxy's master socket are retried. The master drops them when it
+re-executes itself, after each change of workers."""
 
 _POLL_INTERVAL = 0.02
 _ALERT = re.compile(r"^\[ALERT\]\s+\(\d+\) : (?P<text>.*)$", re.MULTILINE)
@@ -90,7 +93,8 @@ class HaproxyProcess:
             raise Unsafe(f"HAProxy rejected {file}: {summarize_errors(output.decode(errors='replace'))}")
 
     async def processes(self) -> reports.Processes | None:
-        """Master and workers, None when there is no master. Raises Unavailable when one hangs."""
+        """Return the pids of HAProxy's master and workers, or None if no master runs. Raises Unavailable if the master
+        hangs."""
         loop = asyncio.get_running_loop()
         deadline: float | None = None
         while True:
@@ -100,22 +104,25 @@ class HaproxyProcess:
                 cause = error.__cause__
                 if isinstance(cause, FileNotFoundError | ConnectionRefusedError):
                     return None
-                if deadline is None:  # counted from the first drop, which a busy master may delay
+                # The timeout starts at the first dropped connection, which a busy master may delay.
+                if deadline is None:
                     deadline = loop.time() + REEXEC_TIMEOUT
                 if isinstance(cause, TimeoutError) or loop.time() > deadline:
                     raise Unavailable(f"HAProxy's master does not respond: {error}") from error
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def start(self, listen: Iterable[str]) -> int:
-        """Start HAProxy on `paths.config`, wait until it responds, and return the master's pid. Raises Conflict if an address
-        in `listen` is in use, Unsafe if HAProxy rejects the configuration, Unavailable if it does not come up."""
+        """Start HAProxy on `paths.config`, wait until it responds, and return the master's pid. Raises Conflict if an
+        address in `listen` is in use, Unsafe if HAProxy rejects the configuration, Unavailable if it does not come
+        up."""
         for path in (self.paths.runtime_socket, self.paths.master_socket, self.paths.exporter_socket):
             if len(os.fsencode(path)) > SOCKET_PATH_LIMIT:
                 raise Unsafe(f"{path} is too long for a UNIX socket: choose a shorter --state directory")
         try:
             return await self._launch(listen)
         except (Conflict, Unavailable):
-            # Only now, to distinguish a rejected configuration from other causes: the check takes as long as the start.
+            # Validation shows whether the configuration has caused the failure. It is not run beforehand, because it
+            # takes as long as the start.
             await self.validate(self.paths.config)
             raise
 
@@ -123,7 +130,8 @@ class HaproxyProcess:
         await wait_for_addresses(listen, self.listeners.addresses)
         inherits = bool(self.listeners.addresses)
         offset = self.paths.log.stat().st_size if self.paths.log.exists() else 0
-        await gone(self._children)  # reaps those that died
+        # This call reaps the previous HAProxy and its log writer, if they have died.
+        await gone(self._children)
         pid = self._spawn(inherits=inherits)
 
         async def settled() -> bool:
@@ -140,7 +148,8 @@ class HaproxyProcess:
         return pid
 
     async def reload(self) -> None:
-        """Reload `paths.config` seamlessly. Raises Refused with HAProxy's message; the old worker then keeps serving."""
+        """Reload `paths.config` seamlessly. Raises Refused with HAProxy's message; the old worker then keeps
+        serving."""
         try:
             reports.parse_reload(await self.master.ask(wire.RELOAD))
         except Refused as error:
@@ -197,7 +206,8 @@ class HaproxyProcess:
         os.execve(self.binary.path, self._command(inherits=inherits), self.binary.full_environment())  # noqa: S606 -- no shell is meant
 
     def _command(self, *, inherits: bool) -> list[str]:
-        """With `inherits` HAProxy takes over the listeners that nodegate holds."""
+        """Return HAProxy's command line. With `inherits`, HAProxy takes over the listening sockets that the daemon
+        holds."""
         master = f"{self.paths.master_socket},mode,600,level,admin"
         inherited = ["-x", str(self.paths.listeners_socket)] if inherits else []
         return [str(self.binary.path), "-W", "-S", master, *inherited, "-f", str(self.paths.config)]
@@ -206,7 +216,8 @@ class HaproxyProcess:
         lines, writer = logpipe.start_child_writer(self.paths)
         self._children = (writer,)
         try:
-            # Only the three standard descriptors can be assigned, so the shell moves the access log's pipe into place.
+            # Spawning can assign only the three standard descriptors. So the access log's pipe is passed as standard
+            # input, and a shell moves it to the descriptor that HAProxy logs to.
             shell = ["/bin/sh", "-c", f'exec "$@" {DESCRIPTOR}>&0 </dev/null', "sh"]
             pid = spawn_detached(
                 [*shell, *self._command(inherits=inherits)],
@@ -220,6 +231,7 @@ class HaproxyProcess:
         return pid
 
     def _failure(self, offset: int) -> Conflict | Unavailable:
+        """Return the error for a failed start, from what HAProxy has logged after byte `offset` of its log."""
         logged = self.paths.log.read_bytes() if self.paths.log.exists() else b""
         was_rotated = len(logged) < offset
         output = logged[0 if was_rotated else offset :].decode(errors="replace")

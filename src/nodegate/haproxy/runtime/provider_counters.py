@@ -17,17 +17,19 @@ from nodegate.haproxy.runtime.tables import read_counter
 
 
 class ProviderCounters:
-    """The counters of the HAProxy behind `runtime`. Its next start reads the quotas from `file`."""
+    """Reads HAProxy's counts of calls to providers, and saves their remaining quotas in `file` for HAProxy's next
+    start."""
 
     def __init__(self, runtime: RuntimeSocket, file: Path) -> None:
         self._runtime = runtime
         self._file = file
 
     async def read(self) -> tuple[Mapping[str, CallCounts], Mapping[str, Seconds]]:
-        """Calls by node and process (`NODE|PID`) together with the requests of `quotas.METHODS`, and each node's remaining
-        cooldown in seconds, negative once it is over. HAProxy uses the wall clock.
+        """Return the providers' call counts and cooldowns. Raises Unavailable if HAProxy does not respond.
 
-        An HAProxy started by an older nodegate counts nothing. Raises Unavailable if HAProxy does not respond."""
+        Counts are keyed by `NODE|PID` for calls, and by `NODE|PID|METHODS` for requests. A cooldown is a node's
+        remaining seconds on the wall clock, negative once it is over. Both are empty for an HAProxy from an older
+        nodegate."""
         tables = (CALLS, COOLDOWNS, METHODS)
         calls, cooldowns, methods = await self._runtime.send([wire.show_table(name) for name in tables])
         if wire.is_refusal(calls) or wire.is_refusal(cooldowns):
@@ -46,6 +48,7 @@ class ProviderCounters:
             raise Unavailable(str(error)) from error
 
     def keep(self, left: Mapping[str, int]) -> None:
-        """Persist the remaining quotas for HAProxy's next start (`Store`). Blocks. Raises Unavailable on a disk failure."""
+        """Save each provider's remaining quota for HAProxy's next start. Blocks. Raises Unavailable on a disk
+        failure."""
         entries = {f"{node}/{QUOTA}": str(calls) for node, calls in left.items()}
         write_text(self._file, "".join(f"{line}\n" for line in wire.map_lines(entries)))

@@ -29,10 +29,13 @@ from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 MAX_REMEMBERED_MOVES = 2000
-"""More requests than this seldom wait at one node, whose lanes limit them."""
+"""How many requests are remembered after being moved off a hung node, so that none is moved twice. The lanes' limits
+seldom let more wait at one node."""
 
 
 class StreamReleaser:
+    """Closes long-lived streams to nodes that are out of service, and moves waiting requests off hung nodes."""
+
     def __init__(self, runtime: RuntimeSocket, settings: Settings) -> None:
         self._runtime = runtime
         self._settings = settings
@@ -47,8 +50,8 @@ class StreamReleaser:
     async def run(
         self, routing: Routing, fleet_health: FleetHealth, topology: Topology, now: Instant
     ) -> Mapping[str, int]:
-        """Close the streams that must leave the out-of-service servers of `routing`. Returns how many long-lived streams
-        they had, by node id. Raises Unavailable if HAProxy does not respond."""
+        """Close or move the streams on servers that are out of service. Return how many long-lived streams these
+        servers had, by node id. Raises Unavailable if HAProxy does not respond."""
         ready = ServerState.READY
         out = {
             (server.backend, server_name(server)): server
@@ -74,7 +77,7 @@ class StreamReleaser:
                 long_lived[server.node_id] += 1
                 if self._should_close(stream, server, now):
                     commands.append(end_stream(stream))
-            # Only once, so that a call that freezes nodes reaches two at most.
+            # A request is moved only once, so that a call that freezes nodes reaches two of them at most.
             elif stream.label not in moved and (command := self._move(stream, server, version)):
                 self._moved.append(stream.label)
                 commands.append(command)
@@ -82,13 +85,17 @@ class StreamReleaser:
         return long_lived
 
     async def suspect(self, nodes: Set[str]) -> None:
-        """Mark nodes that respond neither to clients nor, so far, to a probe. The main lane checks a waiting request only
-        once, possibly before its node is marked down. Raises as `run`."""
+        """Tell HAProxy which nodes seem hung: they respond neither to clients nor, so far, to a probe. Raises
+        Unavailable.
+
+        This cannot wait until a node is marked down, because the main lane checks a waiting request's node only
+        once."""
         self._suspects = nodes
         await self._update_hung_map()
 
     async def _update_hung_map(self) -> None:
-        """Update the map of hung servers, whose requests the main lane fails over itself (`config.retries.hedging`)."""
+        """Send HAProxy the names of the hung servers, if they have changed. Its rules for the main lane fail over the
+        requests that wait at these servers (`config.retries.hedging`)."""
         async with self._map_lock:
             servers = self._routing.servers if self._routing and (self._hung or self._suspects) else {}
             names = {
@@ -105,7 +112,8 @@ class StreamReleaser:
             self._sent_names = names
 
     def _move(self, stream: Stream, server: Server, version: str) -> str | None:
-        """The command that moves a request, if its node does not respond and it has a retry left."""
+        """Return the command that retries a waiting request on another node; None unless its node hangs and the request
+        can still be retried."""
         has_retry = stream.retries < self._pool_of(server).retries
         if stream.movable and has_retry and key_of(server) in self._hung:
             return move_request(stream, version)
@@ -121,7 +129,8 @@ class StreamReleaser:
 
 
 def _hung_servers(routing: Routing, fleet_health: FleetHealth, topology: Topology) -> frozenset[Key]:
-    """The servers of unresponsive nodes whose backend has another serving node, and would retry there."""
+    """Return the servers whose waiting requests should fail over: the node is down for timeouts, and the backend allows
+    retries and has another node in service."""
     down = Status.DOWN
     silent = {
         health.node_id

@@ -1,4 +1,4 @@
-"""Decides which old workers may keep running, and which pools' streams a reload concerns. No I/O."""
+"""Decides which old HAProxy workers may keep running after a reload, and whose streams are still allowed. No I/O."""
 
 from __future__ import annotations
 
@@ -12,27 +12,32 @@ from nodegate.haproxy.config.static_config import StaticConfig
 MAX_OLD_WORKERS = 24
 
 MAX_RETIRED_BYTES = 512 * 2**20
-"""Private memory of the retired workers together."""
+"""The limit on the total private memory of old workers whose grace period for requests has ended."""
 
 BASE_BYTES = 512 * 2**20
+"""The memory that is set aside for the gateway itself, before old HAProxy workers get a share."""
 SPARE_SHARE = 1 / 8
-"""Old workers get this share of the memory that a gateway is granted beyond its base."""
+"""The fraction of the gateway's memory beyond `BASE_BYTES` that old HAProxy workers may use together."""
 
 
 class WorkerLoad(NamedTuple):
-    """A worker `is_retired` once its requests have had time to finish. It `is_quiet` once they have, and only long-lived
-    streams are left. `memory` is in bytes."""
+    """The load of an old HAProxy worker, which decides whether it may keep running."""
 
     pid: int
     is_retired: bool
+    """Whether the worker's grace period for finishing its requests has ended."""
     is_quiet: bool
+    """Whether the worker has finished its requests, and has only long-lived streams left."""
     streams: int
     memory: int
+    """The worker's private memory, in bytes."""
 
 
 def workers_to_stop(workers: Iterable[WorkerLoad], granted_bytes: int) -> list[int]:
-    """The workers that exceed the bounds: those with the fewest streams, and among equals the last. The busiest one may
-    exceed the memory limit alone, because its clients would need as much in the current worker."""
+    """Return the pids of the old workers that exceed the limits on number and memory.
+
+    Workers with more streams are kept first, and among equals the first listed. The busiest worker may exceed the
+    memory limit alone, because its clients would need as much in the current worker."""
     spare = (granted_bytes - BASE_BYTES) * SPARE_SHARE
     kept = 0
     memory = 0
@@ -50,30 +55,33 @@ def workers_to_stop(workers: Iterable[WorkerLoad], granted_bytes: int) -> list[i
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """The configuration by which a worker admits clients. `policies` has each pool's policy version, or "". `users` are
-    the passwords of service routes, which lead to the `service_pools`."""
+    """A worker's access rules: the parts of its configuration that decide which clients it admits."""
 
     settings: Settings
     policies: Mapping[str, str]
+    """Each pool's policy version, or "" for a pool without a policy."""
     service_pools: frozenset[str] = frozenset()
+    """The pools that service routes lead to."""
     users: object = ()
+    """The users and passwords of service routes. They are only compared for equality."""
 
     @classmethod
     def of(cls, settings: Settings, static: StaticConfig, users: object) -> Access:
         policies = ((pool, static.guarded.of(pool)) for pool in static.pools)
         return cls(
-            settings=settings.model_copy(update={"nodes": ()}),  # they may be thousands
+            # The nodes are left out to save memory, because there may be thousands.
+            settings=settings.model_copy(update={"nodes": ()}),
             policies={pool: policy.version if policy else "" for pool, policy in policies},
             service_pools=static.service_pools,
             users=users,
         )
 
     def keeps_listeners(self, old: Access) -> bool:
-        """Whether every client of `old` could still connect in the same way."""
+        """Whether these rules still have every listen address and trusted proxy of the `old` rules."""
         return old._entrances() <= self._entrances()
 
     def keeps_pool(self, old: Access, pool: str) -> bool:
-        """Whether every stream that `old` has admitted to `pool` would be admitted again."""
+        """Whether these rules would admit every stream that the `old` rules have admitted to the pool."""
         if pool in old.service_pools and self.users != old.users:
             return False
         return self.policies.get(pool) == old.policies.get(pool) and old._grants(pool) <= self._grants(pool)

@@ -19,7 +19,7 @@ log = logging.getLogger("nodegate.dataplane")
 
 
 class ServedCertificate:
-    """The certificate with this `number` in `gateway.all_certificates`."""
+    """One TLS certificate that HAProxy serves to clients. `number` is its index in `gateway.all_certificates`."""
 
     def __init__(self, gateway: GatewaySettings, number: int, paths: Paths) -> None:
         self._files = gateway.all_certificates[number].files
@@ -28,8 +28,10 @@ class ServedCertificate:
         self._copy = paths.directory / certificate_name(number)
 
     def copy(self) -> None:
-        """Copy it to where HAProxy reads it at startup. Blocks. If the files are invalid, the last good copy stays in use.
-        Raises BadDocument if there is none, and Unavailable as `make_placeholder`."""
+        """Copy the operator's certificate to where HAProxy reads it at startup. Blocks.
+
+        If the files are invalid, the last good copy stays in use; without one, BadDocument is raised. Raises
+        Unavailable if a placeholder for ACME is needed and cannot be created."""
         if self._awaits_acme():
             if self._last_good() is None:
                 write_text(self._copy, make_placeholder())
@@ -46,8 +48,8 @@ class ServedCertificate:
             log.error("%s; the last good certificate stays in use", error)
 
     async def refresh(self, runtime: RuntimeSocket) -> bool:
-        """Load the current files into the running HAProxy, and return True if they had changed. Raises BadDocument or
-        Refused if they are invalid; the old certificate then stays, also for the next start."""
+        """Load the operator's certificate files into the running HAProxy, and return True if they had changed. Raises
+        BadDocument or Refused if they are invalid; the old certificate stays in use, also for the next start."""
         if await asyncio.to_thread(self._awaits_acme):
             return False
         pem = await asyncio.to_thread(self._read)
@@ -69,7 +71,7 @@ class ServedCertificate:
         return read_certificate(*self._files, setting=self._setting)
 
     def _last_good(self) -> str | None:
-        """The copy, unless it is missing, or lacks a whole certificate and key."""
+        """Return HAProxy's copy of the certificate and key as PEM, or None if it is missing or incomplete."""
         pem = read_text(self._copy) or ""
         return pem if pem.count("-----BEGIN ") == pem.count("-----END ") > 1 else None
 

@@ -11,13 +11,15 @@ from nodegate.common.errors import Malformed, Unavailable
 from nodegate.haproxy.protocol.wire import PROMPT, SESSION_SETUP, split_replies, worker_command
 
 READ_TIMEOUT = 10.0
-"""Seconds without any data. Replies trickle in while HAProxy works through thousands of commands."""
+"""Seconds to wait for the next data from the runtime socket. Replies trickle in while HAProxy works through thousands
+of commands."""
 
 TOTAL_TIMEOUT = 120.0
-"""Seconds for a whole exchange. 30,000 commands take 8, or 40 on an overloaded machine."""
+"""The timeout in seconds for a whole batch of runtime commands. 30,000 commands take 8 seconds, or 40 on an overloaded
+machine."""
 
 MAX_BYTES = 256 * 1024 * 1024
-"""The limit for all replies together. 10,000 servers report 4 MB."""
+"""The limit on the total size of HAProxy's replies to one batch of commands. A report on 10,000 servers has 4 MB."""
 
 _CHUNK_BYTES = 256 * 1024
 
@@ -30,7 +32,8 @@ class RuntimeSocket:
         self._timeout = timeout
 
     async def send(self, commands: Sequence[str]) -> tuple[str, ...]:
-        """One reply per command, in order (check with `wire.accepted`). Raises Unavailable if any is late."""
+        """Send the commands over one connection, and return their replies in order. `wire.check_reply` finds errors in
+        a reply. Raises Unavailable if HAProxy is unreachable or too slow."""
         if not commands:
             return ()
         lines = [*SESSION_SETUP, *commands]
@@ -46,13 +49,15 @@ class RuntimeSocket:
         return (await self._exchange(f"{command}\n".encode(), None)).decode(errors="replace")
 
     async def scan(self, command: str, consume: Callable[[bytes], None]) -> None:
-        """Pass a reply of any size to `consume`, in pieces that consist of whole lines. Raises as `send`."""
+        """Send one command, and stream its reply of any size to `consume`, in chunks of whole lines. Raises
+        Unavailable."""
         async with self._connected(f"{command}\n".encode(), half_close=True) as reader:
             rest = b""
             while chunk := await self._chunk(reader):
                 lines, _, rest = (rest + chunk).rpartition(b"\n")
                 consume(lines)
-                await asyncio.sleep(0)  # reading buffered data does not yield
+                # Other tasks must get a turn, and reading buffered data does not yield to the event loop.
+                await asyncio.sleep(0)
 
     async def _exchange(self, request: bytes, prompts: int | None) -> bytes:
         """Write `request`, and read until `prompts` prompts have arrived or, with None, until EOF."""
@@ -65,13 +70,15 @@ class RuntimeSocket:
             async with asyncio.timeout(TOTAL_TIMEOUT):
                 reader, writer = await asyncio.open_unix_connection(self.path, limit=_CHUNK_BYTES)
                 try:
-                    # No waiting for the write: HAProxy stops reading commands while its replies are not read.
+                    # Awaiting the write could deadlock, because HAProxy stops reading commands until its replies are
+                    # read.
                     writer.write(request)
                     if half_close:
                         writer.write_eof()
                     yield reader
                 finally:
-                    writer.transport.abort()  # `close` would wait for unsent commands
+                    # The connection is aborted, because `close` would wait for unsent commands.
+                    writer.transport.abort()
         except TimeoutError as error:
             raise Unavailable(f"HAProxy does not respond on {self.path}") from error
         except (FileNotFoundError, ConnectionRefusedError) as error:
@@ -106,5 +113,6 @@ class WorkerSocket:
         self._pid = pid
 
     async def send(self, commands: Sequence[str]) -> tuple[str, ...]:
-        """As `RuntimeSocket.send`, but a refusal is not marked as one."""
+        """Send the commands to the worker one by one, and return their replies. The replies have no severity prefix, so
+        errors are not marked. Raises Unavailable."""
         return tuple([await self._master.ask(worker_command(self._pid, each)) for each in commands])

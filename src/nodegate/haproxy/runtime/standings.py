@@ -1,4 +1,5 @@
-"""Reads and writes the table of `config.cluster.standings`, and closes the WebSockets that lead to excluded gateways."""
+"""Reads and writes the stick table in which gateways exchange heartbeats, and exclude each other as home gateways
+(`config.cluster.standings`). Also closes the WebSockets that were forwarded to an excluded gateway."""
 
 from __future__ import annotations
 
@@ -24,14 +25,18 @@ from nodegate.haproxy.runtime.workers import all_workers
 
 
 class StandingsTable:
-    """The table in the HAProxy at `paths`. All methods raise NodegateError if HAProxy does not respond or lacks the table."""
+    """The replicated stick table with the gateways' heartbeats and exclusions. All methods raise NodegateError if
+    HAProxy does not respond or lacks the table."""
 
     def __init__(self, paths: Paths) -> None:
         self._runtime = RuntimeSocket(paths.runtime_socket)
         self._master = RuntimeSocket(paths.master_socket)
 
     async def read(self, me: str, others: Collection[str]) -> tuple[dict[str, Heartbeat], set[str]]:
-        """The heartbeats of the `others` that have one, and the names of those that `me` has excluded."""
+        """Return the other gateways' last heartbeats by name, and the gateways to which this one forwards no clients.
+
+        - `me`: this gateway's name.
+        - `others`: the other gateways' names. One without a heartbeat is left out of the heartbeats."""
         (reply,) = await self._runtime.send([wire.show_table(STANDINGS)])
         tags, standings = read_counter(reply, "gpt0"), read_counter(reply, "gpc0")
         remaining = read_remaining(reply)
@@ -47,7 +52,12 @@ class StandingsTable:
     async def write(
         self, me: str, *, standing: int, started: int, renews_lease: bool, exclusions: Mapping[str, bool]
     ) -> None:
-        """Write the heartbeat of `me`, and set or lift its `exclusions` of other gateways."""
+        """Write this gateway's heartbeat, and its exclusions of other gateways, to the stick table.
+
+        - `me`: this gateway's name.
+        - `standing`, `started`: the fields of its `Heartbeat`.
+        - `renews_lease`: whether to renew the entry by which HAProxy responds to checks from release 0.6.0.
+        - `exclusions`: by gateway, True to stop forwarding clients there, or False to resume."""
         entries = {heartbeat_key(me): {"gpt0": started, "gpc0": standing}}
         entries |= {exclusion_key(me, name): {"gpt0": int(is_set)} for name, is_set in exclusions.items()}
         if renews_lease:
@@ -57,7 +67,8 @@ class StandingsTable:
             wire.check_reply(reply)
 
     async def close_websockets(self, gateways: Collection[str]) -> bool:
-        """Close those that were forwarded to these gateways. Other requests may finish. True if nothing led there."""
+        """Close the WebSockets that any worker has forwarded to these gateways, and let ordinary requests finish.
+        Return True if no stream to these gateways was found."""
         servers = set(map(forwarding.server_of, gateways))
         is_done = True
         async for worker in all_workers(self._runtime, self._master):

@@ -35,52 +35,65 @@ _POOL_POLICY = re.compile(rf"^([^/|{POOL_SEPARATOR}]+){POOL_SEPARATOR}[^/|]+")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MethodCount:
-    """Counters of one method of a kind: admitted requests (total and in 10 s), 4xx, 5xx, bytes sent, and cache hits."""
+    """HAProxy's counters for one method of one kind of node."""
 
     kind: str
     method: str
     requests: int
+    """The total number of admitted requests."""
     rate: int
+    """The requests admitted in the last 10 seconds."""
     errors: int
+    """The responses with a 4xx status."""
     failures: int
+    """The responses with a 5xx status."""
     bytes_out: int
     cached: int = 0
+    """The requests that were served from the cache."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuleCount:
-    """Refusals by one rule: total, and in the last minute."""
+    """The number of requests that one firewall rule has refused."""
 
     kind: str
     rule: str
     refused: int
     rate: int
+    """The rule's refusals in the last minute."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientCount:
-    """Counters of one client (IPv6 by /64) or API key of a kind: requests (total, in 10 s, in flight), units spent in 10 s
-    and in a minute, and refusals in a minute that count towards a ban. `kind` may be `ALL_POLICIES`."""
+    """HAProxy's counters for one client: an IPv4 address, an IPv6 /64 or an API key."""
 
     kind: str
+    """The kind of node that the client has called, or `ALL_POLICIES` for a key whose limits span all pools."""
     client: str
     key: str | None
+    """The API key's name; None if the client is an address."""
     requests: int
     rate: int
+    """The client's requests in the last 10 seconds."""
     concurrent: int
+    """The client's requests in flight."""
     cost_10s: int
+    """The compute units spent in the last 10 seconds."""
     cost_1m: int
+    """The compute units spent in the last minute."""
     refusals_1m: int
+    """The refusals in the last minute that count towards an automatic ban."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ban:
-    """A ban of a client id. `node` is the node that requested it, if any; only `runtime.firewall` stores that, not HAProxy."""
+    """A ban of a client: an address or an API key."""
 
     client: str
     until: Instant
     automatic: bool
     node: str | None = None
+    """The node that has requested the ban, if any. Only the daemon's ban file stores this, not HAProxy."""
 
     @property
     def is_by_operator(self) -> bool:
@@ -89,15 +102,16 @@ class Ban:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tables:
-    """All counters at one moment. `lifted` are clients whose ban another gateway has lifted. `unlisted` counts the
-    tracked clients that are not in `clients`."""
+    """A snapshot of the firewall's counters and bans."""
 
     methods: tuple[MethodCount, ...] = ()
     rules: tuple[RuleCount, ...] = ()
     clients: tuple[ClientCount, ...] = ()
     bans: tuple[Ban, ...] = ()
     lifted: frozenset[str] = frozenset()
+    """The clients whose ban a gateway of the cluster has lifted."""
     unlisted: int = 0
+    """The number of clients that HAProxy tracks, but that this snapshot leaves out."""
 
     @property
     def client_count(self) -> int:
@@ -105,16 +119,19 @@ class Tables:
 
 
 def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | None = None) -> Tables:
-    """Parse the replies to `show table`, by table name. If all pools are of `only_kind`, so are the accounts that span all
-    pools. Raises Malformed."""
+    """Parse HAProxy's stick tables into counters and bans. Raises Malformed.
+
+    - `replies`: the replies to `show table`, by table name.
+    - `only_kind`: the kind of all pools, if they have the same. Counters that span all pools are listed under it."""
 
     def by_kind(key: str) -> str:
-        """Pool-specific policies have their own counters, which are summed by kind."""
+        """Replace the policy's name in a table key by its kind, so that the counters of pool-specific policies are
+        summed."""
         if only_kind is not None and key.startswith(f"{ALL_POLICIES}|"):
             return only_kind + key.removeprefix(ALL_POLICIES)
         return _POOL_POLICY.sub(r"\1", key)
 
-    # With shared limits, each account has one entry per gateway.
+    # With shared limits, each client has one entry per gateway, and these entries are summed.
     counted = {
         name: _summed((strip_suffix(key), row) for key, row in _entries(reply))
         for name, reply in replies.items()
@@ -145,7 +162,7 @@ def read_sizes(reply: str) -> dict[str, int]:
 
 
 def read_counter(reply: str, name: str) -> dict[str, int]:
-    """One counter of each key in the reply to `show table`. Raises Malformed."""
+    """Return the value of the counter `name` for each key in the reply to `show table`. Raises Malformed."""
     return {key: _counter(row, name) for key, row in _entries(reply)}
 
 
@@ -155,7 +172,7 @@ def read_remaining(reply: str) -> dict[str, float]:
 
 
 def client_id(client: str) -> str:
-    """The normal form of an address, `key:NAME` or `key:NAME/ADDRESS`. Raises Malformed."""
+    """Normalise a client's id, which is an IP address, `key:NAME` or `key:NAME/ADDRESS`. Raises Malformed."""
     if not is_key_client(client):
         return client_network(client)
     key, slash, address = client.partition("/")
@@ -167,7 +184,8 @@ def client_id(client: str) -> str:
 
 
 def client_network(client: str) -> str:
-    """What an address's counters and bans apply to: its IPv4 address, or its /64's first address. Raises Malformed."""
+    """Return the address under which a client is counted and banned: its IPv4 address, or the first address of its IPv6
+    /64. Raises Malformed."""
     try:
         network = ipaddress.ip_network(client.strip(), strict=False)
     except ValueError as error:
@@ -220,7 +238,7 @@ def _method(key: str, row: Mapping[str, int]) -> MethodCount:
         errors=_counter(row, "http_err_cnt"),
         failures=_counter(row, "http_fail_cnt"),
         bytes_out=_counter(row, "bytes_out_cnt"),
-        # An HAProxy that an older nodegate started does not count them.
+        # An HAProxy that an older nodegate has started does not count cache hits.
         cached=row.get("gpc0", 0),
     )
 

@@ -1,9 +1,9 @@
 """Watchdog: detects a hung HAProxy by sending it one request per second.
 
-An HAProxy that is short of CPU responds late, and must not be killed for that: its threads are runnable, or get some CPU
-time, which the kernel counts. It is hung if its threads have neither run nor been runnable for seconds (a debugger,
-SIGSTOP, a deadlock, a disk). It is also hung if a thread spins in user space, because a thread that serves clients makes
-system calls all the time.
+An HAProxy that is short of CPU responds late, and must not be killed for that: its threads are runnable, or get some
+CPU time, which the kernel counts. It is hung if its threads have neither run nor been runnable for seconds (a debugger,
+SIGSTOP, a deadlock, a disk). It is also hung if a thread spins in user space, because a thread that serves clients
+makes system calls all the time.
 
 `HangDetector` makes the same distinction for the helper processes: the relay and the log writer."""
 
@@ -26,19 +26,20 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.alive import send_signal
 
 CHECK_INTERVAL = 1.0
-"""Seconds between requests. A pending request delays the next one."""
+"""Seconds between the watchdog's requests to HAProxy. A pending request delays the next one."""
 RESPONSE_TIMEOUT = 2.0
-"""Seconds to wait for a response before inspecting the threads."""
+"""Seconds that the watchdog waits for HAProxy's response before it inspects HAProxy's threads."""
 MAX_MISSES = 2
 """Consecutive requests without a response before HAProxy may be replaced."""
 MAX_SPIN_SECONDS = 1.0
-"""Seconds of CPU that a thread may use without a system call. HAProxy's own watchdog has the same limit, but checks twice
-and then spends seconds dumping all threads."""
+"""Seconds of CPU without a system call after which an HAProxy thread counts as stuck in a loop. HAProxy's own watchdog
+has the same limit, but checks twice and then spends seconds dumping all threads."""
 
 FROZEN_SAMPLES = 5
-"""Samples in a row, about a second apart, in which a helper process has not run, before it counts as frozen."""
+"""The number of consecutive samples, about a second apart, in which the relay or the log writer must not have run to
+count as frozen."""
 MAX_BUSY_CPU = 30.0
-"""Seconds of CPU that a helper process may use while it makes no progress, before it counts as stuck in a loop."""
+"""Seconds of CPU that the relay or the log writer may use without progress, before it counts as stuck in a loop."""
 
 REQUEST = b"GET /healthz HTTP/1.0\r\n\r\n"
 _SWITCHES = re.compile(r"^(?P<own>non)?voluntary_ctxt_switches:\s+(?P<count>\d+)$", re.MULTILINE)
@@ -46,23 +47,29 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Liveness(Enum):
+    """The result of checking whether a process hangs."""
+
     RESPONDED = "answered"
     LATE = "late"
     """No response yet, but the process is working or waiting for a CPU."""
     FROZEN = "is frozen"
     SPINNING = "is stuck in a loop"
     GONE = "gone"
-    """Nothing listens any more."""
+    """HAProxy has exited: the connection to its socket fails."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thread:
-    """A thread's counters: CPU ticks in user and kernel mode, and voluntary and involuntary context switches."""
+    """The kernel's scheduling counters and state for one thread."""
 
     user: int
+    """The thread's CPU time in user mode, in clock ticks."""
     kernel: int
+    """The thread's CPU time in kernel mode, in clock ticks."""
     sleeps: int
+    """The number of voluntary context switches."""
     interruptions: int
+    """The number of involuntary context switches."""
     runnable: bool
     waits_for_disk: bool = False
 
@@ -71,7 +78,7 @@ class Thread:
         return self.user + self.kernel
 
     def computes_since(self, before: Thread) -> bool:
-        """Whether it has neither entered the kernel nor slept since `before`."""
+        """Whether the thread has neither used kernel time nor slept since the earlier sample `before`."""
         return (self.kernel, self.sleeps) == (before.kernel, before.sleeps)
 
 
@@ -85,7 +92,7 @@ def threads_of(pid: int) -> Threads:
     try:
         for task in os.listdir(f"/proc/{pid}/task"):
             directory = Path(f"/proc/{pid}/task/{task}")
-            # The name before the last parenthesis can contain anything.
+            # The line is split at its last parenthesis, because the thread's name before it may contain anything.
             state, *numbers = (directory / "stat").read_text(errors="replace").rpartition(")")[2].split()
             status = (directory / "status").read_text(errors="replace")
             sleeps, interruptions = (int(match["count"]) for match in _SWITCHES.finditer(status))
@@ -104,7 +111,7 @@ def threads_of(pid: int) -> Threads:
 
 @dataclass(slots=True)
 class Watched:
-    """The HAProxy that listens on the Unix socket `path`, with the worker `pid`."""
+    """Checks whether one HAProxy worker hangs, by sending it requests on a Unix socket."""
 
     path: Path
     pid: int
@@ -112,7 +119,7 @@ class Watched:
     """Each thread's counters when it last entered the kernel or slept."""
 
     def check(self, timeout: float = RESPONSE_TIMEOUT) -> Liveness:
-        """Send one request. Blocks."""
+        """Send HAProxy one request. If no response comes in time, judge from its threads whether it hangs. Blocks."""
         before = self._sample()
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(timeout)
@@ -122,7 +129,8 @@ class Watched:
                 return Liveness.RESPONDED if connection.recv(1) else Liveness.LATE
             except TimeoutError:
                 pass
-            except BlockingIOError:  # its accept queue is full
+            # HAProxy's accept queue is full, which is treated like a timeout.
+            except BlockingIOError:
                 time.sleep(timeout)
             except OSError:
                 return Liveness.GONE
@@ -147,10 +155,10 @@ class Watched:
 
 @dataclass(slots=True)
 class HangDetector:
-    """Distinguishes helper processes that hang from slow ones, for as long as they make no progress.
+    """Decides whether a relay or log writer that makes no progress hangs, or is only slow.
 
-    It counts samples and CPU time, never elapsed time, so a machine that is suspended, short of CPU or waiting
-    for its disk kills nothing."""
+    It counts samples and CPU time, never elapsed time. So no process is killed because the machine is suspended, short
+    of CPU or waiting for its disk."""
 
     pids: Sequence[int]
     _first: Threads = field(default_factory=dict)
@@ -158,11 +166,12 @@ class HangDetector:
     _frozen: int = 0
 
     def sample(self) -> Liveness | None:
-        """`observe` the threads as they are now. Blocks."""
+        """Sample the processes' threads now. Return FROZEN or SPINNING if they hang, and otherwise None. Blocks."""
         return self.observe({task: thread for pid in self.pids for task, thread in threads_of(pid).items()})
 
     def observe(self, threads: Threads) -> Liveness | None:
-        """FROZEN or SPINNING once the processes hang, else None."""
+        """Record one sample of the threads. Return FROZEN or SPINNING if the samples so far show a hang, and otherwise
+        None."""
         is_idle = bool(threads) and not any(
             thread.runnable or thread.waits_for_disk for thread in threads.values()
         )
@@ -178,7 +187,8 @@ class HangDetector:
 
 
 def count_misses(before: int, found: Liveness) -> tuple[int, bool]:
-    """The number of consecutive misses, and whether to replace HAProxy now, which resets the count."""
+    """Return the new number of consecutive checks without a response, and whether to replace HAProxy now. A replacement
+    resets the number."""
     if found in {Liveness.RESPONDED, Liveness.GONE}:
         return 0, False
     if before + 1 >= MAX_MISSES and found in {Liveness.FROZEN, Liveness.SPINNING}:
@@ -189,8 +199,11 @@ def count_misses(before: int, found: Liveness) -> tuple[int, bool]:
 async def watch(
     paths: Paths, worker: Callable[[], int | None], gone: Callable[[], None], hangs: Callable[[str], None]
 ) -> None:
-    """Check HAProxy forever. `worker` returns its pid, None until known. Calls `gone` if it has exited, and `hangs` with a
-    message before killing it. The caller must restart it."""
+    """Check HAProxy every second, and kill it if it hangs. The caller must restart it.
+
+    - `worker`: returns the current worker's pid, or None while that is unknown.
+    - `gone`: called when HAProxy has exited.
+    - `hangs`: called with a message just before HAProxy is killed."""
     misses = 0
     watched = Watched(paths.exporter_socket, 0)
     loop = asyncio.get_running_loop()
@@ -213,11 +226,11 @@ async def watch(
 
 
 def kill(pid: int, config: Path) -> None:
-    """Kill a hung worker and its master, which would outlive it if it hangs too. The parent counts as the master only if it
-    was started with the configuration `config`."""
+    """Kill a hung worker and its master, which would outlive it if it hangs too. The parent counts as the master only
+    if it was started with the configuration `config`."""
     parent = None
     with suppress(OSError):
-        # State and parent follow the name, which can contain anything.
+        # The parent's pid is the second field after the process's name, which may itself contain parentheses.
         stat = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2]
         parent = int(stat.split()[1])
     send_signal([pid], signal.SIGKILL)

@@ -1,4 +1,4 @@
-"""Reaches every worker of HAProxy: a connection stays with the one that has accepted it."""
+"""Lists all of HAProxy's workers for runtime commands. After a reload, existing connections stay with an old worker."""
 
 from __future__ import annotations
 
@@ -12,11 +12,13 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 async def all_workers(
     current: RuntimeSocket, master: RuntimeSocket
 ) -> AsyncIterator[RuntimeSocket | WorkerSocket]:
-    """The current worker, and then those that reloads have replaced. Raises Unavailable if the master cannot list them."""
+    """Yield a command socket for the current worker, and then for each worker that a reload has replaced. Raises
+    Unavailable if the master cannot list its workers."""
     yield current
     try:
         pids = reports.parse_processes(await master.ask(wire.SHOW_PROCESSES)).old_workers
-    except Malformed as error:  # the master is reloading
+    # The master's reply is incomplete while it reloads.
+    except Malformed as error:
         raise Unavailable(str(error)) from error
     for pid in pids:
         yield WorkerSocket(master, pid)
