@@ -14,9 +14,10 @@ from nodegate.common.errors import BadDocument, Refused, Unavailable
 from nodegate.common.model import Node, Ownership, Source
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.nodes.kinds.rebased import METRICS_PORT
 from nodegate.nodes.neighbours import clients
 from nodegate.nodes.neighbours.api import TIMEOUT, Access
-from nodegate.nodes.neighbours.rebased import METRICS_PORT, Peers, RebasedMetrics
+from nodegate.nodes.neighbours.rebased import Peers, RebasedMetrics
 from nodegate.nodes.neighbours.values import NodeKind, validate_token
 from nodegate.nodes.probe.target import Target, tls_context, upstreams_of
 

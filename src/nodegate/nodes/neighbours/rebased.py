@@ -12,8 +12,6 @@ from prometheus_client.parser import text_string_to_metric_families
 from nodegate.common.errors import Malformed
 from nodegate.nodes.neighbours.api import Api
 
-METRICS_PORT = 9184
-
 _COUNT = "iota_network_peers"
 _PER_PEER = "iota_network_peer_"
 _LINES = re.compile(
