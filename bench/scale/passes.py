@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from bench.harness.figures import Figure, Outcome, median
+from nodegate.common.memo import CallMemo, Memo
 from nodegate.common.model import (
     ChangeKind,
     Failure,
@@ -104,6 +105,8 @@ STATIC_CONFIG = replace(
     named=frozenset(),
 )
 """Nodes get the client's Host header, as with HAProxy 3.3 and newer."""
+MEMO: CallMemo = Memo()
+"""All reconciliations share it, as in the daemon."""
 CRITERIA = {"main": criteria_of(Iri().criteria, SETTINGS.pool("main"))}
 
 
@@ -118,6 +121,7 @@ def reconcile(world: World) -> tuple[FleetHealth, Plan]:
         observations=world.observations,
         running=world.running,
         main=world.running,
+        memo=MEMO,
     )
     facts = evaluate_health(facts)
     plan, _ = plan_changes(assign_roles(facts, {}, {}), STATIC_CONFIG)

@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from nodegate import __version__
 from nodegate.common.error_output import dropped_lines
 from nodegate.common.errors import Refused
+from nodegate.common.memo import Memo
 from nodegate.common.model import Snapshot
 from nodegate.common.model.node_errors import UnmatchedErrors
 from nodegate.common.pace import Pace
@@ -38,7 +39,7 @@ from nodegate.core.views.registrations import (
     RegistrationsDocument,
     RegistrationsEnded,
 )
-from nodegate.core.views.releases import OutdatedNodesCache, release_notes
+from nodegate.core.views.releases import Release, outdated_nodes, release_notes
 from nodegate.core.views.reload import ReloadDocument
 from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import access_log_view, endpoints_of, status_document
@@ -261,7 +262,11 @@ class GatewayContext:
     """Returns advice about the state directory."""
     pace: Pace = field(default_factory=Pace)
     conditions: ConditionCache = field(default_factory=ConditionCache)
-    outdated_nodes: OutdatedNodesCache = field(default_factory=OutdatedNodesCache)
+    _outdated: Memo[float, Mapping[str, Release]] = field(default_factory=Memo)
+
+    def outdated_nodes(self, snapshot: Snapshot) -> Mapping[str, Release]:
+        """Return the release to which each outdated node should be upgraded. It is computed once per snapshot."""
+        return self._outdated.renew({snapshot.at: (snapshot,)}, outdated_nodes)[snapshot.at]
 
     @property
     def bans(self) -> AuditedBans:
@@ -325,7 +330,7 @@ class GatewayContext:
                 *self.client_notes(),
                 *self.access_notes(),
                 *trust_notes(self.snapshot().nodes, self.settings.cluster),
-                *release_notes(self.outdated_nodes.of(self.snapshot())),
+                *release_notes(self.outdated_nodes(self.snapshot())),
                 *self.haproxy_notes(),
                 *self.disk_notes(),
                 *kind_file_notes(cluster),

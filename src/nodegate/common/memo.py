@@ -1,24 +1,22 @@
 """Memoisation, so that only changed inputs are recomputed. Pure.
 
-Choose by what the function takes:
-
-- `fleet_cache`: small, hashable values of one node or server, such as a URL.
-- `memoised`: a whole collection, such as all nodes, which would be slow or impossible to hash.
-- `Memo`: one record of a collection that is read again and again, such as a registry's. The reader owns the memo.
+A component that computes the same things again and again, such as the reconciler or a registry, owns a `Memo`. Small
+functions of hashable values use the standard `lru_cache`, whose size `fleet_cache` adapts to the number of nodes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import lru_cache, wraps
+from functools import lru_cache
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
+Result = TypeVar("Result")
 Arguments = ParamSpec("Arguments")
 
 REMEMBERED_CALLS = 2
-"""Number of recent calls whose results a `memoised` function keeps. A reconciliation has two sets of nodes: with and
+"""Number of recent calls that a `Memo` keeps for each function. A reconciliation has two sets of nodes: with and
 without the copies that shared routes need."""
 
 MAX_FLEET_ENTRIES = 65_536
@@ -50,48 +48,45 @@ def trim_fleet_caches(servers: int) -> None:
             cached.cache_clear()
 
 
-def memoised(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]:
-    """Make a function reuse the result of a recent call with equal arguments. Neither the arguments nor the result
-    may be changed later.
+class Memo(Generic[Key, Value]):
+    """Reuses the results of pure functions while their arguments are equal. Neither may be changed afterwards.
 
-    Unlike `lru_cache`, it hashes nothing: comparing collections whose items are the same objects takes next to no
-    time.
-    """
-    calls: tuple[tuple[object, Value], ...] = ()
+    Unlike `lru_cache`, it hashes no arguments: comparing collections whose items are the same objects takes next to no
+    time. `Key` and `Value` are the types of the one collection that `renew` keeps up to date."""
 
-    @wraps(function)
-    def reusing(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Value:
-        nonlocal calls
+    def __init__(self) -> None:
+        self._calls: dict[object, list[tuple[object, Any]]] = {}
+        self._results: dict[Key, tuple[tuple[Any, ...], Value]] = {}
+
+    def call(
+        self, function: Callable[Arguments, Result], *args: Arguments.args, **kwargs: Arguments.kwargs
+    ) -> Result:
+        """Call a module-level function, or return the result of one of its last calls if the arguments are equal."""
+        result: Result
         arguments = (args, kwargs)
-        others = list(calls)
-        for position, (known, _) in enumerate(others):
+        calls = self._calls.get(function, [])
+        for position, (known, _) in enumerate(calls):
             if known == arguments:
-                _, result = others.pop(position)
+                _, result = calls.pop(position)
                 break
         else:
             result = function(*args, **kwargs)
         # The new arguments are kept, since the next call is likely to have these very objects.
-        calls = ((arguments, result), *others[: REMEMBERED_CALLS - 1])
+        self._calls[function] = [(arguments, result), *calls][:REMEMBERED_CALLS]
         return result
-
-    return reusing
-
-
-class Memo(Generic[Key, Value]):
-    """A cache of one result per key, for a collection that is recomputed as a whole. A result stays the same object
-    while its arguments are unchanged."""
-
-    def __init__(self) -> None:
-        self._results: dict[Key, tuple[tuple[Any, ...], Value]] = {}
 
     def renew(self, inputs: Mapping[Key, tuple[Any, ...]], compute: Callable[..., Value]) -> dict[Key, Value]:
         """Return `compute(*arguments)` for each key of `inputs`, reusing unchanged results. Drops all other keys."""
         previous = self._results
         self._results = {}
         for key, arguments in inputs.items():
-            if key in previous and previous[key][0] == arguments:
-                result = previous[key][1]
+            if (known := previous.get(key)) and known[0] == arguments:
+                result = known[1]
             else:
                 result = compute(*arguments)
             self._results[key] = (arguments, result)
         return {key: result for key, (_, result) in self._results.items()}
+
+
+CallMemo = Memo[None, None]
+"""The type of a `Memo` that is only used for `call`, and so has no collection."""

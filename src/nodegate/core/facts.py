@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
 
+from nodegate.common.memo import CallMemo, Memo
 from nodegate.common.model import (
     Consensus,
     Criteria,
@@ -21,7 +22,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.trust import Trust
 from nodegate.common.settings import Settings
-from nodegate.core.node_index import NodeIndex, index_of
+from nodegate.core.node_index import NodeIndex
 
 _NO_ROUTING = Routing(config_hash="")
 
@@ -65,10 +66,12 @@ class ReconcileFacts:
     """The nodes that the last reconciliation has deprioritised only because their pool prefers nearer ones."""
     stored_readings: Mapping[str, Reading] = field(default_factory=dict)
     """By node id, how much chain history each node had, as saved before the daemon started."""
+    memo: CallMemo = field(default_factory=Memo, compare=False)
+    """The reconciler's results of earlier reconciliations, which only save time. No decision depends on them."""
 
     @property
     def index(self) -> NodeIndex:
-        return index_of(self.inventory.nodes)
+        return self.memo.call(NodeIndex, self.inventory.nodes)
 
     def healthy(self, nodes: Iterable[Node]) -> list[NodeHealth]:
         """Return the health of each given node that is up or degraded."""

@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 
 from nodegate.common.addresses import has_final_slash
-from nodegate.common.memo import memoised
 from nodegate.common.model import Intent, Node, by_pool
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.model.trust import Trust
@@ -81,8 +80,3 @@ class NodeIndex:
     @cached_property
     def leaving(self) -> Sequence[Node]:
         return [node for node in self._nodes if node.intent is Intent.REMOVE]
-
-
-@memoised
-def index_of(nodes: Sequence[Node]) -> NodeIndex:
-    return NodeIndex(nodes)

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from nodegate.common.memo import Memo
 from nodegate.common.model import FleetHealth, Instant, Inventory, Node, Routing
 from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
@@ -34,6 +35,6 @@ def facts_of(nodes: Iterable[Node] = (), running: Routing | None = None, **field
         inventory=Inventory(nodes=tuple(nodes), index=1, read_at=NOW),
         health=FleetHealth(),
         running=running,
-        main=main_lane(running),
+        main=main_lane(running, Memo()),
     )
     return replace(known, **fields)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from nodegate.common.memo import Memo
 from nodegate.common.model import (
     ChangeKind,
     FleetHealth,
@@ -49,7 +50,7 @@ def shared(found: CatalogNodes, down: Sequence[str] = ()) -> SharedRoutes:
     """What the planner makes of the nodes while those in `down` are down."""
     inventory = Inventory(nodes=found.nodes, routes=found.routes, index=1, read_at=Instant(0.0))
     verdicts = {name: NodeHealth(node_id=name, status=Status.DOWN, since=Instant(0.0)) for name in down}
-    return assign_route_pools(inventory, FleetHealth(nodes=verdicts))
+    return assign_route_pools(inventory, FleetHealth(nodes=verdicts), Memo())
 
 
 class FabioRig(Rig):

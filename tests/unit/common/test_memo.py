@@ -1,9 +1,11 @@
 from __future__ import annotations
 
+from functools import partial
+
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.memo import REMEMBERED_CALLS, fleet_cache, memoised, trim_fleet_caches
+from nodegate.common.memo import REMEMBERED_CALLS, Memo, fleet_cache, trim_fleet_caches
 
 
 def scaled(numbers: list[int], *, factor: int = 1) -> list[int]:
@@ -12,13 +14,13 @@ def scaled(numbers: list[int], *, factor: int = 1) -> list[int]:
 
 @given(st.lists(st.tuples(st.lists(st.integers(0, 1), max_size=2), st.integers(1, 2)), min_size=5))
 def test_a_memoised_function_returns_what_the_plain_one_does(calls: list[tuple[list[int], int]]) -> None:
-    reusing = memoised(scaled)
+    reusing = partial(Memo().call, scaled)
     for numbers, factor in calls:
         assert reusing(numbers, factor=factor) == scaled(numbers, factor=factor)
 
 
 def test_only_the_results_that_were_used_last_are_kept() -> None:
-    reusing = memoised(scaled)
+    reusing = partial(Memo().call, scaled)
     first = reusing([-1])
     others = [reusing([number]) for number in range(REMEMBERED_CALLS - 1)]
     assert reusing([-1]) is first

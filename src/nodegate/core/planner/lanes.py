@@ -7,7 +7,7 @@ from collections.abc import Mapping, Set
 from dataclasses import replace
 
 from nodegate.common.addresses import url_host_port
-from nodegate.common.memo import memoised
+from nodegate.common.memo import CallMemo
 from nodegate.common.model import ChangeKind, Node, Plan, Routing, Server, ServerState
 from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.common.model.lanes import (
@@ -24,15 +24,14 @@ from nodegate.core.planner.diff import applied, diff
 from nodegate.core.planner.plan import Key, retired, server_attributes
 
 
-def main_lane(running: Routing) -> Routing:
+def main_lane(running: Routing, memo: CallMemo) -> Routing:
     """Return the routing without the servers of any lane but each pool's main one."""
-    main, others = _split_main_lanes(running.servers)
+    main, others = memo.call(_split_main_lanes, running.servers)
     if not others:
         return running
     return replace(running, servers=main)
 
 
-@memoised
 def _split_main_lanes(servers: Mapping[Key, Server]) -> tuple[Mapping[Key, Server], Mapping[Key, Server]]:
     """Split the servers into two mappings: the main lanes' servers, and the other lanes'."""
     lanes = set(filter(_is_other_lane, {backend for backend, _ in servers}))
@@ -64,7 +63,7 @@ def with_lanes(
     - `eligible`: the ids of the nodes allowed in a lane, by backend. Lanes that are not listed take any node.
     - `with_trusted_backends`: the pools whose lanes each have a second backend with only the trusted nodes.
     """
-    have = _split_main_lanes(facts.running.servers)[1]
+    have = facts.memo.call(_split_main_lanes, facts.running.servers)[1]
     if not have and not any(lanes.values()) and not with_trusted_backends:
         return plan
     outcome = applied(facts.main, plan.changes)

@@ -8,7 +8,6 @@ from dataclasses import replace
 
 from nodegate.common.addresses import has_final_slash, url_path, without_final_slash
 from nodegate.common.errors import Malformed
-from nodegate.common.memo import memoised
 from nodegate.common.model import Change, ChangeKind, Node, Ownership, Plan, Server, Traffic
 from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.common.model.lanes import Topology, backend_name
@@ -46,10 +45,10 @@ def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]
         at_verified_url(node, facts.observations.get(node.id)) for node in facts.index.with_final_slash
     )
     urls = {node.id: node.url for node in verified}
-    return _rewritten_nodes(facts.inventory.nodes, urls, default_paths, topology.service_pools, settings)
+    nodes = facts.inventory.nodes
+    return facts.memo.call(_rewritten_nodes, nodes, urls, default_paths, topology.service_pools, settings)
 
 
-@memoised
 def _rewritten_nodes(
     nodes: Sequence[Node],
     verified_urls: Mapping[str, str],

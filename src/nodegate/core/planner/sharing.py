@@ -12,7 +12,7 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.memo import memoised
+from nodegate.common.memo import CallMemo
 from nodegate.common.model import FleetHealth, Intent, Inventory, Node, Status
 from nodegate.common.routes import PlacedRoute, Route, RouteActions, Target, Variant, by_node, shares, weights
 
@@ -61,7 +61,7 @@ class _Pools:
     """The names of the pools created for routes, by the targets and weights that each serves."""
 
 
-def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> SharedRoutes:
+def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth, memo: CallMemo) -> SharedRoutes:
     """Map each route to pools, and add a pool of node copies where no service's own pool fits. Nodes that are not
     serving are ignored when the other nodes' shares are computed."""
     if inventory.routes is None:
@@ -69,11 +69,10 @@ def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> Share
     if not inventory.routes:
         return SharedRoutes(inventory=inventory, routes=())
     down = {name for name, health in fleet_health.nodes.items() if health.status is Status.DOWN}
-    nodes, routes = _assign(inventory.nodes, inventory.routes, down)
+    nodes, routes = memo.call(_assign, inventory.nodes, inventory.routes, down)
     return SharedRoutes(inventory=replace(inventory, nodes=nodes), routes=routes)
 
 
-@memoised
 def _assign(
     declared: Sequence[Node], unsorted: Sequence[Route], down: Set[str]
 ) -> tuple[tuple[Node, ...], tuple[PlacedRoute, ...]]:

@@ -47,20 +47,6 @@ def outdated_nodes(snapshot: Snapshot) -> dict[str, Release]:
     return outdated
 
 
-class OutdatedNodesCache:
-    """Computes `outdated_nodes` once per snapshot, because that parses the version of every node."""
-
-    def __init__(self) -> None:
-        self._snapshot: Snapshot | None = None
-        self._outdated: Mapping[str, Release] = {}
-
-    def of(self, snapshot: Snapshot) -> Mapping[str, Release]:
-        if snapshot is not self._snapshot:
-            self._outdated = outdated_nodes(snapshot)
-            self._snapshot = snapshot
-        return self._outdated
-
-
 def release_notes(outdated: Mapping[str, Release]) -> Iterator[str]:
     """Yield a note for `nodegate status` about each release to which some nodes should be upgraded."""
     by_release = defaultdict(list)

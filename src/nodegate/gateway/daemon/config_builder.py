@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from nodegate.common.memo import CallMemo, Memo
 from nodegate.common.model import Node, Routing, Traffic
 from nodegate.common.settings import Settings
 from nodegate.core.planner.providers import custom_header_names
@@ -28,6 +29,7 @@ class DesiredConfigBuilder:
         self._settings = settings
         self._driver = driver
         self._policies = policies
+        self._memo: CallMemo = Memo()
         self._paths: dict[str, str] = {}
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()
@@ -54,18 +56,19 @@ class DesiredConfigBuilder:
         """The desired static config; `sharing` has HAProxy's peer settings. Which pools are too large for lanes is
         decided when HAProxy starts or has to reload anyway, and when a pool has grown far too large."""
         config = self._build(shared, sharing, self._crowded)
-        crowded = crowded_pools(shared.inventory)
+        crowded = self._memo.call(crowded_pools, shared.inventory)
         if crowded == self._crowded:
             return config
         is_running = running is not None and config.config_hash == running.config_hash
-        if is_running and crowded_pools(shared.inventory, MAX_NODES_UNTIL_RELOAD) <= self._crowded:
+        overgrown = self._memo.call(crowded_pools, shared.inventory, MAX_NODES_UNTIL_RELOAD)
+        if is_running and overgrown <= self._crowded:
             return config
         self._crowded = crowded
         return self._build(shared, sharing, crowded)
 
     def _build(self, shared: SharedRoutes, sharing: Sharing, crowded: frozenset[str]) -> StaticConfig:
         """Build the static config, without lanes in `crowded` pools."""
-        pools = pools_of(self._settings, shared.inventory)
+        pools = self._memo.call(pools_of, self._settings, shared.inventory)
         routed = {variant.pool for route in shared.routes or () for variant in route.variants}
         traffic = {
             pool: self._traffic(pool, kind, routed=pool in routed)

@@ -15,7 +15,6 @@ from pydantic import BaseModel, ValidationError
 
 from nodegate.common.addresses import without_final_slash
 from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.memo import memoised
 from nodegate.common.model import (
     BlockParameter,
     BlockRef,
@@ -201,7 +200,8 @@ class ConsensusChecker:
         views = dict(facts.health.pools)
         providers = by_pool(node for node in facts.index.providers if node.kind in self._block_reading_kinds)
         pools = {}
-        for name, nodes in _pools_of_kinds(facts.inventory.nodes, self._block_reading_kinds).items():
+        comparable = facts.memo.call(_pools_of_kinds, facts.inventory.nodes, self._block_reading_kinds)
+        for name, nodes in comparable.items():
             if name not in facts.criteria or self._settings.pool(name).checks == "none":
                 continue
             view = views[name]
@@ -493,7 +493,6 @@ class ConsensusChecker:
             self.faults = ()
 
 
-@memoised
 def _pools_of_kinds(nodes: Sequence[Node], kinds: Collection[str]) -> Mapping[str, Sequence[Node]]:
     return by_pool(node for node in nodes if node.kind in kinds)
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from math import inf
 
-from nodegate.common.memo import memoised
 from nodegate.common.model import (
     Criteria,
     Intent,
@@ -22,7 +21,6 @@ from nodegate.common.model.standby import with_standby_quota
 from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import criteria_of
-from nodegate.core.node_index import index_of
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.nodes.kinds import adapter_of, adapters
@@ -37,20 +35,15 @@ they made each reconciliation several times as slow."""
 
 
 def crowded_pools(inventory: Inventory, limit: int = MAX_NODES_WITH_LANES) -> frozenset[str]:
-    return frozenset(pool for pool, nodes in index_of(inventory.nodes).pools.items() if len(nodes) > limit)
+    return frozenset(pool for pool, nodes in by_pool(inventory.nodes).items() if len(nodes) > limit)
 
 
 def pools_of(settings: Settings, inventory: Inventory) -> Mapping[str, str]:
     """All pools with their kinds: the declared ones, and those that nodes name. An empty `main` is added where
     nodes are expected in it, unless the registry can supply routes. Without it, an unknown path has no pool and gets 404."""
-    return _pools_of(settings, inventory.nodes, has_routes=inventory.routes is not None)
-
-
-@memoised
-def _pools_of(settings: Settings, nodes: Sequence[Node], *, has_routes: bool) -> Mapping[str, str]:
     pools = {name: pool.kind for name, pool in settings.pools.items()}
     leaving: dict[str, str | None] = {}
-    for node in nodes:
+    for node in inventory.nodes:
         known = leaving if node.intent is Intent.REMOVE else pools
         if known.get(node.pool) is None:
             known[node.pool] = node.kind
@@ -58,24 +51,24 @@ def _pools_of(settings: Settings, nodes: Sequence[Node], *, has_routes: bool) ->
         pools[name] = pools.get(name) or kind
     expected = not pools or any(source.pool == "main" for source in settings.sources)
     kinds = {name: kind or "http" for name, kind in pools.items()}
-    if expected and not has_routes:
+    if expected and inventory.routes is None:
         return {"main": "http"} | kinds
     return kinds
 
 
-def criteria_of_pools(settings: Settings, inventory: Inventory) -> dict[str, Criteria]:
+def criteria_of_pools(settings: Settings, kinds: Mapping[str, str]) -> dict[str, Criteria]:
     """Each pool's health criteria. Pools of a kind that is not installed have none."""
     return {
         pool: criteria_of(adapter_of(kind).criteria, settings.pool(pool))
-        for pool, kind in pools_of(settings, inventory).items()
+        for pool, kind in kinds.items()
         if kind in adapters()
     }
 
 
-def pools_with_affinity(settings: Settings, inventory: Inventory) -> frozenset[str]:
+def pools_with_affinity(settings: Settings, kinds: Mapping[str, str]) -> frozenset[str]:
     return frozenset(
         pool
-        for pool, kind in pools_of(settings, inventory).items()
+        for pool, kind in kinds.items()
         if kind in adapters() and has_affinity(settings.pool(pool), adapter_of(kind).traffic)
     )
 
@@ -123,7 +116,7 @@ def observation_ages(
     """Maximum ages in seconds for provider nodes (rarely probed) and cooldown nodes (not probed: never expire)."""
     interval = Seconds(settings.probe.interval)
     ages = {}
-    for node in inventory.nodes if in_cooldown else index_of(inventory.nodes).providers:
+    for node in inventory.nodes:
         if node.id in in_cooldown:
             ages[node.id] = Seconds(inf)
             continue

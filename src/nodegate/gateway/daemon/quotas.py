@@ -29,7 +29,6 @@ from nodegate.common.model import (
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.model.usage import DAY, own_calls_key
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
-from nodegate.core.node_index import index_of
 from nodegate.core.planner.quotas import granted
 from nodegate.core.planner.usage_trend import UsageTrend
 from nodegate.haproxy.config.providers.quotas import calls_of
@@ -84,7 +83,7 @@ class Quotas:
 
     async def update(self, inventory: Inventory, running: Running, now: Instant) -> ProviderState:
         """Update the usage and return the nodes' current allowances. Raises Unavailable if HAProxy does not respond."""
-        nodes = [node for node in index_of(inventory.nodes).providers if node.provider is not None]
+        nodes = [node for node in inventory.nodes if node.provider is not None]
         if not nodes and not running.routing.maps.get(SECRETS):
             self._probes.clear()
             return ProviderState()

@@ -13,7 +13,7 @@ from time import process_time
 
 from nodegate.common.backoff import MAX_WAIT, Throttled
 from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
-from nodegate.common.memo import trim_fleet_caches
+from nodegate.common.memo import CallMemo, Memo, trim_fleet_caches
 from nodegate.common.model import (
     Failure,
     FleetHealth,
@@ -139,6 +139,7 @@ class Reconciler:
         self._crowding: dict[str, Overflow] = {}
         self._slowness: dict[str, Slowness] = {}
         self._nearness: NearnessByTier = {}
+        self._memo: CallMemo = Memo()
         self._settled: Settled = {}
         self._activity = Activity()
         self.heartbeats = 0  # grows while the loop is working, also if it finds nothing to reconcile
@@ -211,7 +212,7 @@ class Reconciler:
     def static_config(self) -> StaticConfig:
         inventory = self.snapshot.inventory or Inventory(nodes=(), index=0, read_at=self._started_at)
         return self._config_builder.desired(
-            assign_route_pools(inventory, self.snapshot.health), self.sharing()
+            assign_route_pools(inventory, self.snapshot.health, self._memo), self.sharing()
         )
 
     async def watch_registry(self) -> None:
@@ -314,7 +315,7 @@ class Reconciler:
     def _evaluate(self, inventory: Inventory, before: FleetHealth) -> ReconcileFacts:
         """Collect the facts and evaluate node health. `before` is the previous reconciliation's result."""
         settings = self._settings
-        kinds = pools_of(self._settings, inventory)
+        kinds = self._memo.call(pools_of, settings, inventory)
         facts = ReconcileFacts(
             now=self._clock.now(),
             clock_error=clock_error(self._clock),
@@ -322,9 +323,10 @@ class Reconciler:
             inventory=inventory,
             health=self._evaluated,
             observations=self.prober.observations,
-            criteria=criteria_of_pools(settings, inventory),
-            ages=observation_ages(inventory, self.prober.throttled, settings),
-            affine=pools_with_affinity(settings, inventory),
+            criteria=criteria_of_pools(settings, kinds),
+            ages=self._memo.call(observation_ages, inventory, frozenset(self.prober.throttled), settings),
+            affine=pools_with_affinity(settings, kinds),
+            memo=self._memo,
             chains=self.chains.recall(kinds),
             distant=distant_nodes(self._nearness),
             may_elect=self.chains.peers() is not None,
@@ -368,14 +370,15 @@ class Reconciler:
         trim_fleet_caches(max(len(running.routing.servers), len(facts.inventory.nodes)))
         granted = await self.quotas.update(facts.inventory, running, Instant(facts.now - facts.clock_error))
         self.prober.set_throttled(granted.cooldowns.keys())
-        facts = replace(facts, running=running.routing, main=main_lane(running.routing), granted=granted)
+        main = main_lane(running.routing, self._memo)
+        facts = replace(facts, running=running.routing, main=main, granted=granted)
         self._crowding = update_overflow(self._crowding, facts)
         self._slowness = update_slowness(self._slowness, facts, running.votes)
         facts = assign_roles(facts, self._crowding, self._slowness)
         self._nearness = update_nearness(self._nearness, facts)
         facts = with_near_nodes(facts, self._nearness)
         self._pace_checks(facts, running)
-        shared = assign_route_pools(facts.inventory, facts.health)
+        shared = assign_route_pools(facts.inventory, facts.health, self._memo)
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
         nodes = () if known.awaits_cluster else shared.inventory.nodes
         facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))

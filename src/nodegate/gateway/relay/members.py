@@ -10,7 +10,6 @@ from pathlib import Path
 import msgspec
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.memo import memoised
 from nodegate.common.model import Node, PoolView, Routing, Server
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.systemfile.kept import keep
@@ -27,7 +26,7 @@ INDEXING_SECONDS = 15.0
 
 
 def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> dict[str, Members]:
-    in_service = _in_service(routing.servers)
+    in_service = facts.memo.call(_in_service, routing.servers)
     providers = {node.pool for node in facts.index.providers if node.is_provider}
     distant = {
         node for node, probe in facts.observations.items() if (probe.round_trip or 0) >= DISTANT_ROUND_TRIP
@@ -36,7 +35,7 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
     for pool, nodes in facts.index.pools.items():
         backend = backend_name(pool)
         view = facts.health.pools.get(pool) or PoolView(pool=pool)
-        names, backups = _serving(nodes, view, in_service.get(backend, {}))
+        names, backups = _serving(facts, nodes, view, in_service.get(backend, {}))
         pools[pool] = Members(
             trust=view.trust,
             servers=names,
@@ -63,7 +62,6 @@ def indexing_blocks(block_time: float) -> int:
     return blocks
 
 
-@memoised
 def _in_service(servers: Mapping[Key, Server]) -> Mapping[str, Mapping[str, Server]]:
     """By backend and node id."""
     backends: defaultdict[str, dict[str, Server]] = defaultdict(dict)
@@ -74,7 +72,7 @@ def _in_service(servers: Mapping[Key, Server]) -> Mapping[str, Mapping[str, Serv
 
 
 def _serving(
-    nodes: Collection[Node], view: PoolView, in_service: Mapping[str, Server]
+    facts: ReconcileFacts, nodes: Collection[Node], view: PoolView, in_service: Mapping[str, Server]
 ) -> tuple[dict[str, str], frozenset[str]]:
     """HAProxy's names of the servers that the relay may use, by node id, and the ids of the backups among them."""
     trust = view.trust
@@ -82,10 +80,9 @@ def _serving(
         # A safety check may keep a stalled node in service, but it must not be followed or believed.
         ids = trust.owners.keys() if view.by_owners else trust.owners.keys() | trust.trusted
         return _names([in_service[name] for name in ids if name in in_service])
-    return _names_of_weighted(nodes, in_service)
+    return facts.memo.call(_names_of_weighted, nodes, in_service)
 
 
-@memoised
 def _names_of_weighted(
     nodes: Collection[Node], in_service: Mapping[str, Server]
 ) -> tuple[dict[str, str], frozenset[str]]:

@@ -195,7 +195,7 @@ class Portal:
         except Refused as error:
             return self._pages.form(request, "link", 403, note=str(error))
         snapshot = self._context.snapshot()
-        outdated = self._context.outdated_nodes.of(snapshot)
+        outdated = self._context.outdated_nodes(snapshot)
         shown = [one for one in found if one.state is not State.UNCONFIRMED]
         nodes = [owned_node(one, snapshot, outdated, self._settings) for one in shown]
         note = _NOTES.get(request.query_params.get("done", ""), "")

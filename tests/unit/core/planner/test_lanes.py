@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from nodegate.common.memo import Memo
 from nodegate.common.model import Change, ChangeKind, Node, Plan, Routing, Server, ServerState
 from nodegate.common.model.lanes import LaneConfig, Lanes
 from nodegate.core.planner.diff import applied
@@ -199,5 +200,5 @@ def test_lanes_end_up_like_the_main_lane_whatever_ran_before(
         }
         assert here == main
     assert {item.maxconn for key, item in running.servers.items() if key[0] == "pool_main:heavy"} <= {3}
-    assert main_lane(running).servers.keys() == {("pool_main", name) for name in main}
+    assert main_lane(running, Memo()).servers.keys() == {("pool_main", name) for name in main}
     assert mirrored(running).changes == ()

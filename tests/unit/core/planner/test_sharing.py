@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from nodegate.common.memo import Memo
 from nodegate.common.model import FleetHealth, Instant, Inventory, Node
 from nodegate.common.routes import Route, Target
 from nodegate.common.settings import FabioSettings
@@ -38,7 +39,7 @@ def leads(found: SharedRoutes) -> dict[str, list[tuple[str, float]]]:
 @pytest.mark.parametrize("routes", [None, ()])
 def test_without_routes_nothing_changes(routes: tuple[Route, ...] | None) -> None:
     inventory = Inventory(nodes=(), index=1, read_at=Instant(0.0), routes=routes)
-    assert assign_route_pools(inventory, FleetHealth()) == SharedRoutes(
+    assert assign_route_pools(inventory, FleetHealth(), Memo()) == SharedRoutes(
         inventory=inventory, routes=routes and ()
     )
 
@@ -49,7 +50,7 @@ def test_a_node_of_another_pool_that_has_a_targets_name_is_another_one() -> None
     inventory = Inventory(
         nodes=(node,), index=1, read_at=Instant(0.0), routes=(Route(host="", path="/", targets=(target,)),)
     )
-    assert assign_route_pools(inventory, FleetHealth()).routes == ()
+    assert assign_route_pools(inventory, FleetHealth(), Memo()).routes == ()
 
 
 @pytest.mark.parametrize(("length", "is_whole"), [(22, True), (23, False)])

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from nodegate.common.model import Instant, Node, NodeHealth, Observation, Ownership, Reading, Seconds, Status
-from nodegate.core.views.releases import OutdatedNodesCache, outdated_nodes, release_notes
+from nodegate.core.views.releases import outdated_nodes, release_notes
 
 
 def fleet(**software):
@@ -46,15 +46,6 @@ def test_a_node_is_compared_with_the_same_software_on_the_healthy_trusted_nodes_
     software, expected
 ):
     assert {name: str(release) for name, release in outdated_nodes(fleet(**software)).items()} == expected
-
-
-def test_outdated_nodes_are_computed_once_per_snapshot():
-    cache = OutdatedNodesCache()
-    snapshot = fleet(own="IRI 1.8.6", volunteer="IRI 1.8.5")
-    outdated = cache.of(snapshot)
-    assert list(outdated) == ["volunteer"]
-    assert cache.of(snapshot) is outdated
-    assert not cache.of(fleet(own="IRI 1.8.6", volunteer="IRI 1.8.6"))
 
 
 def test_a_large_fleet_gets_one_short_note():
