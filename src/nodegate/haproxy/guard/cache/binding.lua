@@ -34,13 +34,14 @@ guard.setenv("NODEGATE_CACHE_STORE", store)
 
 core.register_converters("nodegate_cache_end", function(text)
   local status, line = string.match(text, "^(%d+)|(.*)$")
-  -- These statuses mean that the client disconnected, so a waiter becomes the leader.
+  -- Statuses 400 and 499 mean that the client disconnected, so one of the requests that wait for this response goes to
+  -- a node instead.
   guard.ended(line, status == "400" or status == "499")
   return ""
 end)
 
--- For an action that replaces a response. HAProxy cannot run a Lua converter within it, so this notifies coalesced requests
--- that nothing was cached.
+-- Tell the requests that wait for this request's response that nothing was cached. Actions that replace a response must
+-- call this, because HAProxy cannot run the Lua converter nodegate_cache_end within an action.
 local function end_uncached(txn)
   local line = txn:get_var(Var.CACHE)
   if not (line and string.find(line, "^first")) then return end
@@ -48,11 +49,14 @@ local function end_uncached(txn)
   txn:set_var(Var.CACHE, "")
 end
 
-local FIRST_TABLE = "st_first" -- as in counters.py
+-- The stick table that tracks the leaders of coalesced calls. counters.py defines it.
+local FIRST_TABLE = "st_first"
 local MAX_PAUSE_MS = 10
-local MAX_TRANSFER_MS = 1000 -- how long waiters let a leader's client take to read a large response
+-- Milliseconds that coalesced requests wait while their leader's client reads a large response.
+local MAX_TRANSFER_MS = 1000
 
--- A waiter replaces a leader that is gone, that is queued further back than the waiter would be, or whose client reads slowly.
+-- Action: wait for the response to an identical call in flight (the leader). The waiting request takes over if the
+-- leader is gone, is queued further back than this request would be, or has a client that reads slowly.
 core.register_action("nodegate_cache_wait", { "http-req" }, function(txn)
   local line, pause, missing, transfer_ms = txn:get_var(Var.CACHE), 1, 0, 0
   local own_delay = guard.queue_delay(txn:get_var(Var.DECISION), txn.f:sc1_gpc0_rate() or 0)
@@ -61,7 +65,7 @@ core.register_action("nodegate_cache_wait", { "http-req" }, function(txn)
     core.msleep(pause)
     local ticket = string.match(line, "|(%x+)")
     local replace
-    -- The leader appears in the table shortly after it gets its ticket.
+    -- A new leader enters the stick table with a short delay, so only three misses in a row mean that it is gone.
     if tables:table_conn_cur(ticket, FIRST_TABLE) > 0 then
       missing = 0
       if tables:table_gpc0(ticket, FIRST_TABLE) > 0 then
@@ -80,7 +84,8 @@ core.register_action("nodegate_cache_wait", { "http-req" }, function(txn)
   txn:set_var(Var.CACHE, line)
 end)
 
--- Lua collects garbage whenever its heap has doubled. Without a ballast, that would be for nearly every large hit.
+-- The size of a string that only enlarges Lua's heap. Lua collects garbage whenever its heap has doubled, which would
+-- otherwise happen for nearly every large cache hit.
 local BALLAST_BYTES = 1 << 20
 local ballast
 
@@ -100,7 +105,8 @@ core.register_service("nodegate_cache_deliver", "http", function(applet)
   end
 end)
 
-local MAX_FILL_BYTES = 8 << 20 -- max_response_bytes in lookup.zig
+-- The largest response that the filter collects for the cache. It equals max_response_bytes in lookup.zig.
+local MAX_FILL_BYTES = 8 << 20
 
 local Fill = { id = "nodegate cache fill", flags = filter.FLT_CFG_FL_HTX }
 Fill.__index = Fill
@@ -157,7 +163,8 @@ command("forget", 1, "METHOD|TEXT: purge cache entries; both are hex-encoded, em
   return method and guard.purge(unhex(method), unhex(text))
 end)
 
--- Subscribers are about to receive a block. txn.announced has its number, hash prefixes, and optionally the id and name of a server that has it.
+-- Action: tell the guard about a block that subscribers are about to receive. txn.announced has the block's number,
+-- hash prefixes, and optionally the id and name of a server that has the block.
 core.register_action("nodegate_announce", { "http-req" }, function(txn)
   local height, hashes, id, server = string.match(txn:get_var(Var.ANNOUNCED), "^(%d+) (%x*) ?(%d*) ?(.*)$")
   local is_reorg, addresses = txn.f:req_fhdr(Header.REORG) == "1", txn.f:req_fhdr(Header.SHOWN_TO)

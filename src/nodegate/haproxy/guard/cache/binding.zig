@@ -17,7 +17,7 @@ const poolOf = @import("miss.zig").poolOf;
 const toString = api.toString;
 
 threadlocal var out: [cache.max_output_bytes]u8 = undefined;
-/// The length of `Action.text`.
+/// The length of the action, such as `hit--`, with which the output of a cache lookup starts.
 const action_bytes = 5;
 
 fn execute(writer: *std.Io.Writer, kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
@@ -25,7 +25,7 @@ fn execute(writer: *std.Io.Writer, kind: @FieldType(dispatch.Operation, "kind"))
     return operation.execute();
 }
 
-/// Run an operation with a short output.
+/// Run a cache operation whose output fits into this thread's buffer, and return the output.
 fn executeShort(kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
     var writer: std.Io.Writer = .fixed(&out);
     return execute(&writer, kind);
@@ -77,12 +77,14 @@ fn copySample(sample: *const Sample) ?[]const u8 {
     return input_copy[0..found.len];
 }
 
-/// Converter: POOL|DECISION to the action for the current request; no sample if the cache does not apply.
+/// Converter: look the current request up in the cache. The input is POOL|DECISION. The result is an action (see
+/// `lookup.zig`), or no sample if the cache does not apply.
 fn lookup(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     return convert(sample, .lookup);
 }
 
-/// Converter: POOL|DECISION to the cached calls of the current batch, if it should be split.
+/// Converter: yield a digit per call of the current batch, 1 if the call is cached and 0 if not. The input is
+/// POOL|DECISION. There is no sample if the batch should be forwarded whole.
 fn split(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     return convert(sample, .split);
 }
@@ -132,8 +134,8 @@ fn lookupRequest(
     });
 }
 
-/// Converter: ACTION and DECISION, concatenated, to the decision for the access log, where cached responses cost
-/// nothing.
+/// Converter: rewrite the guard's decision for the access log of a cache hit, with cost 0 and a field `cache`. The
+/// input is the cache's action, directly followed by the decision.
 fn logged(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     haproxy.setString(sample, withoutCost(copySample(sample) orelse return 0));
     return 1;
@@ -175,12 +177,14 @@ fn storeFrom(route: cache.Route, input: []const u8, server: []const u8, headers:
 
 // ---- Lua
 
-/// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): same as the converter.
+/// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): look a request up in the cache, and return the action (see
+/// `lookup.zig`), or nil if the cache does not apply. INPUT is POOL|DECISION.
 fn luaLookup(lua: *Lua) callconv(.c) c_int {
     return luaConvert(lua, .lookup);
 }
 
-/// split(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): same as the converter.
+/// split(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): return a digit per call of a batch, 1 if the call is cached and 0
+/// if not; nil if the batch should be forwarded whole. INPUT is POOL|DECISION.
 fn luaSplit(lua: *Lua) callconv(.c) c_int {
     return luaConvert(lua, .split);
 }
@@ -192,24 +196,26 @@ fn luaConvert(lua: *Lua, kind: Mode) c_int {
     return if (found.len > 0) api.pushString(lua, found) else 0;
 }
 
-/// logged(ACTION .. DECISION): same as the converter.
+/// logged(ACTION .. DECISION): return the decision to log for a cache hit, with cost 0 and a field `cache`.
 fn luaLogged(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, withoutCost(toString(lua, 1)));
 }
 
-/// store(INPUT, SERVER, HEADERS, BODY, FILLED): same as the converter. FILLED: the response took the `fill` route.
+/// store(INPUT, SERVER, HEADERS, BODY, FILLED): cache a node's response. INPUT is SERVER_ID|MISS_LINE. FILLED is true
+/// if the Lua filter for large responses has collected the body.
 fn luaStore(lua: *Lua) callconv(.c) c_int {
     const route: cache.Route = if (api.toBoolean(lua, 5)) .fill else .lane;
     storeFrom(route, toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
     return 0;
 }
 
-/// read(ID): the next chunk of a delivery; empty after its end.
+/// read(ID): return the next chunk of a large or compressed cache hit; an empty string after its end.
 fn luaRead(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, executeShort(.{ .read = toUnsigned(lua, 1) }));
 }
 
-/// wait(MISS_LINE, LEADER_GONE): the next action for a request that waits for a leader.
+/// wait(MISS_LINE, LEADER_GONE): repeat the cache lookup for a request that waits for an identical call in flight, and
+/// return its next action.
 fn luaWait(lua: *Lua) callconv(.c) c_int {
     const miss_line = toString(lua, 1);
     const policy = policyOf(poolOf(miss_line)) orelse return 0;
@@ -221,7 +227,8 @@ fn luaWait(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, action);
 }
 
-/// ended(MISS_LINE, DISCONNECTED): the request ended without a cacheable response.
+/// ended(MISS_LINE, DISCONNECTED): report that a request has ended without a cacheable response, which releases the
+/// identical requests that wait for it.
 fn luaEnded(lua: *Lua) callconv(.c) c_int {
     _ = executeShort(.{ .end = .{ .miss_line = toString(lua, 1), .disconnected = api.toBoolean(lua, 2) } });
     return 0;
@@ -231,7 +238,8 @@ fn toUnsigned(lua: *Lua, index: c_int) u64 {
     return @intCast(@max(0, api.toInteger(lua, index)));
 }
 
-/// update_pool(POOL, GENERATION, HEIGHT, MAX_LEAD, BLOCK_MS, IN_SYNC, STICKY, PAID): see `PoolState` in `store.zig`.
+/// update_pool(POOL, GENERATION, HEIGHT, MAX_LEAD, BLOCK_MS, IN_SYNC, STICKY, PAID): apply the daemon's report on a
+/// pool to the cache. `PoolState` in `store.zig` explains the arguments.
 fn luaUpdatePool(lua: *Lua) callconv(.c) c_int {
     _ = executeShort(.{ .update_pool = .{ .pool = toString(lua, 1), .state = .{
         .generation = @bitCast(api.toInteger(lua, 2)),
@@ -245,7 +253,8 @@ fn luaUpdatePool(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
-/// set_trust(POOL, CHAIN, DISTRUSTED): see `Store.setTrust`.
+/// set_trust(POOL, CHAIN, DISTRUSTED): set a pool's chain id, and the comma-separated server ids of the nodes whose
+/// responses must not be cached.
 fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
     _ = executeShort(.{
         .set_trust = .{ .pool = toString(lua, 1), .chain = toUnsigned(lua, 2), .distrusted = toString(lua, 3) },
@@ -253,7 +262,8 @@ fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
-/// announce(POOL, HEIGHT, ID, SERVER, HASHES, IS_REORG, ADDRESSES): see `Announcement` in `store.zig`.
+/// announce(POOL, HEIGHT, ID, SERVER, HASHES, IS_REORG, ADDRESSES): record a block that subscribers are about to
+/// receive. `Announcement` in `store.zig` explains the arguments.
 fn luaAnnounce(lua: *Lua) callconv(.c) c_int {
     const addresses = toString(lua, 7);
     _ = executeShort(.{ .announce = .{ .pool = toString(lua, 1), .block = .{
@@ -266,12 +276,12 @@ fn luaAnnounce(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
-/// list(): one line per entry, `POOL METHOD BYTES`.
+/// list(): return a line `POOL METHOD BYTES` for each cache entry.
 fn luaList(lua: *Lua) callconv(.c) c_int {
     return pushLines(lua, .list);
 }
 
-/// stats(): one line per pool, its name and the fields of `Stats`.
+/// stats(): return the cache's counters, as a line `POOL HITS MISSES COALESCED ENTRIES BYTES` for each pool.
 fn luaStats(lua: *Lua) callconv(.c) c_int {
     return pushLines(lua, .stats);
 }

@@ -5,10 +5,11 @@ const assert = @import("../assertions.zig").assert;
 const verify = @import("../assertions.zig").verify;
 const Segment = @import("gzip.zig").Segment;
 
-/// Results of this size are sent from their blob and keep their compressed form. Shorter ones are copied.
+/// The size from which a cached result is sent without being copied, and keeps its compressed form for reuse.
 pub const min_shared_bytes = 2048;
 
-/// `text` never changes. All other fields need the cache's lock once the blob is shared.
+/// A reference-counted text with its compressed form. `text` never changes. All other fields need the cache's lock once
+/// the blob is shared.
 pub const Blob = struct {
     text: []u8,
     compressed: ?Segment = null,
@@ -16,7 +17,7 @@ pub const Blob = struct {
     /// How many of the references belong to responses that are being sent.
     readers: usize = 0,
 
-    /// Takes ownership of `text`, also on failure.
+    /// Create a blob with one reference. It takes ownership of `text`, also on failure.
     pub fn create(allocator: std.mem.Allocator, text: []u8) !*Blob {
         errdefer allocator.free(text);
         const blob = try allocator.create(Blob);
@@ -24,7 +25,8 @@ pub const Blob = struct {
         return blob;
     }
 
-    /// The bytes that count towards limits. Hex-encoded data compresses to about half, for which space is reserved.
+    /// The bytes that the blob counts towards the cache's memory limits. A large text counts half as much again for its
+    /// compressed form, because hex-encoded data compresses to about half.
     pub fn size(self: *const Blob) usize {
         if (self.text.len < min_shared_bytes) return self.text.len;
         return self.text.len + self.text.len / 2;
@@ -37,12 +39,12 @@ pub const Blob = struct {
     }
 
     pub fn release(self: *Blob, allocator: std.mem.Allocator) void {
-        // A reader gives up its count before its reference. Otherwise this could free a text that is being sent.
+        // Callers must decrement `readers` before they release a blob, or a text could be freed while it is being sent.
         assert(self.readers < self.references);
         self.references -= 1;
         if (self.references > 0) return;
         if (self.compressed) |segment| allocator.free(segment.blocks);
-        // `free` would first overwrite the text.
+        // `rawFree` is cheaper than `free`, which would first overwrite the text.
         if (self.text.len > 0) allocator.rawFree(self.text, .of(u8), @returnAddress());
         allocator.destroy(self);
     }

@@ -6,19 +6,22 @@ const verify = @import("../assertions.zig").verify;
 
 const max_pending = 50_000;
 
-/// The request that goes to a node for a call, and when it `started`.
+/// The one request that goes to a node on behalf of several identical calls.
+///
+/// - `ticket`: a serial number that identifies the request.
+/// - `started`: when the request became the leader.
 pub const Leader = struct { ticket: u64, started: Stamp };
 pub const Role = struct { leader: Leader, is_leader: bool };
-/// The ticket of a call whose next waiter becomes the leader.
+/// The ticket number that marks a call as having no leader. The next waiting request takes over.
 const vacant = 0;
 
 pub const Coalescer = struct {
-    /// By key hash.
+    /// The leader of each call in flight, by the hash of the call's cache key.
     pending: std.AutoHashMapUnmanaged(u64, Leader) = .empty,
     last_ticket: u64 = 0,
 
-    /// Join the call with this key hash. The caller leads if it is first, or if the lead is vacant or has the ticket
-    /// `gone`.
+    /// Join the identical calls with this key hash, and return their leader. The caller becomes the leader if there is
+    /// none. `gone` is the ticket of a leader that the caller has given up on and may replace.
     pub fn join(self: *Coalescer, allocator: std.mem.Allocator, key_hash: u64, gone: ?u64, now: Stamp) Role {
         if (self.pending.count() >= max_pending) self.pending.clearRetainingCapacity();
         const entry = self.pending.getOrPut(allocator, key_hash) catch
@@ -35,7 +38,8 @@ pub const Coalescer = struct {
         return .{ .leader = leader.*, .is_leader = true };
     }
 
-    /// End the leader's call, with or without a response. With `hand_over`, a waiter becomes the leader.
+    /// End the call in flight that has this ticket. If `hand_over` is set, one of the waiting requests repeats the call
+    /// for the others.
     pub fn finish(self: *Coalescer, key_hash: u64, ticket: u64, hand_over: bool) void {
         const leader = self.pending.getPtr(key_hash) orelse return;
         if (ticket == vacant or leader.ticket != ticket) return;

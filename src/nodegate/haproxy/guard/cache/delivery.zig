@@ -9,10 +9,11 @@ const verify = @import("../assertions.zig").verify;
 const Allocator = std.mem.Allocator;
 const Blob = blobs.Blob;
 
-/// Memory that slow clients can hold. Beyond it, large responses come from nodes.
+/// The most memory that cache hits on their way to slow clients may hold. Beyond this, nodes serve large responses.
 const max_held_bytes = 128 << 20;
 const max_deliveries = 20_000;
-/// An applet does not report that its client has left, so a delivery expires when it is not read.
+/// Milliseconds without a read after which a partly sent cache hit is dropped. HAProxy's Lua applet does not report
+/// that its client has left.
 const idle_timeout_ms = 60_000;
 const sweep_interval_ms = 1000;
 
@@ -29,12 +30,14 @@ pub const Piece = union(enum) {
     }
 };
 
+/// A cache hit that is being sent to its client in chunks.
 const Delivery = struct {
     parts: std.ArrayList(*Blob) = .empty,
-    /// The position of the next read: a part, and an offset in its plain or compressed form.
+    /// The index in `parts` at which the next read continues.
     index: usize = 0,
+    /// The bytes already read of the current part, in its plain or compressed form.
     offset: usize = 0,
-    /// Null for an uncompressed response.
+    /// The gzip checksum and length of the parts sent so far; null for an uncompressed response.
     trailer: ?gzip.Trailer,
     started: bool = false,
     read_at: i64,
@@ -43,7 +46,7 @@ const Delivery = struct {
 pub const Deliveries = struct {
     open: std.AutoHashMapUnmanaged(u64, Delivery) = .empty,
     last_id: u64 = 0,
-    /// The size of all blobs that have readers. Each counts once, however many it has.
+    /// The total size of the blobs that are being sent to clients. A blob counts once, however many clients read it.
     held_bytes: usize = 0,
     swept_at: i64 = 0,
 
@@ -63,7 +66,8 @@ pub const Deliveries = struct {
             if (copied.items.len > 0) self.hold(&delivery, try .create(allocator, try copied.toOwnedSlice(allocator)));
             if (is_shared) self.hold(&delivery, piece.result.retain());
         }
-        verify(copied.items.len == 0); // every piece is in a part
+        // The loop has moved all copied text into `delivery.parts`.
+        verify(copied.items.len == 0);
         self.last_id += 1;
         try self.open.put(allocator, self.last_id, delivery);
         return self.last_id;
@@ -86,8 +90,8 @@ pub const Deliveries = struct {
         delivery.parts.deinit(allocator);
     }
 
-    /// Fill `out` with the next bytes. The delivery ends with its last byte, so the next call writes nothing. If a part
-    /// must be compressed first, it is returned: the caller does that without the lock, and calls again.
+    /// Fill `out` with the next bytes of a cache hit; nothing after its end. Return null, or a blob that must be
+    /// compressed first. The caller compresses the blob without the lock, and calls again.
     pub fn read(self: *Deliveries, allocator: Allocator, id: u64, out: *std.Io.Writer, now: i64) !?*Blob {
         const delivery = self.open.getPtr(id) orelse return null;
         delivery.read_at = now;

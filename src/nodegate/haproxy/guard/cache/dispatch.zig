@@ -115,7 +115,8 @@ fn executeSilently(now: i64, kind: @FieldType(Operation, "kind")) void {
     _ = executeInto(&none, 0, now, kind);
 }
 
-/// `requester` has the fields of `Requester`, separated by `|`.
+/// C API: look a request up in the cache, write the action to `out`, and return its length. `requester` has the fields
+/// of `Requester`, separated by `|`.
 export fn cache_lookup(
     loaded: *const guard.LoadedPolicy,
     requester: guard.String,

@@ -7,16 +7,16 @@ const flate = std.compress.flate;
 const Allocator = std.mem.Allocator;
 
 pub const header = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03";
-/// Shorter texts are not worth a compressor, and are stored as they are.
+/// The shortest text that is compressed. Shorter ones go into an uncompressed deflate block.
 const min_compressed_bytes = 512;
-/// The checksum and the length, with which a stream ends.
+/// The size of the checksum and the length with which a gzip stream ends.
 const footer_bytes = 8;
-/// The decompressor asks for space before it finds the end of the stream.
+/// Extra room in the output buffer, because the decompressor asks for space before it finds the end of the stream.
 const spare_bytes = 512;
 /// The header of a deflate block that is neither compressed nor final.
 const stored_block = 0;
 const empty_final_block = "\x03\x00";
-/// That of CRC-32. As in all polynomials here, the highest bit is x^0.
+/// The generator polynomial of CRC-32. As in all polynomials of this file, the highest bit is x^0.
 const generator_polynomial = 0xEDB88320;
 
 /// True if these request headers accept gzip.
@@ -89,9 +89,11 @@ pub const Trailer = struct {
     crc: u32 = 0,
     length: u32 = 0,
 
-    /// CRCs are linear: appending n bytes multiplies the CRC so far by x^(8n), modulo the generator polynomial.
+    /// Extend the checksum and the length by a segment. CRCs are linear: appending n bytes multiplies the CRC so far by
+    /// x^(8n), modulo the generator polynomial.
     pub fn add(self: *Trailer, segment: Segment) void {
-        var power: u32 = 1 << (31 - 8); // x^8
+        // The factor for one byte is the polynomial x^8.
+        var power: u32 = 1 << (31 - 8);
         var rest = segment.length;
         while (rest != 0) : (rest >>= 1) {
             if (rest & 1 != 0) self.crc = multiply(self.crc, power);
@@ -101,7 +103,7 @@ pub const Trailer = struct {
         self.length +%= @truncate(segment.length);
     }
 
-    /// An empty final block, the checksum and the length.
+    /// The bytes that end the gzip stream: an empty final block, the checksum and the length.
     pub fn bytes(self: Trailer) [10]u8 {
         var out: [10]u8 = empty_final_block.* ++ @as([footer_bytes]u8, @splat(0));
         std.mem.writeInt(u32, out[2..6], self.crc, .little);

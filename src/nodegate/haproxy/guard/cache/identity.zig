@@ -5,14 +5,16 @@ const std = @import("std");
 const json = @import("../validation/json.zig");
 const keys = @import("keys.zig");
 
-/// False if `result` contradicts `call`, or the pool's `chain` id (0 if unknown).
+/// True unless `result` is about another block, transaction or chain than `call` has asked for. `chain` is the pool's
+/// chain id, or 0 if unknown.
 pub fn matches(document: keys.Document, result: *const json.Value, call: *const keys.Call, chain: u64) bool {
     const name = call.method.subject orelse return true;
     if (name.len == 0) return chain == 0 or isChainId(result, chain);
     var strings = std.mem.splitScalar(u8, call.key, '"');
     _ = strings.first();
     const argument = strings.next() orelse return true;
-    if (!std.mem.startsWith(u8, argument, "0x")) return true; // a tag such as "latest"
+    // A tag such as "latest" cannot be compared with the result.
+    if (!std.mem.startsWith(u8, argument, "0x")) return true;
     if (result.kind != .object) return false;
     const found = document.field(result, name) orelse return false;
     return json.eqlIgnoreCase(found.text, argument);

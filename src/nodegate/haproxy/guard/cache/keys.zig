@@ -15,12 +15,15 @@ const eql = std.mem.eql;
 
 /// Maximum calls in a cacheable request.
 pub const max_calls = 256;
-/// Large enough for a multicall of twenty calls.
+/// The size limit of a cacheable call's method and arguments. A multicall of twenty calls fits.
 pub const max_call_bytes = 7 * 1024;
 /// The only control character that JSON allows unescaped.
 const delete_char = std.ascii.control_code.del;
 
-/// `id` is as sent. `key` is the method, a newline and the normalised arguments.
+/// One call of a request, normalised for the cache.
+///
+/// - `id`: the JSON-RPC id, as the client has sent it.
+/// - `key`: the method's name, a newline and the normalised arguments.
 pub const Call = struct { method: *const policies.Method, id: []const u8 = "", key: []const u8 };
 
 const Uncacheable = error{ Uncacheable, WriteFailed };
@@ -43,7 +46,8 @@ pub const Document = struct {
 
     pub fn firstChild(self: Document, container: *const Value) usize {
         const index = (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value);
-        verify(index < self.values.len); // it is a value of this document
+        // The container must be one of this document's values.
+        verify(index < self.values.len);
         return index + 1;
     }
 
@@ -66,7 +70,7 @@ pub fn append(out: *Writer, strings: []const []const u8) error{WriteFailed}!void
     }
 }
 
-/// Write JSON without whitespace. Control characters are rejected because HAProxy would encode them differently.
+/// Write JSON without whitespace. The control character DEL is rejected, because HAProxy would encode it differently.
 pub fn compact(out: *Writer, text: []const u8) Uncacheable!void {
     var start: usize = 0;
     var quoted = false;
@@ -92,7 +96,8 @@ pub const Calls = struct {
     at: usize,
     remaining: usize,
 
-    /// Keys are written to `buffer`. Returns null if there are too many calls.
+    /// Parse `body`, and return an iterator that writes the calls' cache keys to `buffer`; null if the body is invalid
+    /// or has too many calls.
     pub fn of(policy: *const policies.Policy, scratch: *json.Scratch, body: []const u8, buffer: []u8) ?Calls {
         const document = Document.parse(scratch, body, policy.depth, policy.values) orelse return null;
         const root = &document.values[0];
@@ -108,7 +113,7 @@ pub const Calls = struct {
         };
     }
 
-    /// Yields an error for an uncacheable call.
+    /// Return the next call, an error if that call is uncacheable, or null after the last one.
     pub fn next(self: *Calls) ?Uncacheable!Call {
         if (self.remaining == 0) return null;
         const item = &self.document.values[self.at];
@@ -154,7 +159,7 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
         const is_standard = version != null and version.?.is("2.0");
         if (!is_standard and !policy.jsonrpc_1) return error.Uncacheable;
         const has_version = version != null or document.field(item, "version") != null;
-        // An extra field could be meaningful to a node.
+        // A call with an unknown field is not cached, because the field could change the node's result.
         const known_fields = @as(u32, 2) + @intFromBool(has_version) + @intFromBool(params != null);
         if (item.count != known_fields) return error.Uncacheable;
         if (std.mem.findScalar(u8, rawText(id), delete_char) != null) return error.Uncacheable;
@@ -163,11 +168,12 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
             const is_empty = value.kind == .null or (value.kind == .array and value.count == 0);
             if (!is_empty) try compact(out, value.text);
         }
-        // A node's envelope depends on the version of the request.
+        // Nodes wrap a result differently for JSON-RPC 1.0, so such calls need their own cache key.
         if (!is_standard) try append(out, &.{" 1.0"});
     }
     call.key = out.buffered()[start..];
-    if (is_fuzzing) assert(call.key[name.text.len] == '\n'); // `Entry.method` ends there
+    // `Entry.method` relies on the newline after the method's name.
+    if (is_fuzzing) assert(call.key[name.text.len] == '\n');
     if (call.key.len > max_call_bytes) return error.Uncacheable;
     if (policy.form == .jsonrpc) {
         // Copy the id, because parsing the response overwrites the parsed request.

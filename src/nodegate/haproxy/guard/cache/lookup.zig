@@ -35,12 +35,12 @@ const assert = @import("../assertions.zig").assert;
 const verify = @import("../assertions.zig").verify;
 const eql = std.mem.eql;
 
-/// The scope shared by clients that have not seen any chain state yet.
+/// The scope, a part of the cache key, under which all clients share entries that are not tied to a node yet.
 const new_client_scope = "any";
 const max_request_bytes = 8 * 1024;
 /// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
 pub const max_response_bytes = 8 << 20;
-/// The largest hit that a rule sends. Rules copy byte by byte, so beyond this an applet is cheaper.
+/// The largest cache hit that an HAProxy rule sends. Rules copy byte by byte, so a Lua applet is cheaper beyond this.
 const max_inline_bytes = 8 * 1024;
 /// Space in HAProxy's buffer for a response's headers.
 const header_bytes = 1024;
@@ -51,11 +51,13 @@ pub fn outputLimit(policy: *const policies.Policy) usize {
     return @min(max_output_bytes, @as(usize, @intCast(policy.room)));
 }
 
-/// The client and target of a request. `last_server` is `0` if not yet known. `method` is needed for REST only.
+/// The client and the target of a request.
 pub const Requester = struct {
+    /// The id of the server that last served the client, or `0` if unknown.
     last_server: []const u8,
     client: []const u8,
     pool: []const u8,
+    /// The method's name in the policy. Only REST requests need it.
     method: []const u8 = "",
     path: []const u8 = "/",
     headers: []const u8 = "",
@@ -78,7 +80,8 @@ fn missOf(requester: *const Requester, pool: *storage.Pool, generation: u64, act
     };
 }
 
-/// Whose entries the client may get: everybody's, its node's, those of all new clients, or only its own.
+/// The part of the cache key that decides with whom the client shares entries: everybody, the clients of its node, all
+/// new clients, or nobody.
 fn scopeOf(requester: *const Requester, pool: *const storage.Pool, now: i64) []const u8 {
     if (!pool.state.sticky) return "";
     if (!eql(u8, requester.last_server, "0")) return requester.last_server;
@@ -87,15 +90,16 @@ fn scopeOf(requester: *const Requester, pool: *const storage.Pool, now: i64) []c
     return requester.client;
 }
 
-/// The pool's fence, and whether it has third parties.
+/// Return the time before which the pool's cached responses are outdated (`Pool.fence`), and whether the pool has third
+/// parties.
 fn sharedStateOf(name: []const u8) struct { u64, bool } {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return .{ 0, true };
     return .{ pool.fence, pool.trust.has_third_parties };
 }
 
-/// Whether all clients share the results of this call, and wait for each other's. A third party could forge or delay
-/// them.
+/// True if all clients share this call's cache entry and its requests in flight. That needs a result that never
+/// changes, and a pool without third parties, which could forge or delay the result.
 fn isShared(pool: *const storage.Pool, call: *const keys.Call) bool {
     return call.method.final and !pool.has_third_parties;
 }
@@ -105,7 +109,8 @@ fn stampOf(pool: []const u8, now: i64) u64 {
     return (node_heights.lock(pool) orelse return 0).stamp(now);
 }
 
-/// True if the pool's nodes have all reported this block, which responses often show before the next probes do.
+/// True if all nodes in normal load balancing have reported a block of this height. Responses often show that before
+/// the next probes do.
 fn allNodesHave(name: []const u8, height: u64, now: i64) bool {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return false;
@@ -121,8 +126,10 @@ var shared: storage.Store = .{ .allocator = std.heap.c_allocator };
 threadlocal var locked = false;
 
 pub fn lock() *storage.Store {
-    verify(!locked); // the mutex is not recursive
-    verify(!node_heights.isLocked()); // that lock is always taken second
+    // The mutex is not recursive.
+    verify(!locked);
+    // To avoid deadlocks, the lock of `shared.zig` is always taken after the cache's.
+    verify(!node_heights.isLocked());
     _ = std.c.pthread_mutex_lock(&mutex);
     locked = true;
     return &shared;
@@ -145,7 +152,8 @@ pub fn recover() void {
 
 // ---- One request
 
-/// A batch's bracket or comma, the envelope's start, the id, the name `result`, the result, and the envelope's end.
+/// The most pieces of text that one call adds to a cached response: a batch's bracket or comma, the envelope's start,
+/// the id, the name `result`, the result, and the envelope's end.
 const pieces_per_call = 6;
 
 /// Per-thread buffers, reused for each request.
@@ -173,13 +181,14 @@ const Request = struct {
     }
 };
 
-/// A call's method and length, which predict the size of its result.
+/// A hash of a call's pool, method and length. Calls with the same hash are expected to have results of similar size.
 fn shapeOf(pool: []const u8, call: *const keys.Call) u64 {
     return std.hash.Wyhash.hash(std.hash.Wyhash.hash(call.key.len, pool), call.method.name);
 }
 
 pub const Route = @import("miss.zig").Route;
 
+/// The cache's operations on one request, under its pool's policy.
 pub const Cache = struct {
     policy: *const policies.Policy,
     scratch: *json.Scratch,
@@ -196,7 +205,8 @@ pub const Cache = struct {
         return .{ .calls = found, .is_batch = std.mem.trimStart(u8, text, " \t\r\n")[0] == '[' };
     }
 
-    /// Write the action for a request; nothing if the cache does not apply.
+    /// Look a request up, and write HAProxy's next action: a cached response, or how to handle the miss. Write nothing
+    /// if the cache does not apply.
     pub fn lookup(self: *const Cache, requester: Requester, body: []const u8, out: *Writer) !void {
         const text = if (self.policy.form == .rest) requester.headers else body;
         const request = self.parse(requester.path, requester.method, text) orelse return;
@@ -231,7 +241,8 @@ pub const Cache = struct {
         out: *Writer,
     ) !void {
         verify(miss.action != .hit and miss.action != .stale);
-        verify(out.end == 0); // `serve` leaves nothing behind when it fails
+        // A failed `serve` must not have left any output.
+        verify(out.end == 0);
         if (miss.action != .later) {
             if (miss.action != .own) store.pools.getPtr(miss.pool).?.stats.misses += request.calls.len;
             miss.route = self.routeOf(store, miss.pool, request);
@@ -241,10 +252,12 @@ pub const Cache = struct {
     }
 
     fn routeOf(self: *const Cache, store: *const storage.Store, pool: []const u8, request: Request) Route {
-        // A REST response that takes the `fill` route gets the gateway's headers, and could not be cached.
+        // On the route for large responses (`fill`), a REST response would get the gateway's headers, which make it
+        // uncacheable.
         if (self.policy.form == .rest) return .lane;
         for (request.calls) |*call| {
-            // An error after a batch's first buffer would go unnoticed, and small blocks add up.
+            // Even small blocks add up to more than HAProxy's buffer in a batch, and a lane would miss an error beyond
+            // the first buffer.
             if (request.calls.len > 1 and call.method.isChainData()) return .fill;
             // Until a result has shown otherwise, expect a block with whole transactions to be large.
             const has_transactions = std.mem.endsWith(u8, call.key, ",true]");
@@ -253,9 +266,11 @@ pub const Cache = struct {
         return .lane;
     }
 
-    /// Write 1 or 0 for each call of a batch: cached or not. Writes nothing if the batch should be forwarded whole,
-    /// because that is free or splitting saves nothing. A `mixed` batch has uncacheable calls, and is split even
-    /// without hits so that the other calls can be cached.
+    /// Write a digit for each call of a batch: 1 if it is cached, else 0. Write nothing if the batch should be
+    /// forwarded whole, because the pool's calls are free or splitting saves nothing.
+    ///
+    /// - `mixed`: the batch has uncacheable calls. It is then split even without hits, so that the others can be
+    ///   cached.
     pub fn split(self: *const Cache, requester: Requester, body: []const u8, mixed: bool, out: *Writer) !void {
         if (body.len > max_request_bytes or keys.bypassesCache(self.policy.form, requester.headers)) return;
         const store = lock();
@@ -277,7 +292,8 @@ pub const Cache = struct {
         const key = try keyOf(store.pools.getPtr(miss.pool).?, miss, call, miss.scope);
         const entry = store.get(key, miss.generation, miss.head) orelse return false;
         if (entry.validity.fresh_until <= self.now) return false;
-        // One entry that the client may not get would send all cached calls of its batch to the node.
+        // An entry that is too old for this client must count as a miss. Otherwise all cached calls of the batch would
+        // go to the node with it.
         const started = entry.validity.read.started;
         return call.method.final or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
     }
@@ -289,14 +305,14 @@ pub const Cache = struct {
         return node_heights.client(pool, miss.client, self.now).hasOpenReadAfter(started);
     }
 
-    /// Repeat the lookup for a request that waits for a leader.
+    /// Repeat the cache lookup for a request that waits for an identical call in flight, and write its next action.
     pub fn poll(self: *const Cache, miss_line: []const u8, leader_gone: bool, out: *Writer) !void {
         var miss, const text = Miss.parse(miss_line) orelse return;
         const request = self.parse(miss.path, miss.method, text) orelse return;
         const store = lock();
         defer unlock();
         const pool = store.pools.getPtr(miss.pool) orelse return;
-        // Even if there is a leader: one that it replaced may have finished.
+        // The cache is tried even while an identical call is in flight, because an earlier one may have filled it.
         if (self.serve(store, pool, &miss, request, .hit, out)) {
             pool.stats.coalesced += 1;
             return;
@@ -317,8 +333,8 @@ pub const Cache = struct {
         return role.leader;
     }
 
-    /// Let a new request wait for `leader` only if its client may get that response. Otherwise it would wait in vain,
-    /// and take longer than without a cache.
+    /// Let a request wait for `leader`, an identical call in flight, only if the response will be new enough for its
+    /// client. Otherwise the request would wait in vain, and take longer than without a cache.
     fn followIfUseful(self: *const Cache, miss: *Miss, request: Request, leader: Leader) void {
         verify(miss.action == .later);
         miss.started = leader.started;
@@ -353,7 +369,8 @@ pub const Cache = struct {
         action: Action,
         out: *Writer,
     ) !void {
-        verify(locked); // the pieces point into entries
+        // The response's pieces point into cache entries, which only the lock keeps alive.
+        verify(locked);
         verify(action == .hit or action == .stale);
         var pieces: std.ArrayList(Piece) = .initBuffer(&buffers.pieces);
         for (request.calls, 0..) |*call, index| {
@@ -385,7 +402,7 @@ pub const Cache = struct {
         for (pieces.items) |piece| size += piece.bytes().len;
         try append(out, &.{ action.text(), "|" });
         const compressed = size >= blobs.min_shared_bytes and miss.encoding == .gzip;
-        // A rule would encode the newline.
+        // A `sized` policy's response ends with a newline, which an HAProxy rule would encode, so the applet sends it.
         if (compressed or size > max_inline_bytes or self.policy.sized) {
             const id = try store.deliveries.begin(store.allocator, pieces.items, compressed, self.now);
             const encoding: responses.Encoding = if (compressed) .gzip else .identity;
@@ -394,13 +411,15 @@ pub const Cache = struct {
         for (pieces.items) |piece| try append(out, &.{piece.bytes()});
     }
 
-    /// Includes the head, so that a request for a newer head never waits for an older one.
+    /// The hash by which identical calls in flight find each other. Unless the result is final, the hash covers the
+    /// head, so that a request never waits for a response about an older block.
     fn coalescingHash(miss: *const Miss, call: *const keys.Call, key: []const u8) u64 {
         const chain_state = if (call.method.final) 0 else (miss.head << 32) +% miss.fence;
         return std.hash.Wyhash.hash(miss.generation +% chain_state, key);
     }
 
-    /// Monotonic reads: record that the client gets these entries, unless one may be older than what it has seen.
+    /// Monotonic reads: return false if one of these cache entries may be older than what the client has seen.
+    /// Otherwise record the entries as seen, and return true.
     fn admitEntries(
         self: *const Cache,
         miss: *const Miss,
@@ -413,20 +432,21 @@ pub const Cache = struct {
         const client = node_heights.client(pool, miss.client, self.now);
         for (request.calls, entries) |call, entry| {
             if (!pool.trust.includes(entry.read.node)) {
-                // The scope does not suffice: the users of an API key share its last server.
+                // Only a third party's own clients may get its responses. The cache key does not ensure that, because
+                // the users of an API key share one last server.
                 if (entry.read.node != client.home) return false;
-                // A third party moves neither the head nor the fence, which outdate the entries of other nodes.
+                // A third party's new blocks and reorgs invalidate no cache entries, so its own record must be checked.
                 const node = pool.byId(client.home) orelse return false;
                 if (!call.method.final and !node.isUnchangedSince(entry.read, entry.shown, self.now)) return false;
             }
             if (call.method.final) continue;
-            // What a waiter's client has read since the waiter arrived does not precede it.
+            // A request that has waited for this entry is concurrent with whatever its client has read meanwhile.
             const is_awaited = miss.action == .later and miss.started > 0 and entry.read.started >= miss.started;
             if (!is_awaited and client.hasOpenReadAfter(entry.read.started)) return false;
             if (!client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
         }
         for (request.calls, entries) |call, entry| {
-            // A block that is found by its hash may be the client's first of a new branch.
+            // Even an immutable result, such as a block fetched by its hash, may show the client a new branch.
             const may_show_reorg = pool.isForked(self.now) and
                 entry.shown != null and pool.branches.isWinner(entry.shown.?.block);
             const may_be_newer =
@@ -436,7 +456,7 @@ pub const Cache = struct {
         return true;
     }
 
-    /// Record that the client gets a node's response.
+    /// Monotonic reads: record a node's response as seen by the client.
     fn recordResponse(
         self: *const Cache,
         miss: *const Miss,
@@ -496,7 +516,8 @@ pub const Cache = struct {
             const room = @as(usize, @intCast(self.policy.room)) - header_bytes;
             const is_truncated = route == .lane and response == null and body.len > room / 2;
             if (has_result or is_truncated) store.setLarge(shape, is_truncated or plain.len > room);
-            // The next leader takes the `fill` route, on which all of the response is visible.
+            // If the response exceeded HAProxy's buffer, a waiting request repeats the call on the `fill` route, where
+            // the cache sees the whole body.
             hand_over = is_truncated and miss.route == .lane;
         }
         store.coalescer.finish(miss.key_hash, miss.ticket, hand_over);
@@ -512,7 +533,7 @@ pub const Cache = struct {
         item: *const json.Value,
         result: *const json.Value,
     ) !void {
-        // Copied before the lock is taken, because it may be megabytes.
+        // The result is copied before the lock is taken, because it may have megabytes.
         verify(!locked);
         const is_cacheable = miss.action != .own and call.method.cache != 0;
         const text = if (is_cacheable) responses.compacted(shared.allocator, result) else null;
@@ -562,12 +583,12 @@ pub const Cache = struct {
         }
         validity.fresh_until = self.now + ttl_ms;
         validity.stale_until = validity.fresh_until + call.method.stale * 1000;
-        // An entry is never older than the head that its request had to see.
+        // An entry must never be older than the pool's head at its request's arrival.
         verify(call.method.final or validity.head >= miss.head);
         if (isShared(pool, call) or miss.scope.len == 0) {
             return store.put(limits, try keyOf(pool, miss, call, ""), blob, validity);
         }
-        // Store it for the node's clients, and for the requester if it has no node yet.
+        // The entry is stored for the node's clients, and also for the requester if that has no node yet.
         try store.put(limits, try keyOf(pool, miss, call, node.id), blob, validity);
         const has_server = std.ascii.isDigit(miss.scope[0]) and std.mem.findNone(u8, miss.scope, "0123456789") == null;
         if (has_server) return;
@@ -594,7 +615,8 @@ pub const Cache = struct {
     }
 };
 
-/// End a request whose response is uncacheable or missing. If its client disconnected, a waiter becomes the leader.
+/// Release the requests that wait for a call which has ended without a cacheable response. If the call's client has
+/// disconnected, one of them goes to a node for the others.
 pub fn finish(miss_line: []const u8, disconnected: bool) void {
     const miss, _ = Miss.parse(miss_line) orelse return;
     const store = lock();
@@ -602,19 +624,22 @@ pub fn finish(miss_line: []const u8, disconnected: bool) void {
     store.coalescer.finish(miss.key_hash, miss.ticket, disconnected);
 }
 
-/// Write the next chunk of a delivery; nothing after its end. Each result is compressed when it is first needed.
+/// Write the next chunk of a large or compressed cache hit; nothing after its end. Each result is compressed when it is
+/// first needed.
 pub fn read(id: u64, out: *Writer, now: i64) !void {
     const store = lock();
     defer unlock();
     while (try store.deliveries.read(store.allocator, id, out, now)) |blob| {
-        assert(blob.readers > 0); // so the delivery keeps it alive without the lock
+        // The response that is being sent holds a reference, which keeps the blob alive without the lock.
+        assert(blob.readers > 0);
         unlock();
         const segment = gzip.Segment.of(shared.allocator, blob.text);
         _ = lock();
         const compressed = try segment;
         if (blob.compressed == null) {
             blob.compressed = compressed;
-        } else { // another thread was faster
+        } else {
+            // Another thread has compressed the same blob meanwhile.
             store.allocator.free(compressed.blocks);
         }
     }

@@ -7,7 +7,7 @@ const find = @import("../validation/headers.zig").find;
 const json = @import("../validation/json.zig");
 const Encoding = @import("responses.zig").Encoding;
 
-/// What HAProxy does with a request; `lookup.zig` describes each.
+/// What HAProxy does with a request after the cache lookup. `lookup.zig` describes each action.
 pub const Action = enum {
     hit,
     stale,
@@ -16,7 +16,7 @@ pub const Action = enum {
     alone,
     own,
 
-    /// Always five characters.
+    /// The action's name for HAProxy's rules, padded to five characters.
     pub fn text(self: Action) []const u8 {
         return switch (self) {
             .hit => "hit--",
@@ -26,9 +26,11 @@ pub const Action = enum {
     }
 };
 
-/// The route by which a response reaches the cache. On a `lane`, only its beginning is visible if it is large.
+/// The way by which a node's response reaches the cache.
 pub const Route = enum {
+    /// A lane's rule passes the response on. Of a large one, the cache sees only the beginning.
     lane,
+    /// A Lua filter collects the whole response as it streams by.
     fill,
 
     pub fn text(self: Route) []const u8 {
@@ -36,34 +38,40 @@ pub const Route = enum {
     }
 };
 
-/// The fields of a line, in order. After a newline follows the request: its body, or for REST its headers.
+/// The state of a request that missed the cache. As text, it has these fields in order, a newline, and the request's
+/// body, or for REST its headers.
 pub const Miss = struct {
     action: Action,
+    /// The serial number of the request that goes to a node for all identical calls; 0 without coalescing.
     ticket: u64 = 0,
     /// The encoding that the client accepts and the cache can read.
     encoding: Encoding,
-    /// `fill` if the response is expected to exceed HAProxy's buffer.
+    /// How the response reaches the cache: `fill` if it is expected to exceed HAProxy's buffer.
     route: Route = .lane,
-    /// When the request was forwarded, or for a waiter its first leader: a `Stamp` of `block_history.zig`.
+    /// When the request was forwarded, as a `Stamp` of `block_history.zig`. A coalesced request has the time of the
+    /// first request that it has waited for.
     started: u64 = 0,
-    /// Identifies a single call for coalescing.
+    /// The hash by which identical single calls are coalesced.
     key_hash: u64 = 0,
-    /// The response must be valid for this generation and head.
+    /// The pool's cache generation at the request's arrival. Entries of other generations are invalid.
     generation: u64,
+    /// The height of the pool's head at the request's arrival. Entries for lower heads are outdated.
     head: u64,
-    /// It must also be to a request that started after this (`node_heights.Pool.fence`).
+    /// The time before which cached responses are outdated, unless they are final: a copy of `node_heights.Pool.fence`.
     fence: u64,
-    /// The client's key for `floors.zig`; 0 in pools without sticky sessions, which do not keep reads monotonic.
+    /// The key of the client's record for monotonic reads; 0 in pools without sticky sessions, which keep no such
+    /// records for the cache.
     client: u64,
     /// When the request arrived, in ms.
     at: u64,
-    /// In sticky pools, selects the node whose responses the client may get.
+    /// The part of the cache key that decides with whom the client shares entries, usually its node's server id. Empty
+    /// in pools without sticky sessions.
     scope: []const u8,
     pool: []const u8,
     method: []const u8,
     path: []const u8,
 
-    /// The fields and the request of a miss line.
+    /// Parse the text that `write` has produced into the fields and the request; null if it is malformed.
     pub fn parse(line: []const u8) ?struct { Miss, []const u8 } {
         const end = std.mem.findScalar(u8, line, '\n') orelse return null;
         const miss = parseFields(Miss, line[0..end]) orelse return null;
@@ -93,7 +101,7 @@ pub const hex_digits = 16;
 const Bytes = @Vector(8, u8);
 const Digits = @Vector(hex_digits, u8);
 
-/// Every request has a dozen numbers formatted and parsed, so all digits are converted at once.
+/// Format a number as 16 hexadecimal digits. This uses SIMD, because each request has a dozen numbers to convert.
 pub fn formatHex(number: u64) [hex_digits]u8 {
     const bytes: Bytes = @bitCast(std.mem.nativeToBig(u64, number));
     const nibbles: Digits = std.simd.interlace(.{ bytes >> @splat(4), bytes & @as(Bytes, @splat(15)) });
@@ -139,7 +147,7 @@ inline fn parseField(comptime Field: type, text: []const u8) ?Field {
     return null;
 }
 
-/// The pool in a miss line.
+/// The pool's name in a serialised `Miss`, found without parsing the other fields.
 pub fn poolOf(line: []const u8) ?[]const u8 {
     var start: usize = 0;
     inline for (comptime std.meta.fieldNames(Miss)) |name| {

@@ -13,7 +13,7 @@ const Document = keys.Document;
 const Value = json.Value;
 const eql = std.mem.eql;
 
-/// A mainnet block with its transactions has about 20,000 JSON values.
+/// The most JSON values in a cacheable response. A mainnet block with its transactions has about 20,000.
 const max_values = 100_000;
 const max_depth = 64;
 /// IRI returns an unknown transaction as a string that starts with this many nines.
@@ -26,7 +26,7 @@ pub const Envelope = enum {
     version_1,
     version_2,
 
-    /// The text before the id.
+    /// The text of a JSON-RPC response before the value of its id.
     pub fn start(self: Envelope) []const u8 {
         return switch (self) {
             .standard, .version_2 => "{\"jsonrpc\":\"2.0\",\"id\":",
@@ -35,7 +35,7 @@ pub const Envelope = enum {
         };
     }
 
-    /// The text after the result.
+    /// The text of a JSON-RPC response after the value of its result.
     pub fn end(self: Envelope) []const u8 {
         return if (self == .standard) "}" else ",\"error\":null}";
     }
@@ -47,7 +47,7 @@ pub const Response = struct {
     document: Document,
     calls: []const Call,
 
-    /// Returns null for truncated or invalid JSON, or beyond the limits on depth and number of values.
+    /// Parse a node's response; null for truncated or invalid JSON, or beyond the limits on depth and number of values.
     pub fn parse(
         policy: *const policies.Policy,
         scratch: *json.Scratch,
@@ -86,7 +86,8 @@ pub const Response = struct {
     /// The envelope of an item that has an id and a result; null if it has an error or an unknown member.
     pub fn envelopeOf(self: *const Response, item: *const Value) ?Envelope {
         if (self.policy.form != .jsonrpc) return .standard;
-        verify(item.kind == .object); // `match` has found its id
+        // The item comes from `match`, which returns only objects for JSON-RPC.
+        verify(item.kind == .object);
         const version = self.document.field(item, "jsonrpc");
         if (version != null and item.count == 3) return if (version.?.is("2.0")) .standard else null;
         const failure = self.document.field(item, "error") orelse return null;
@@ -134,7 +135,8 @@ fn compactedText(allocator: std.mem.Allocator, text: []const u8) ![]u8 {
     errdefer allocator.free(buffer);
     var out: std.Io.Writer = .fixed(buffer);
     try keys.compact(&out, text);
-    verify(out.end > 0); // no JSON value is only whitespace
+    // No JSON value consists only of whitespace.
+    verify(out.end > 0);
     return allocator.realloc(buffer, out.end);
 }
 

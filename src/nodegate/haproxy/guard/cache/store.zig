@@ -16,25 +16,30 @@ const verify = @import("../assertions.zig").verify;
 
 const max_shapes = 10_000;
 const sweep_interval_ms = 1000;
-/// The `head` of final entries, which are valid at any head.
+/// The value of `Validity.head` for results that never change, and so are valid at any head.
 pub const any_head: u64 = std.math.maxInt(u64);
 
-/// A pool as the daemon last reported it. A new `generation` invalidates all entries. `in_sync`: all nodes have reached
-/// `height`. Heads returned to clients may be up to `max_lead` blocks above it. `block_ms` is the block time, 0 if
-/// unknown. `sticky`: each client stays with one node. `paid`: calls cost money or quota.
+/// A pool's state, as the daemon last reported it.
 pub const PoolState = extern struct {
+    /// A number that the daemon changes to invalidate all of the pool's cache entries.
     generation: u64,
     height: u64,
+    /// The most blocks by which a head from a response may exceed `height` and still be kept.
     max_lead: u64,
+    /// The chain's block time in ms; 0 if unknown.
     block_ms: i64,
+    /// All nodes have reached `height`.
     in_sync: bool,
+    /// The pool has sticky sessions: each client stays with one node.
     sticky: bool,
+    /// Calls to the pool's nodes cost money or quota.
     paid: bool,
 };
 pub const Pool = struct {
     state: PoolState,
-    /// The newest block reported to any client, and the server id of the node that reported it (0: the daemon).
+    /// The height of the newest block that was reported to any client, or by the daemon.
     head: u64,
+    /// The server id of the node that has reported `head`; 0 for the daemon.
     head_node: u64 = 0,
     /// The newest block reported to subscribers.
     announced: u64 = 0,
@@ -45,20 +50,25 @@ pub const Pool = struct {
     /// The server ids of the nodes whose responses must not be cached.
     distrusted: std.AutoHashMapUnmanaged(u64, void) = .empty,
     distrusted_hash: u64 = 0,
-    /// A copy from `trust.zig`, as of the last lookup.
+    /// Whether the pool had third parties at the last cache lookup: a copy from `trust.zig`.
     has_third_parties: bool = false,
     stats: Stats = .{},
 
-    /// `node` has reported `height`; 0 stands for the daemon.
+    /// Set the height of the pool's head. `node` is the server id that has reported it, or 0 for the daemon.
     fn setHead(self: *Pool, height: u64, node: u64) void {
-        verify(height >= self.state.height); // the head is never behind the daemon's report
+        // The head is never behind the daemon's report.
+        verify(height >= self.state.height);
         self.head = height;
         self.head_node = node;
     }
 };
 
-/// Calls since the process started: served from an entry, forwarded, and served after waiting for an identical call.
-/// `entries` and `bytes` are current.
+/// A pool's cache statistics. Calls are counted since the process started.
+///
+/// - `hits`: calls served from an entry.
+/// - `misses`: calls forwarded to a node.
+/// - `coalesced`: calls served after waiting for an identical call.
+/// - `entries`, `bytes`: the cache's current size.
 pub const Stats = struct { hits: u64 = 0, misses: u64 = 0, coalesced: u64 = 0, entries: u64 = 0, bytes: u64 = 0 };
 
 /// A node's server id and server name in HAProxy.
@@ -71,13 +81,16 @@ pub const Node = struct {
     }
 };
 
-/// A block that subscribers are about to receive from `node`. `hashes` is the hash prefixes of the block and then of
-/// its transactions. See `node_heights.announce` for the other fields.
+/// A block that the relay is about to send to subscribers.
 pub const Announcement = struct {
     height: u64,
+    /// The node from which the relay has the block; empty strings if there is no single source.
     node: Node,
+    /// The hash prefixes of the block and then of its transactions, concatenated.
     hashes: []const u8 = "",
+    /// The block replaces blocks that the subscribers have received.
     is_reorg: bool = false,
+    /// The subscribers' addresses, separated by spaces; null for all clients.
     addresses: ?[]const u8 = null,
 };
 
@@ -109,13 +122,17 @@ pub const Entry = struct {
         return text[0..std.mem.findScalar(u8, text, '\n').?];
     }
 };
-/// `read` is the request that the response came from, and `shown` the block that it names.
+/// Where a cache entry comes from, and for how long it may be served.
 pub const Validity = struct {
+    /// The node and the times of the request that has produced the entry.
     read: floors.Read,
+    /// The block that the cached response names, if any.
     shown: ?floors.Shown,
     generation: u64,
+    /// The greatest height of the pool's head at which the entry is valid.
     head: u64,
     fresh_until: i64,
+    /// The time, in ms, until which the expired entry may be served while another request refreshes it.
     stale_until: i64,
     envelope: Envelope,
 
@@ -125,8 +142,11 @@ pub const Validity = struct {
     }
 };
 
+/// The cache entries of one policy, which share its limits.
 const Partition = struct { lru: std.DoublyLinkedList = .{}, count: usize = 0, bytes: usize = 0 };
 
+/// The head cache's entries, and its state for each pool.
+///
 /// Each entry is in `entries` and in its partition's list, and is counted by that partition and by its pool's `stats`.
 /// Pools and partitions are never removed.
 pub const Store = struct {
@@ -136,7 +156,7 @@ pub const Store = struct {
     entries: std.StringHashMapUnmanaged(*Entry) = .empty,
     coalescer: Coalescer = .{},
     deliveries: Deliveries = .{},
-    /// By shape of call: whether its last result exceeded HAProxy's buffer.
+    /// Whether the last result of similar calls exceeded HAProxy's buffer, by a hash of their pool, method and length.
     large_shapes: std.AutoHashMapUnmanaged(u64, bool) = .empty,
     full_purges: u64 = 0,
     swept_at: i64 = 0,
@@ -157,7 +177,7 @@ pub const Store = struct {
         pool.announced = if (same) @min(pool.announced, pool.head) else 0;
         assert(pool.head >= state.height);
         assert(pool.head - state.height <= state.max_lead);
-        // The daemon reports all pools at once.
+        // The daemon reports all pools at once, and one sweep covers them all.
         if (now - self.swept_at >= sweep_interval_ms) self.sweep(now);
     }
 
@@ -179,13 +199,14 @@ pub const Store = struct {
         self.sweep(now);
     }
 
-    /// The generation that new entries belong to.
+    /// The pool's current cache generation. Entries of any other are invalid.
     pub fn generationOf(self: *const Store, pool: *const Pool) u64 {
         return pool.state.generation +% self.full_purges;
     }
 
-    /// Record that `node` has named a block, in response to a request that `started` then. No older head is served from
-    /// the cache afterwards. False if the height is implausible or the node distrusted, and so ignored.
+    /// Record that a node's response has named a block, so that the cache serves nothing older afterwards. `started` is
+    /// the start of the request. False if the cache ignores the block, because its height is implausible or the node
+    /// distrusted.
     pub fn learn(
         self: *Store,
         name: []const u8,
@@ -210,7 +231,8 @@ pub const Store = struct {
         return true;
     }
 
-    /// Like `learn`, for a block sent to subscribers. They get it whether or not its node is trusted.
+    /// Record a block that is sent to subscribers, so that the cache serves nothing older afterwards. This applies even
+    /// if a third party has supplied the block.
     pub fn announce(self: *Store, name: []const u8, announcement: Announcement, now: i64) void {
         const node = announcement.node;
         const height = announcement.height;
@@ -224,7 +246,8 @@ pub const Store = struct {
         const pool = self.pools.getPtr(name) orelse return;
         pool.announced = if (announcement.is_reorg) height else @max(pool.announced, height);
         if (height > pool.head) pool.setHead(height, node.number());
-        assert(pool.announced <= pool.head); // no cached head is older than what subscribers have received
+        // The cache must never serve an older head than subscribers have received.
+        assert(pool.announced <= pool.head);
     }
 
     pub fn setLarge(self: *Store, shape: u64, is_large: bool) void {
@@ -232,7 +255,8 @@ pub const Store = struct {
         self.large_shapes.put(self.allocator, shape, is_large) catch {};
     }
 
-    /// The entry for `key`, if it is of this generation and not older than the head `min_head`.
+    /// Return the entry for `key`, and mark it as recently used; null if it is missing, of another generation, or for a
+    /// head below `min_head`.
     pub fn get(self: *Store, key: []const u8, generation: u64, min_head: u64) ?*Entry {
         const entry = self.entries.get(key) orelse return null;
         if (entry.validity.generation != generation or entry.validity.head < min_head) return null;
@@ -252,7 +276,8 @@ pub const Store = struct {
         }
         const partition = try self.partitionOf(limits.name);
         while (partition.count >= limits.entries or partition.bytes + size > limits.bytes) {
-            verify(partition.count > 0); // the entry fits into an empty partition
+            // The new entry fits into an empty partition, so something is left to evict.
+            verify(partition.count > 0);
             self.remove(@alignCast(@fieldParentPtr("link", partition.lru.first.?)));
         }
         const entry = try self.allocator.create(Entry);
@@ -349,7 +374,7 @@ pub const Store = struct {
             self.remove(entry);
             count += 1;
         }
-        // Also invalidate responses in flight.
+        // A full purge starts a new generation, which also invalidates the responses in flight.
         if (method.len == 0 and text.len == 0) self.full_purges += 1;
         if (is_fuzzing) self.verifyAccounting();
         return count;

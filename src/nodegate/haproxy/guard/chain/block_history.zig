@@ -13,9 +13,10 @@ pub fn stampAt(ms: i64) Stamp {
     return @as(u64, @intCast(@max(0, ms))) *| stamps_per_ms;
 }
 
-/// `hash` is the first `hash_digits` digits of the block's hash, or 0 if that is unknown.
+/// A block's identity: its height and a short form of its hash.
 pub const Block = struct {
     height: u64 = 0,
+    /// The number that `hash_digits` hexadecimal digits of the block's hash form; 0 if unknown.
     hash: u64 = 0,
 
     pub fn conflictsWith(self: Block, other: Block) bool {
@@ -35,7 +36,7 @@ pub const Block = struct {
 
 pub const hash_digits = 12;
 
-/// `Block.hash` for hexadecimal digits without a prefix.
+/// Parse the first digits of a hexadecimal hash without `0x` into a `Block.hash`; 0 if they are invalid or too few.
 pub fn parseHash(digits: []const u8) u64 {
     if (digits.len < hash_digits) return 0;
     return std.fmt.parseUnsigned(u64, digits[0..hash_digits], 16) catch 0;
@@ -43,17 +44,24 @@ pub fn parseHash(digits: []const u8) u64 {
 
 /// What a response proves about a block that it names.
 pub const Evidence = enum {
-    /// Nothing: a receipt may be preconfirmed, and a block that is found by its hash may not be canonical.
+    /// The response only mentions the block, and proves nothing: a receipt may be preconfirmed, and a block that is
+    /// found by its hash may not be canonical.
     claim,
     /// The node has the block.
     present,
-    /// The node had no newer block when the request started.
+    /// The block is the node's head: the node had no newer one when the request started.
     head,
 };
 
-/// The node has had `block` at least `since` then. It was still the head at `head_at`, which is 0 if that is unknown.
+/// A block that a node is known to have.
+///
+/// - `since`: the earliest time at which the node is known to have had the block.
+/// - `head_at`: the latest time at which the block is known to have been the node's head; 0 if there is none.
 const Record = struct { block: Block, since: Stamp, head_at: Stamp };
-/// `block` was the node's head `at` that time. The node has had it at least `since` then.
+/// An observation of a node's head.
+///
+/// - `at`: a time at which the block was the head.
+/// - `since`: the earliest time at which the node is known to have had the block.
 const Head = struct { block: Block, at: Stamp, since: Stamp };
 const max_records = 8;
 const no_ceiling = std.math.maxInt(u64);
@@ -63,26 +71,30 @@ pub const History = struct {
     count: usize = 0,
     /// When the node was last found to have dropped blocks, by a reorg or a rewind.
     reorg_at: Stamp = 0,
-    /// Its highest block before that, and the height that it was then known to have.
+    /// The height of the node's highest block before its last reorg.
     dropped_height: u64 = 0,
+    /// The height that the node was known to have just after its last reorg.
     kept_height: u64 = 0,
-    /// Its `ceiling` before that.
+    /// The value of `ceiling` before the node's last reorg.
     dropped_ceiling: u64 = no_ceiling,
-    /// When its head was last found to be lower than before.
+    /// When the node was last found to have rewound, that is, to have a lower head than before.
     rewound_at: Stamp = 0,
-    /// Another node, or a backend of this one, went back at `doubted_at`. So blocks above `ceiling` do not count until
-    /// this node shows them again.
+    /// The height above which the node's recorded blocks are in doubt, and do not count until it shows them again. It
+    /// is set when another node, or one of several behind this node's address, has gone back.
     ceiling: u64 = no_ceiling,
+    /// When `doubtAbove` last put the node's newest blocks in doubt.
     doubted_at: Stamp = 0,
 
     pub fn records(self: *const History) []const Record {
         return self.slots[0..self.count];
     }
 
-    /// Add what a request has shown that `started` then and has `ended`. True if the node has dropped blocks.
+    /// Record a block from one of the node's responses, and return true if it reveals that the node has dropped blocks.
+    /// `started` and `ended` are the times of the request.
     pub fn add(self: *History, block: Block, is_head: bool, started: Stamp, ended: Stamp) bool {
         verify(ended >= self.reorg_at);
-        if (started < self.reorg_at) return false; // it may show the old branch
+        // A request from before the node's last reorg may show the old branch.
+        if (started < self.reorg_at) return false;
         var is_reorg = false;
         for (self.records()) |record| {
             const is_above_head = is_head and record.block.height > block.height and record.since < started;
@@ -106,7 +118,7 @@ pub const History = struct {
         return is_reorg;
     }
 
-    /// The records describe one chain: each block is there once, and never beside a rival.
+    /// Assert that the records describe one chain: no block is there twice, and no height has two different hashes.
     fn verifyOneBranch(self: *const History) void {
         for (self.records(), 0..) |record, index| {
             for (self.records()[0..index]) |earlier| {
@@ -131,7 +143,7 @@ pub const History = struct {
         if (is_fuzzing) assert(self.count == 0 or self.top().height < height);
     }
 
-    /// The node may have dropped its blocks above `height`, as another one has.
+    /// Stop counting the node's blocks above `height` until it shows them again, because it may have lost them.
     pub fn doubtAbove(self: *History, height: u64, at: Stamp) void {
         self.ceiling = @min(self.ceiling, height);
         self.doubted_at = at;
@@ -141,20 +153,21 @@ pub const History = struct {
         return self.ceiling != no_ceiling;
     }
 
-    /// True if the node has had a block of this height, and dropped blocks after `at`. A node that is behind goes
-    /// through old reorgs late, which says nothing about newer blocks.
+    /// True if the node's last reorg was after the time `at`, and the node had reached `height` before the reorg. A
+    /// node that is behind goes through old reorgs late, which says nothing about newer blocks.
     pub fn hasDropped(self: *const History, height: u64, at: Stamp) bool {
         return self.reorg_at > at and self.dropped_height >= height;
     }
 
-    /// True if the node's dropped blocks of this height were doubted before `at`. It has then only followed an earlier
-    /// rewind. In a large pool, that may be noticed long afterwards.
+    /// True if the node's dropped blocks of this height were already in doubt before the time `at`. The node has then
+    /// only followed another node's earlier rewind, which a large pool may notice long afterwards.
     pub fn hasDroppedOnlyDoubted(self: *const History, height: u64, at: Stamp) bool {
         return self.doubted_at < at and self.dropped_ceiling < height;
     }
 
-    /// The first head that was observed after `at`, and when: the node had no newer block until then. `with_hash`: a
-    /// number alone does not count, since it hides a reorg at the same height.
+    /// The node's first head that was observed after the time `at`, or null. No earlier response of the node can have
+    /// shown a newer block. If `with_hash` is set, heads without a hash are skipped, since they can hide a reorg at the
+    /// same height.
     pub fn headAfter(self: *const History, at: Stamp, with_hash: bool) ?Head {
         var first: ?*const Record = null;
         for (self.records()) |*record| {
@@ -165,14 +178,14 @@ pub const History = struct {
         return .{ .block = found.block, .at = found.head_at, .since = found.since };
     }
 
-    /// The highest block on record, regardless of the ceiling.
+    /// The node's highest recorded block, even if it is in doubt after a rewind.
     pub fn top(self: *const History) Block {
         var found: Block = .{};
         for (self.records()) |record| found = found.max(record.block);
         return found;
     }
 
-    /// The highest block that the node is known to have had at `at`.
+    /// The highest block that the node is known to have had at the time `at`, ignoring blocks that are in doubt.
     pub fn highest(self: *const History, at: Stamp) Block {
         var found: Block = .{};
         for (self.records()) |record| {
@@ -183,7 +196,7 @@ pub const History = struct {
         return found;
     }
 
-    /// True if the node is known to have had exactly this block at `at`.
+    /// True if the node is known to have had exactly this block at the time `at`.
     pub fn contained(self: *const History, block: Block, at: Stamp) bool {
         for (self.records()) |record| if (record.since <= at and std.meta.eql(record.block, block)) return true;
         return false;
@@ -195,13 +208,13 @@ pub const History = struct {
         return false;
     }
 
-    /// True if the node had shown a block above `height` before `at`, regardless of the ceiling.
+    /// True if the node had shown a block above `height` before the time `at`, even one that is in doubt now.
     pub fn wasAbove(self: *const History, height: u64, at: Stamp) bool {
         for (self.records()) |record| if (record.block.height > height and record.since < at) return true;
         return false;
     }
 
-    /// True if the node has first shown another block of this height after `at`.
+    /// True if the node has a different block at the height of `block`, and first showed it after the time `at`.
     pub fn hasRivalSince(self: *const History, block: Block, at: Stamp) bool {
         for (self.records()) |record| if (record.since > at and record.block.conflictsWith(block)) return true;
         return false;

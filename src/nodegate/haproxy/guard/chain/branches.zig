@@ -13,17 +13,19 @@ const verify = @import("../assertions.zig").verify;
 const max_heights = 64;
 const max_rivals = 5;
 
-/// The blocks at one height, the last to appear first. Unused slots have hash 0. After a rewind, all are replaced.
+/// The competing blocks at one height.
 const Rivals = struct {
     height: u64 = 0,
+    /// The blocks' hashes, the last to appear first. Unused slots are 0.
     hashes: [max_rivals]u64 = @splat(0),
+    /// For each block, whether a node has replaced it or gone back below it. True for unused slots.
     is_replaced: [max_rivals]bool = @splat(true),
 
     fn indexOf(self: *const Rivals, hash: u64) ?usize {
         return if (hash == 0) null else std.mem.findScalar(u64, &self.hashes, hash);
     }
 
-    /// 0 after a rewind.
+    /// The hash of the last block to appear that no node has replaced; 0 if none is left, as after a rewind.
     fn winner(self: *const Rivals) u64 {
         const index = std.mem.findScalar(bool, &self.is_replaced, false) orelse return 0;
         return self.hashes[index];
@@ -37,13 +39,13 @@ const Rivals = struct {
         return std.mem.countScalar(bool, &self.is_replaced, false) <= 1;
     }
 
-    /// A node has the block `hash`, and had `previous` before, or 0.
+    /// Record that a node has the block with this hash. `previous` is the node's earlier hash at this height, or 0.
     fn add(self: *Rivals, hash: u64, previous: u64) void {
         if (previous != hash) {
             if (self.indexOf(previous)) |index| self.is_replaced[index] = true;
         }
         if (self.indexOf(hash)) |index| {
-            // While another block is left, the node is only late. Otherwise the chain has returned to this one.
+            // A replaced block is revived only if no other is left. Otherwise the node that shows it is just late.
             if (self.winner() == 0) self.is_replaced[index] = false;
             return;
         }
@@ -77,7 +79,7 @@ pub const Branches = struct {
         if (is_fuzzing) assert(self.isWinner(block) != self.isOrphan(block));
     }
 
-    /// The chain has gone back to `height`. A fork up to that height remains.
+    /// Record that the chain has gone back to `height`: all higher blocks count as replaced. Lower forks remain.
     pub fn rewind(self: *Branches, height: u64) void {
         self.fork_height = 0;
         for (&self.slots) |*rivals| {
@@ -90,7 +92,7 @@ pub const Branches = struct {
         verify(self.fork_height <= height);
     }
 
-    /// Its hash is 0 if no block of this height is known.
+    /// The block that counts as canonical at this height. Its hash is 0 if none is known.
     pub fn winnerAt(self: *const Branches, height: u64) Block {
         const rivals = self.find(height) orelse return .{ .height = height };
         return .{ .height = height, .hash = rivals.winner() };
@@ -110,7 +112,7 @@ pub const Branches = struct {
         return self.isOrphan(block) and self.winnerAt(block.height).hash == 0;
     }
 
-    /// True if the block has a rival, and no node has replaced it.
+    /// True if the block competes with another of its height, and no node has replaced it.
     pub fn mayHaveWon(self: *const Branches, block: Block) bool {
         const rivals = self.find(block.height) orelse return false;
         const index = rivals.indexOf(block.hash) orelse return false;
@@ -124,13 +126,14 @@ pub const Branches = struct {
         return rivals.isFork() and rivals.is_replaced[index];
     }
 
-    /// False if it is only a guess which block of this height is the newest.
+    /// True if at most one block of this height is left that no node has replaced, so that the winner is no guess.
     pub fn isDecided(self: *const Branches, height: u64) bool {
         const rivals = self.find(height) orelse return true;
         return rivals.isDecided();
     }
 
-    /// False if it is unknown which of two blocks of one height is the newer: the fork is undecided, or both have lost.
+    /// True if it is known which of two blocks of one height is the newer: their fork is decided, and not both have
+    /// lost.
     pub fn areOrdered(self: *const Branches, block: Block, other: Block) bool {
         return self.isDecided(block.height) and !(self.hasLost(block) and self.hasLost(other));
     }

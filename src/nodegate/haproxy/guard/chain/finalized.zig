@@ -15,7 +15,7 @@ const Value = json.Value;
 const min_hash_bytes = blocks.min_hash_bytes;
 const hex_hash_bytes = 66;
 
-/// True if the JSON-RPC call may be about a cacheable block.
+/// True if the JSON-RPC call may be about a block that is old enough for the persistent cache.
 pub fn isCall(self: *Validator, method: *const Method, params: ?*const Value) json.Error!bool {
     const path = method.persist orelse return false;
     if (self.heights.cacheable < 0) return false;
@@ -39,7 +39,8 @@ fn holds(self: *Validator, condition: Condition, params: ?*const Value) json.Err
     return false;
 }
 
-/// The same for a REST request, whose block is a segment of its path.
+/// True if the REST request may be about a block that is old enough for the persistent cache. A segment of the path
+/// names the block.
 pub fn isPath(self: *const Validator, method: *const Method, verb: []const u8, target: []const u8) bool {
     const path = method.persist orelse return false;
     if (self.heights.cacheable < 0 or !std.mem.eql(u8, verb, "GET")) return false;
@@ -48,14 +49,16 @@ pub fn isPath(self: *const Validator, method: *const Method, verb: []const u8, t
     return isBlock(self, segments.next() orelse return false);
 }
 
-/// For a decimal number, a tag or a hash.
+/// True if `text`, a decimal number, a tag or a hash, may name a block that is old enough for the persistent cache.
 fn isBlock(self: *const Validator, text: []const u8) bool {
     if (text.len < min_hash_bytes) return (compare.decimal(text) orelse return false) <= self.heights.cacheable;
-    if (text[0] == '0' and text.len != hex_hash_bytes) return false; // base58 has no zero
+    // Base58 has no digit 0, so a hash that starts with 0 must be `0x` and 64 digits.
+    if (text[0] == '0' and text.len != hex_hash_bytes) return false;
     return mayBeFinal(self, text);
 }
 
-/// False if the hash is new, or if the relay has reported that it is in a block that is not cacheable yet.
+/// True if the hash may belong to a finalized block: the pool has not just received it, and the relay has not reported
+/// it in a block that is too new for the persistent cache.
 fn mayBeFinal(self: *const Validator, hash: []const u8) bool {
     const find = self.find_recent orelse return true;
     const recent = find(self.pool, hash);

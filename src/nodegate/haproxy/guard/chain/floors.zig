@@ -18,26 +18,29 @@ const assert = @import("../assertions.zig").assert;
 const is_fuzzing = @import("../assertions.zig").is_fuzzing;
 const verify = @import("../assertions.zig").verify;
 
-/// One request to the node with this server id.
+/// One request to a node: the node's server id, and when the request started and ended.
 pub const Read = struct { node: u64 = 0, started: Stamp = 0, ended: Stamp = 0 };
 
-/// A block that a response names.
+/// A block that a response names, and what the response proves about it.
 pub const Shown = struct { block: Block, evidence: history.Evidence };
 
-/// Instead of a floor's hash: only the block that wins at that height will do. The client has seen two of its blocks or
-/// an orphan, and it is unknown which of the others are older.
+/// A placeholder for the hash of a client's newest block, which only the fork's winner at that height satisfies. The
+/// client has seen two blocks of that height or an orphan, and it is unknown which of the others are older.
 const either_branch = std.math.maxInt(u64);
 
-/// A branch that a reorg has ended may be this much longer than any node has shown.
+/// The most blocks by which an orphaned branch is assumed to be longer than any node has shown.
 const unseen_orphans = 4;
 
-/// The newest block that a client has seen, and when which `node` (0 if none) has last shown it.
+/// The newest block that a client has seen. The client's later responses must not be older.
 pub const Floor = struct {
     block: Block = .{},
+    /// The server id of the node that last showed the block to the client; 0 if there is no single source.
     node: u64 = 0,
+    /// When the client was last shown the block.
     at: Stamp = 0,
 
-    /// Move to `other` if that is newer.
+    /// Raise this floor to `other` if that is newer. If the two are competing blocks in an unknown order, the floor
+    /// demands whichever wins the fork.
     pub fn advance(self: *Floor, pool: *const Pool, other: Floor) void {
         const height = self.block.height;
         if (other.block.conflictsWith(self.block) and !pool.branches.areOrdered(self.block, other.block)) {
@@ -45,13 +48,15 @@ pub const Floor = struct {
         } else if (self.isOlderThan(pool, other)) {
             self.moveTo(other);
         }
-        // Only a node's head lowers a floor: see `advanceToHead` and `Client.reopenFloor`.
+        // The height never falls here. Only `advanceToHead`, `release` and `Client.reopenFloor` lower it.
         verify(self.block.height == @max(height, other.block.height));
     }
 
-    /// Give up a floor that no node has, in three steps. First only its hash goes: if the block is an orphan, the nodes
-    /// that have passed it are still newer than one that has stalled below it. Then it sinks to the highest block that
-    /// a node has, since it has hidden the lower blocks that the client has seen meanwhile. Then it goes altogether.
+    /// Relax a floor whose block no node has, by one step per call:
+    ///
+    /// - Drop the hash. If the block is an orphan, nodes that have passed it are still newer than one that has stalled.
+    /// - Sink to the highest block that a node has, since the client may have seen lower blocks meanwhile.
+    /// - Drop the floor altogether.
     pub fn release(self: *Floor, pool: *Pool, now: i64) void {
         const available = pool.greatestReachableHeight(now);
         if (self.block.hash != 0) {
@@ -63,14 +68,16 @@ pub const Floor = struct {
         }
     }
 
-    /// False if only a third party has shown a block of this height, or if the nodes may have gone back below it.
+    /// True if a block of the floor's height is known to exist. False if only a third party has shown one, or if the
+    /// nodes may have gone back below it.
     pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
         if (self.mayPredateRewind(pool, now)) return pool.greatestReachableHeight(now) >= self.block.height;
         if (pool.trust.includes(self.node)) return true;
         return self.block.height <= (pool.height orelse 0) or pool.hasReached(self.block.height, now);
     }
 
-    /// True if no head reveals whether a recent rewind has removed the block: it is a guess, or its node is gone.
+    /// True if a recent rewind may have removed the floor's block, and no node's head can settle that: the block is a
+    /// guess, or the node that showed it is gone.
     fn mayPredateRewind(self: Floor, pool: *Pool, now: i64) bool {
         if (!pool.hasRecentRewind(now)) return false;
         if (self.node == 0) return self.block.hash == 0;
@@ -101,21 +108,23 @@ pub const Floor = struct {
         return node.history.hasDropped(self.block.height, self.at);
     }
 
-    /// Like `isDroppedBy`, unless the floor is from after the rewind that the node has followed.
+    /// True if the node with this id has dropped blocks of the floor's height since the floor was shown, and has not
+    /// just been late with an earlier rewind.
     fn isLeftBy(self: Floor, pool: *Pool, id: u64) bool {
         const node = pool.byId(id) orelse return false;
         const is_late = !node.has_backends and node.history.hasDroppedOnlyDoubted(self.block.height, self.at);
         return !is_late and self.isDroppedBy(pool, id);
     }
 
-    /// True if the node with this id was last seen with a block that the floor has replaced. Its higher blocks may be
-    /// orphans too.
+    /// True if the node with this id was last seen with a block that the floor's block has replaced in a reorg. The
+    /// node's higher blocks may be orphans too.
     fn isMissedBy(self: Floor, pool: *Pool, id: u64) bool {
         const node = pool.byId(id) orelse return false;
         return pool.branches.isNewer(self.block, node.history.blockAt(self.block.height));
     }
 
-    /// Advance to `head`, which `read`'s node had at `observed_at` and which bounds what `read` has shown.
+    /// Advance the floor to `head`, the newest block that the response to `read` can reflect. `observed_at` is when the
+    /// responding node had this head. After a reorg, the floor may go down.
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
         if (self.isAboveBackend(pool, read.node, head.height)) return;
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
@@ -126,12 +135,13 @@ pub const Floor = struct {
         if (replaces) self.moveTo(other) else self.advance(pool, other);
     }
 
-    /// Advance to a block that `read` has only claimed. Its node may be one block short of a preconfirmed block.
+    /// Advance the floor to a block that a response mentions without proving it, as a receipt does. If the block is
+    /// preconfirmed, the responding node is one block short of it.
     fn advanceToClaim(self: *Floor, pool: *Pool, read: Read, block: Block) void {
         var other: Floor = .{ .block = block, .node = read.node, .at = read.ended };
         if (pool.branches.isOrphan(block)) {
             if (!pool.branches.isDecided(block.height)) return self.advance(pool, other);
-            // It was found by its hash. After a rewind, no node has its height.
+            // The client has fetched a known orphan by its hash. After a rewind, no node has a block of that height.
             const is_replaced = pool.branches.winnerAt(block.height).hash != 0;
             if (!is_replaced or std.meta.eql(block, self.block) or self.hasWinnerAt(pool, block.height)) return;
             self.advance(pool, .{ .block = .{ .height = block.height, .hash = either_branch }, .at = read.ended });
@@ -140,7 +150,8 @@ pub const Floor = struct {
         if (!pool.branches.isWinner(block)) {
             const node = pool.byId(read.node) orelse return;
             if (block.height == self.block.height or !pool.isOnNewestBranch(node, read.ended)) return;
-            other.block.hash = 0; // so that any node that proves this height takes the floor over
+            // Without a hash, any node that proves this height can serve the client.
+            other.block.hash = 0;
         }
         self.advance(pool, other);
     }
@@ -149,14 +160,17 @@ pub const Floor = struct {
         return self.block.height == height and pool.branches.isWinner(self.block);
     }
 
-    /// Advance over an open read. False if its node has yet to be asked for its head. If that is impossible, the best
-    /// guess is the highest block that it has named or any node has: it may have had that since its last known one.
+    /// Advance the floor to cover `read`, a response that named no block, by using its node's next head. False if the
+    /// node has yet to be asked for its head. If the node does not report one, the best guess is the highest block that
+    /// it has named or any trusted node has.
     pub fn close(self: *Floor, pool: *Pool, read: Read, now: i64) bool {
         const node = pool.byId(read.node) orelse return pool.height != null;
         if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
-            verify(head.at > read.ended); // an earlier head would not bound the read
-            // The new floor allows all later requests at its node. But a cached read can be older than the present
-            // floor, and so can those after it. Then only the requests since the node has had this head are safe.
+            // Only a head from after the response limits what the response can have shown.
+            verify(head.at > read.ended);
+            // The new floor admits every request that started later at this node. But a cached read, and the requests
+            // after it, can be older than the present floor. In that case, only requests since the node has had this
+            // head are safe.
             var closed = read;
             if (!self.allows(pool, .{ .node = read.node, .started = read.ended +| 1 }, null, now)) {
                 closed.ended = @max(read.ended, head.since);
@@ -173,19 +187,21 @@ pub const Floor = struct {
             if (!other.listed or block.height <= self.block.height or self.isMissedBy(pool, other.id)) continue;
             self.* = .{ .block = block, .node = other.id, .at = at };
         }
-        // The lost node may have been alone on a newer branch, which only the next block settles.
+        // The unresponsive node may have been alone on a newer branch, which only the next block settles.
         if (pool.branches.isNewRival(node.unproven)) {
             self.advance(pool, .{ .block = .{ .height = node.unproven.height +| 1 }, .at = at });
         } else if (node.unproven.hash != 0 and node.unproven.height == self.block.height) {
-            // Its rival may be the floor, or may yet be shown by a node that lags.
+            // The block that the node last mentioned may compete with the client's newest one, or with one that a
+            // lagging node has yet to show.
             self.advance(pool, .{ .block = node.unproven, .node = read.node, .at = read.ended });
         }
-        // The read may have been a batch that has named a newer block.
+        // The response may have been to a batch, and have named a newer block than any node has proved.
         self.advance(pool, .{ .block = .{ .height = node.shownHeight(now) }, .at = at });
         return true;
     }
 
-    /// True if the response to `read` is not older than the floor. `head` is the node's head, if the response names it.
+    /// True if the response to `read` is not older than the client's newest block. `head` is the responding node's
+    /// head, if the response names it.
     pub fn allows(self: Floor, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
         if (self.block.height == 0) return true;
         if (head) |block| {
@@ -209,12 +225,13 @@ pub const Floor = struct {
         if (rival.hash != 0) {
             return node.history.contained(rival, read.started) and pool.branches.isNewer(rival, self.block);
         }
-        // The node may have another block of that height. The floor's own node may have replaced it.
+        // The node's hash at this height is unknown, so it may have a competing block. Even the node that showed the
+        // client's block may have replaced it since.
         return read.node != self.node and pool.branches.winnerAt(self.block.height).hash == 0;
     }
 
-    /// True if a response that has no block above `height` comes from a lagging backend of the node with this id, and
-    /// lacks the floor. Some node must have proved a higher block, since the floor may be preconfirmed.
+    /// True if a response with no block above `height` is below the floor because one of several backends behind the
+    /// node's address lags. Some node must have proved a higher block, since the floor's may be preconfirmed.
     pub inline fn isAboveBackend(self: Floor, pool: *Pool, id: u64, height: u64) bool {
         if (height >= self.block.height) return false;
         const node = pool.byId(id) orelse return false;
@@ -222,14 +239,16 @@ pub const Floor = struct {
         return height < (pool.highestNode() orelse node).history.top().height;
     }
 
-    /// True if `read` started after a backend of its node had lacked the floor, which the node has not shown since.
+    /// True if `read` started after one of the backends behind its node's address was found to lack the floor's block,
+    /// and the node has not shown the block since.
     fn followsLag(self: Floor, pool: *Pool, read: Read) bool {
         const node = pool.byId(read.node) orelse return false;
         if (!pool.isLagging(node) or read.started < node.history.doubted_at) return false;
         return self.isAboveBackend(pool, read.node, node.history.ceiling);
     }
 
-    /// True if the node of `read` had the block that has replaced the floor. One node alone may be on a fork.
+    /// True if the node that served `read` had the block which has replaced the floor's in a reorg. At least two nodes
+    /// must have the new block, and more than have the old one, since one node alone may be on a fork.
     fn isReplacedFor(self: Floor, pool: *Pool, read: Read) bool {
         const winner = pool.branches.winnerAt(self.block.height);
         const node = pool.byId(read.node) orelse return false;
@@ -237,9 +256,9 @@ pub const Floor = struct {
         return pool.countHolders(winner) > @max(1, pool.countHolders(self.block));
     }
 
-    /// True if the floor is an orphan that only lost nodes have had, so that no node can be seen to replace it. The
-    /// evidence is that the other nodes' branch has grown since, further than one that the floor could have ended.
-    /// One node alone may be on a fork, so it suffices only if no other is left.
+    /// True if the floor's block is an orphan that only unavailable nodes have had, and the node that served `read` is
+    /// well past it. No node can be seen to replace such a block, so the evidence is growth beyond any possible end of
+    /// its branch. Two nodes must have grown, or the only one left.
     fn isOutgrownFor(self: Floor, pool: *Pool, read: Read, now: i64) bool {
         const reader = pool.byId(read.node) orelse return false;
         if (!self.hasGrownAbove(reader, self.block.height +| unseen_orphans, read.started)) return false;
@@ -260,12 +279,13 @@ pub const Floor = struct {
         return grown >= std.math.clamp(live, 1, 2) and self.hasGrownAbove(reader, possible_end, read.started);
     }
 
-    /// True if the node had a block above `height` at `at`, and has got that since the floor was shown.
+    /// True if, at the time `at`, the node had a block above `height` which it had gained since the floor was shown.
     fn hasGrownAbove(self: Floor, node: *const Node, height: u64, at: Stamp) bool {
         return node.history.highest(at).height > @max(height, node.history.highest(self.at).height);
     }
 
-    /// For a floor on `either_branch`: true if the node of `read` had a higher block, or the one that has won.
+    /// True if the node that served `read` had passed the fork at the floor's height, or had its winning block. The
+    /// floor's hash must be `either_branch`.
     fn isSettledFor(self: Floor, pool: *Pool, read: Read) bool {
         verify(self.block.hash == either_branch);
         const node = pool.byId(read.node) orelse return false;
@@ -275,8 +295,9 @@ pub const Floor = struct {
         return node.history.contained(pool.branches.winnerAt(height), read.started);
     }
 
-    /// True if the client may get what `read` has found in `block`, whether or not its node has the floor. If the block
-    /// is just below the floor, and a node with the floor has not found the same, a reorg has probably replaced it.
+    /// True if the client may get an item that `read` has found in `block`, even from a node that lacks the client's
+    /// newest block. If `block` is slightly older than that, and an up-to-date node has not found the item, a reorg has
+    /// probably replaced `block`.
     pub fn allowsFound(self: Floor, pool: *Pool, read: Read, block: Block, now: i64) bool {
         if (block.height +| reorg_blocks < self.block.height) return true;
         const node = pool.byId(read.node) orelse return false;
@@ -284,8 +305,8 @@ pub const Floor = struct {
         return block.height > self.block.height;
     }
 
-    /// True if the node of `read` had left the floor behind, perhaps on another branch. Either it was on the pool's
-    /// newest branch, or it was further than the floor's own node has been since.
+    /// True if the node that served `read` had passed the floor's block, perhaps on another branch. Either the node was
+    /// on the pool's newest branch, or it was ahead of the next head of the node that showed the block.
     pub fn isPassedBy(self: Floor, pool: *Pool, read: Read) bool {
         const node = pool.byId(read.node) orelse return false;
         const known = node.history.highest(read.started);
@@ -295,8 +316,9 @@ pub const Floor = struct {
         return known.height >= self.block.height and pool.branches.isNewer(known, head.block);
     }
 
-    /// While nodes are on different branches, a height proves nothing. But if the floor's node is gone, and its block
-    /// is not known to be the result of a reorg, no node may ever have that hash.
+    /// True if a node must have the floor's exact block, because a height proves nothing during a fork. The exception
+    /// is a block whose node is gone, and that is not known to result from a reorg: no other node may ever have its
+    /// hash.
     pub fn needsHash(self: Floor, pool: *Pool, now: i64) bool {
         if (self.block.hash == 0 or !pool.isForked(now)) return false;
         if (self.hasLiveSource(pool, now)) return true;
@@ -304,7 +326,7 @@ pub const Floor = struct {
         return source.history.reorg_at > 0 and source.history.reorg_at >= pool.reorg_at;
     }
 
-    /// False if the node that showed the block is gone.
+    /// True unless the node that showed the floor's block is out of service or unreachable.
     fn hasLiveSource(self: Floor, pool: *Pool, now: i64) bool {
         const source = pool.byId(self.node) orelse return self.node == 0;
         return source.listed and source.isReachable(now);
@@ -313,31 +335,35 @@ pub const Floor = struct {
 
 pub const max_open_reads = 3;
 
+/// What one client has seen of a pool's chain, and which node serves it.
 pub const Client = struct {
     floor: Floor = .{},
-    /// At most one per node, the latest. Unused slots have node 0.
+    /// The client's open reads: responses that named no block, and whose node has not shown its head since. Each node
+    /// has at most one, the latest. Unused slots have node 0.
     open: [max_open_reads]Read = @splat(.{}),
     /// The node that load balancing last chose for the client; 0 if unknown.
     home: u64 = 0,
-    /// The same for the lanes that may lack some nodes: those for old data and for features.
+    /// The node that load balancing last chose for the client in a lane that may lack some nodes, such as the lanes for
+    /// old data and for features; 0 if unknown.
     partial_lane_home: u64 = 0,
-    /// The `Trust.revision` for which both are valid.
+    /// The `Trust.revision` for which `home` and `partial_lane_home` are valid.
     trust_revision: u32 = 0,
-    /// Until then, in ms, only `home` may have the effects of the client's last write.
+    /// The time, in ms, until which the client's last write may be visible only on its own node.
     writing_until: i64 = 0,
-    /// Until then, in ms, the client counts as spread over all nodes. A read that is routed with affinity resets it.
+    /// The time, in ms, until which the client counts as spread over all nodes. A read with a sticky session resets it.
     spread_until: i64 = 0,
-    /// The last announcement to all clients that the floor includes.
+    /// The time of the last block that was announced to all clients and is recorded as seen by this one.
     announced_at: Stamp = 0,
 
-    /// `home` or `partial_lane_home`.
+    /// The field that holds the client's usual node, for a lane with all nodes or for one that may lack some.
     pub fn homeIn(self: *Client, is_partial_lane: bool) *u64 {
         return if (is_partial_lane) &self.partial_lane_home else &self.home;
     }
 
-    /// Bring the floor up to date with the pool's announcements and its nodes' heads.
+    /// Update what the client may have seen, from the blocks sent to subscribers and from the nodes' latest heads.
     pub fn update(self: *Client, pool: *Pool, now: i64) void {
-        if (self.trust_revision != pool.trust.revision) { // a third party must not keep a client that has moved
+        if (self.trust_revision != pool.trust.revision) {
+            // Weights may have changed, and a third party must not keep a client that load balancing has moved.
             self.trust_revision = pool.trust.revision;
             if (now >= self.writing_until or !pool.trust.includes(self.home)) self.home = 0;
             self.partial_lane_home = 0;
@@ -354,7 +380,8 @@ pub const Client = struct {
         if (is_fuzzing) self.verifyOpenReads();
     }
 
-    /// No other node will ever have the blocks of one that was ejected for a fork, so only their height counts.
+    /// Stop requiring the blocks that the client has seen on a node which was ejected for a fork. No other node will
+    /// ever have them, so only the height is kept.
     fn leaveForks(self: *Client, pool: *Pool) void {
         if (pool.hasEjectedFork(self.floor.node)) {
             self.floor = .{ .block = .{ .height = self.floor.block.height }, .at = self.floor.at };
@@ -371,9 +398,9 @@ pub const Client = struct {
         }
     }
 
-    /// Some node has gone back below the floor. Whether the floor still exists is up to the next head of its own node.
-    /// A filter's or a quorum's block has no such node. It may come from the highest one, or from the one that went
-    /// back, whose newer blocks have just been forgotten.
+    /// Forget the client's newest block after some node has gone back below it. The next head of the node that showed
+    /// the block takes its place. A filter's or a quorum's block has no such node, so two heads count: that of the
+    /// highest node, and that of the node which went back.
     fn reopenFloor(self: *Client, pool: *Pool) void {
         const own = pool.byId(self.floor.node);
         const node = own orelse pool.highestNode() orelse return;
@@ -384,7 +411,8 @@ pub const Client = struct {
         if (rewound != node) self.addOpenRead(pool, .{ .node = rewound.id, .ended = pool.rewound_at });
     }
 
-    /// True if the client has had a response that may be newer than that to the request which `started` then.
+    /// True if the client has had a response that named no block, and that may be newer than the response to a request
+    /// with the start time `started`.
     pub fn hasOpenReadAfter(self: *const Client, started: Stamp) bool {
         for (self.open) |open| {
             if (open.node != 0 and started < open.ended and started != open.started) return true;
@@ -392,19 +420,24 @@ pub const Client = struct {
         return false;
     }
 
-    /// True if the client may get the cached response to `read`, unless it `hasOpenReadAfter` that.
+    /// True if the cached response to `read` is new enough for the client. The caller must also check
+    /// `hasOpenReadAfter`.
     pub fn allows(self: *const Client, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
         for (self.open) |open| if (open.node != 0 and open.node != read.node) return false;
         return self.floor.allows(pool, read, head, now);
     }
 
-    /// False while the client is spread over the nodes, when the lanes open no reads for it either. It always has
-    /// requests in flight, so its reads would never close, and it would get no more hits.
+    /// True if responses that name no block are tracked for the client. Except during a fork, they are not while the
+    /// client is spread over the nodes. It then always has requests in flight, so tracking would deny it all cache
+    /// hits.
     pub fn tracksOpenReads(self: *const Client, pool: *const Pool, now: i64) bool {
         return now >= self.spread_until or pool.isForked(now);
     }
 
-    /// Record that the client gets the response to `read`. It `may_be_newer` than the block that it names, if any.
+    /// Record the response to `read` as seen by the client.
+    ///
+    /// - `shown`: the block that the response names, if any.
+    /// - `may_be_newer`: the response may reflect a newer block than it names, so its node's next head counts as seen.
     pub fn record(self: *Client, pool: *Pool, read: Read, shown: ?Shown, may_be_newer: bool) void {
         if (shown) |named| {
             if (named.evidence == .head) {
@@ -416,10 +449,11 @@ pub const Client = struct {
         if (may_be_newer and read.node != 0) self.addOpenRead(pool, read);
     }
 
-    /// Record that the client gets a notification. Its node may be late with a reorg that the client has already seen,
-    /// so only that node's next head decides whether the floor goes down.
+    /// Record a block from a subscription as seen by the client. The block's node may be late with a reorg that the
+    /// client already knows, so only the node's next head can lower the client's height.
     pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
-        // The relay is late with a rewind. As in `reopenFloor`, the highest node shows whether the block still exists.
+        // The relay has announced a block that a rewind has removed. The highest node's next head shows whether the
+        // block still exists.
         if (announced.node == 0 and pool.branches.isRewound(announced.block)) {
             if (pool.highestNode()) |node| return self.addOpenRead(pool, .{ .node = node.id, .ended = announced.at });
         }
@@ -434,7 +468,8 @@ pub const Client = struct {
         var oldest = &self.open[0];
         for (&self.open) |*open| {
             if (open.node == read.node) {
-                // Of two overlapping reads, either may be the newer, so the client must not get either again.
+                // Of two overlapping responses, either may be the newer, so the cache must not serve either to the
+                // client again.
                 const overlaps = open.started != read.started and open.ended > read.started;
                 open.started = if (overlaps) 0 else read.started;
                 open.ended = @max(open.ended, read.ended);
@@ -442,7 +477,7 @@ pub const Client = struct {
             }
             if (open.ended < oldest.ended) oldest = open;
         }
-        // The slot is needed, so the floor takes over what is known about its read.
+        // All slots may be in use. The oldest read is evicted, and its node's highest block at the time counts as seen.
         if (pool.byId(oldest.node)) |node| {
             const block = node.history.highest(oldest.ended);
             self.floor.advance(pool, .{ .block = block, .node = node.id, .at = oldest.ended });

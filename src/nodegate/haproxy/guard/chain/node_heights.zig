@@ -19,24 +19,26 @@ const is_fuzzing = @import("../assertions.zig").is_fuzzing;
 const verify = @import("../assertions.zig").verify;
 
 const max_name_bytes = 255;
-/// How long a height from a response counts. The node may have restarted since, or the response may have been wrong.
+/// Milliseconds for which a height from a response counts. The node may restart, or the response may have been wrong.
 const report_ttl_ms = 10_000;
-/// A plausible height leads the pool's by at most `min_lead_blocks`, plus twice the blocks that are due in
-/// `lead_grace_ms` and the time since the pool's height last changed. So the limit keeps rising without the daemon.
+/// The blocks by which a plausible height may always exceed the pool's. `Pool.isPlausible` adds an allowance for time.
 const min_lead_blocks = 16;
+/// Milliseconds that are added to the age of the pool's height when estimating how far the chain may have grown.
 const lead_grace_ms = 30_000;
 const default_block_ms = 100;
-/// Two epochs of a beacon chain, after which no reorg is expected.
+/// The depth in blocks beyond which no reorg is expected: two epochs of a beacon chain.
 pub const reorg_blocks = 64;
 /// How long nodes may be on different branches after the last sign of a reorg.
 const fork_ms = 15_000;
-/// How long a node that has not responded to the gateway's own call is not asked again.
+/// Milliseconds for which a node counts as unreachable after it has failed one of the gateway's own calls.
 pub const unreachable_ms = 2000;
-/// How long a node with backends must stay below a block that it has shown, until that counts as a rewind.
+/// Milliseconds that a node with several backends behind its address must stay below a block that it has shown, before
+/// this counts as a rewind rather than as a lagging backend.
 const backend_lag_ms = 5000;
-/// How long a lagging backend is remembered, and how long clients avoid a node whose backends have lagged twice.
+/// Milliseconds for which the guard remembers that one of the backends behind a node's address has lagged. After a
+/// second lag, clients avoid the node for as long.
 const lag_memory_ms = 600_000;
-/// Instead of the daemon's report: the pool has grown too large for any more.
+/// The text that the daemon sends in place of node heights when a pool has grown too large for further reports.
 const no_report = "none";
 
 /// The highest block that a node's responses have named. It may be preconfirmed, or on a branch that the node has left.
@@ -49,72 +51,85 @@ const Claim = struct {
         return if (now -| self.at > report_ttl_ms) 0 else self.height;
     }
 
-    /// A lower height does not renew a higher one, so a wrong one expires.
+    /// Raise the claim to `height`, and restart its lifetime. A lower height is ignored, so a wrong high claim expires.
     fn raise(self: *Claim, height: u64, now: i64) void {
         if (height < self.current(now)) return;
         self.height = height;
         self.at = now;
     }
 
-    /// The node had nothing above `height` for a request that `started` then. A later claim stays.
+    /// Lower the claim to `height`, the most that the node had at the time `started`. A more recent claim stays.
     fn limit(self: *Claim, height: u64, started: Stamp) void {
         if (block_history.stampAt(self.at +| 1) <= started) self.height = @min(self.height, height);
     }
 };
 
-/// A node by its server id and server name in HAProxy. Only a `preferred` one gets requests that any node could serve.
+/// What the guard knows about one node and its blocks.
 pub const Node = struct {
+    /// The node's server id in HAProxy.
     id: u64,
     name_buffer: [max_name_bytes]u8 = undefined,
     name_length: usize = 0,
+    /// The node takes part in normal load balancing. Other nodes get no requests that any node could serve.
     preferred: bool = true,
-    /// Several nodes may respond at its address, so a later response may be older.
+    /// Several backends may respond at the node's address, as at a provider, so a later response may be older.
     has_backends: bool = false,
-    /// It is out of service, because the daemon has proved that it is on a fork.
+    /// The node is out of service, because the daemon has proved that it is on a fork.
     is_ejected_fork: bool = false,
-    /// Until then, it counts that one of its backends has lacked a block which another had shown.
+    /// The time, in ms, until which the guard remembers that one backend behind the node's address has lagged another.
     lag_known_until: i64 = 0,
-    /// Until then, its clients prefer a node without backends. See `leaveBackends` in `monotonic.zig`.
+    /// The time, in ms, until which clients are routed away from the node, because the backends behind its address
+    /// differ in height. See `leaveBackends` in `monotonic.zig`.
     avoided_until: i64 = 0,
-    /// Until then, it is not asked for its head again only so that a client can leave it.
+    /// The earliest time, in ms, at which the node may again be asked for its head just to move a client to another
+    /// node.
     next_ask_at: i64 = 0,
+    /// The daemon's last report lists the node as in service.
     listed: bool = false,
     listed_at: i64 = 0,
+    /// The node's height according to the daemon's last probe.
     probed: u64 = 0,
+    /// The greatest height that the node's recent responses have proved.
     reported: u64 = 0,
     reported_at: i64 = 0,
+    /// When the node's known height last changed, in ms.
     changed_at: i64 = 0,
     claimed: Claim = .{},
-    /// From numbers without a hash, such as any in a batch's response. A client can choose those, so they attract
-    /// no requests. They cause retries, and bound the node's open reads if it dies.
+    /// The greatest height that the node's responses have named without a hash, such as any number in a batch's
+    /// response. A client can choose such numbers, so they attract no requests. They only cause retries, and estimate
+    /// what the node's clients have seen if it dies.
     guessed: Claim = .{},
     /// The last block that a receipt or the like has named, until the node proves a block of that height.
     unproven: Block = .{},
-    /// When it last named a recent block that could not be compared with another of its height; 0 if never.
+    /// When the node last named a recent block at a height for which the pool knows no hash to compare; 0 if never. The
+    /// block may be from an unnoticed reorg.
     uncompared_at: Stamp = 0,
-    /// The hash of the last tip of another gateway that has set `uncompared_at`.
+    /// The hash of the last block from another gateway that has set `uncompared_at`, so that no block does so twice.
     uncompared_tip: u32 = 0,
     history: block_history.History = .{},
-    /// Its blocks have been seen with their hashes.
+    /// The node has shown blocks with their hashes, not only with their heights.
     has_hashes: bool = false,
-    /// When the last probe started: in ms since the epoch, which identifies it, and as a stamp.
+    /// When the node's last probe started, in ms since the epoch. This identifies the probe.
     probe_started: i64 = 0,
+    /// When the node's last probe started, as a monotonic timestamp.
     probe_stamp: Stamp = 0,
     unreachable_until: i64 = 0,
-    /// `unreachable_ms` after it was last asked for its head in vain. A node may serve clients and yet report none.
+    /// The time, in ms, until which the node counts as unable to report its head: `unreachable_ms` after the last
+    /// failed call. The node may still serve clients.
     no_head_until: i64 = 0,
 
     pub fn name(self: *const Node) []const u8 {
         return self.name_buffer[0..self.name_length];
     }
 
-    /// The height from a recent response; 0 without one.
+    /// The node's height according to its recent responses; 0 if there are none.
     pub fn recent(self: *const Node, now: i64) u64 {
         if (now -| self.reported_at > report_ttl_ms) return 0;
         return @min(self.reported, self.history.ceiling);
     }
 
-    /// The height from the last probe. The daemon repeats that even if the node has gone back since.
+    /// The node's height from its last probe, capped by later reorgs and rewinds. The daemon repeats a probe's height
+    /// even if the node has gone back since.
     pub fn probedHeight(self: *const Node) u64 {
         const limited = @min(self.probed, self.history.ceiling);
         return if (self.probe_stamp < self.history.reorg_at) @min(limited, self.history.kept_height) else limited;
@@ -129,12 +144,13 @@ pub const Node = struct {
         return @max(self.claimed.current(now), self.guessed.current(now), @min(self.reported, self.height(now)));
     }
 
-    /// Like `shownHeight`, without what is guessed or doubted.
+    /// The greatest height that the node has recently named, leaving out numbers that a client may have chosen and
+    /// blocks that a rewind has put in doubt.
     pub fn claimedHeight(self: *const Node, now: i64) u64 {
         return @min(self.claimed.current(now), self.history.ceiling);
     }
 
-    /// Like `height`, with the blocks that the node has only claimed.
+    /// The greatest height that the node may have, including blocks that it has mentioned without proving them.
     pub fn mayHave(self: *const Node, now: i64) u64 {
         return @max(self.height(now), self.shownHeight(now));
     }
@@ -144,27 +160,30 @@ pub const Node = struct {
         return self.uncompared_at != 0 and self.history.headAfter(self.uncompared_at, self.has_hashes) == null;
     }
 
-    /// `Pool.learn` for a third party, whose blocks and reorgs say nothing about the other nodes.
+    /// Record a block that a third party has shown. Only this node's record changes, because a third party's blocks and
+    /// reorgs say nothing about the other nodes.
     fn learnUnconfirmed(self: *Node, shown: floors.Shown, started: Stamp, ended: Stamp) void {
         if (self.history.hasRivalSince(shown.block, started)) return;
         const has_dropped_blocks = self.history.add(shown.block, shown.evidence == .head, started, ended);
         if (has_dropped_blocks) self.reported = @min(self.reported, shown.block.height);
     }
 
-    /// True if the node is not known to have changed its head since `read`, which has `shown` that block, if any.
+    /// True if the node is not known to have changed its head since the request `read`. `shown` is the block that the
+    /// response has named, if any.
     pub fn isUnchangedSince(self: *const Node, read: floors.Read, shown: ?floors.Shown, now: i64) bool {
         const named = if (shown) |each| each.block.height else 0;
         const had = @max(named, self.history.highest(read.started).height);
         return read.started >= self.history.reorg_at and self.mayHave(now) <= had;
     }
 
-    /// One lag may be an accident, so only a second one makes clients avoid the node.
+    /// Record that one of the backends behind the node's address has lagged. One lag may be an accident, so only a
+    /// second one makes clients avoid the node.
     fn recordLag(self: *Node, now: i64) void {
         if (now < self.lag_known_until and now >= self.avoided_until) self.avoided_until = now +| lag_memory_ms;
         self.lag_known_until = now +| lag_memory_ms;
     }
 
-    /// For how long its clients have avoided it.
+    /// Milliseconds since clients began to be routed away from the node.
     pub fn avoidedFor(self: *const Node, now: i64) i64 {
         return now -| (self.avoided_until -| lag_memory_ms);
     }
@@ -173,61 +192,69 @@ pub const Node = struct {
         return now >= self.unreachable_until;
     }
 
-    /// True if it has just been asked for its head in vain, after `at`. An earlier failure does not count: the node has
-    /// responded since, perhaps from a new block.
+    /// True if a recent call for the node's head has failed after the time `at`. An earlier failure does not count: the
+    /// node has responded since, perhaps from a new block.
     pub fn hasFailedHeadCallSince(self: *const Node, at: Stamp, now: i64) bool {
         const asked_at = self.no_head_until -| unreachable_ms;
         return now < self.no_head_until and at < block_history.stampAt(asked_at +| 1);
     }
 
-    /// Whether to keep a node that the daemon does not list. If its list is not `complete`, the node may just be
-    /// missing from it.
+    /// True if the record of a node that is absent from the daemon's report must still be kept. `complete` is false if
+    /// the report has only some of the pool's nodes.
     fn outlivesListing(self: *const Node, complete: bool, now: i64) bool {
         if (complete) return now -| self.listed_at < report_ttl_ms;
         return self.recent(now) > 0;
     }
 };
 
+/// What the guard knows about one pool's chain and nodes.
 pub const Pool = struct {
     /// The quorum height; null until the daemon has reported it.
     height: ?u64 = null,
     height_at: i64 = 0,
     block_ms: u64 = 0,
-    /// The newest block that all preferred nodes have, and the newest that all nodes have, backups included.
+    /// The height that all nodes in normal load balancing have reached.
     level: u64 = 0,
+    /// The height that all nodes have reached, backups included.
     common: u64 = 0,
     table: NodeTable = .{},
-    /// The earliest `probe_stamp` of the listed nodes.
+    /// The start of the oldest among the last probes of the nodes in service.
     oldest_probe: Stamp = std.math.maxInt(Stamp),
-    /// The daemon has listed all nodes.
+    /// The daemon's last report has all of the pool's nodes, not just a selection.
     is_complete: bool = false,
-    /// The daemon's last report. `pools.zig` has a copy that needs no lock.
+    /// The pool's head, finalized block and available history, as the daemon last reported them. `pools.zig` has a copy
+    /// that needs no lock.
     heights: Heights = .{},
     log_checks: log_index.Checks = .{},
     trust: Trust = .{},
     branches: Branches = .{},
-    /// When a node was last found to have dropped blocks, and when to have gone back to the lower height `rewound_to`.
+    /// When the pool's last reorg or rewind was noticed.
     reorg_at: Stamp = 0,
+    /// When a node was last found to have rewound, that is, to have gone back to a lower height.
     rewound_at: Stamp = 0,
+    /// The height to which the chain went back in the last rewind.
     rewound_to: u64 = 0,
-    /// When a node's backend was last found to lag; 0 if never.
+    /// When one of several backends behind a node's address was last found to lag; 0 if never.
     lagged_at: Stamp = 0,
     last_stamp: Stamp = 0,
-    /// Cached responses to requests that started earlier are invalid, unless they are final.
+    /// The cut-off time for the head cache: responses to requests that started earlier are invalid, unless they are
+    /// final.
     fence: Stamp = 0,
+    /// The time, in ms, until which the nodes are assumed to be on different branches.
     forked_until: i64 = 0,
-    /// The last block that was announced to all clients, and when an announcement last followed a reorg.
+    /// The last block from a subscription that counts as seen by all clients.
     announced: floors.Floor = .{},
+    /// When a block that was announced to all clients last replaced earlier ones.
     announced_reorg_at: Stamp = 0,
-    /// The relay repeats an announcement for as long as it has subscribers.
+    /// The time, in ms, at which `announced` expires. The relay renews it for as long as it has subscribers.
     announced_until: i64 = 0,
-    /// When a request last had nodes asked for its floor.
+    /// When the guard last had the relay ask the nodes for a block that a client has seen, in ms.
     asked_at: i64 = 0,
     tip: Tip = .{},
-    /// What the other gateways have.
+    /// The newest block that this gateway has reported to the other gateways of its cluster.
     published_tip: Tip = .{},
 
-    /// The present time, later than all stamps so far.
+    /// Return a unique timestamp for the present, later than all that this pool has returned before.
     pub fn stamp(self: *Pool, now: i64) Stamp {
         self.last_stamp = @max(self.last_stamp +| 1, block_history.stampAt(now));
         return self.last_stamp;
@@ -246,7 +273,8 @@ pub const Pool = struct {
         return false;
     }
 
-    /// True if a response that names this head cannot reveal any more. During a fork, a number alone is ambiguous.
+    /// True if `head` says exactly which block a response reflects. During a fork, a height without a hash is
+    /// ambiguous.
     pub fn identifies(self: *const Pool, head: ?Block, now: i64) bool {
         const block = head orelse return false;
         return block.hash != 0 or !self.isForked(now);
@@ -256,7 +284,7 @@ pub const Pool = struct {
         return self.rewound_at > block_history.stampAt(now -| fork_ms);
     }
 
-    /// True if `level` and `common` may be too high, because the probes have yet to see a rewind.
+    /// True if some node has not been probed since the chain last went back, so the daemon's heights may be too high.
     pub fn hasUnprobedRewind(self: *const Pool) bool {
         return self.oldest_probe < self.rewound_at;
     }
@@ -269,8 +297,9 @@ pub const Pool = struct {
         self.oldest_probe = oldest;
     }
 
-    /// `heights`, but until the daemon has noticed a rewind, no block near it counts as final.
-    /// That keeps the 64 blocks below the new head, and later ones, out of the persistent cache for at least 15 s.
+    /// The daemon's heights, corrected for a rewind that it may not have noticed: no block near the new head counts as
+    /// final. This keeps the 64 blocks below the new head, and later ones, out of the persistent cache for at least 15
+    /// s.
     pub fn usableHeights(self: *Pool, now: i64) Heights {
         var usable = self.heights;
         if (!self.hasRecentRewind(now) and !self.hasUnprobedRewind()) return usable;
@@ -280,7 +309,7 @@ pub const Pool = struct {
         return usable;
     }
 
-    /// True if the node is known to have gone through the pool's last reorg by `at`, or there was none.
+    /// True if the node is known to have gone through the pool's last reorg by the time `at`, or there was no reorg.
     pub fn isOnNewestBranch(self: *const Pool, node: *const Node, at: Stamp) bool {
         const fork = self.branches.winnerAt(self.branches.fork_height);
         if (fork.hash == 0) return true;
@@ -289,7 +318,8 @@ pub const Pool = struct {
         return highest.height > fork.height and !self.branches.isOrphan(highest);
     }
 
-    /// Like `isOnNewestBranch`, but also true for a node with any block of a fork that is not decided yet.
+    /// True if, by the time `at`, the node had gone through the pool's last reorg, or had any block of an undecided
+    /// fork.
     pub fn mayBeOnNewestBranch(self: *const Pool, node: *const Node, at: Stamp) bool {
         const height = self.branches.fork_height;
         if (!self.branches.isDecided(height) and node.history.highest(at).height == height) return true;
@@ -309,7 +339,8 @@ pub const Pool = struct {
         return false;
     }
 
-    /// Record what a response of `node` proves, whose request `started` then.
+    /// Record a block that a response of `node` has named, and detect reorgs, rewinds and lag. `started` is the start
+    /// of the request.
     pub fn learn(self: *Pool, node: *Node, shown: floors.Shown, started: Stamp, now: i64) void {
         const block = shown.block;
         const is_found_orphan = shown.evidence == .claim and self.branches.isOrphan(block);
@@ -321,11 +352,14 @@ pub const Pool = struct {
         if (shown.evidence == .head) node.no_head_until = 0;
         if (block.hash != 0) node.has_hashes = true;
         const ended = self.stamp(now);
-        verify(ended > node.history.reorg_at); // stamps increase, so `rewound_at == ended` below means this response
+        // Timestamps are unique, so `rewound_at == ended` below means that this very response has shown a rewind.
+        verify(ended > node.history.reorg_at);
         if (!self.trust.includes(node.id)) return node.learnUnconfirmed(shown, started, ended);
         if (node.history.hasRivalSince(block, started)) return self.learnUnordered(node, block, ended, now);
         if (node.has_backends and shown.evidence == .head and self.isLaggingHead(node, block, started, now)) {
-            node.no_head_until = now +| unreachable_ms; // it does not bound what other backends have shown
+            // A lagging backend's head is no limit on what the node's other backends have shown, so it counts as no
+            // head.
+            node.no_head_until = now +| unreachable_ms;
             return self.learnLag(node, block.height, now);
         }
         const is_new = block.hash != 0 and !node.history.contained(block, ended);
@@ -339,10 +373,12 @@ pub const Pool = struct {
             const highest = block.height +| @intFromBool(!has_dropped_blocks);
             node.claimed.limit(highest, started);
             node.guessed.limit(highest, started);
-            // The tip may be a block that was found by its hash after a rewind. It would hide all lower ones.
+            // The pool's newest known block may be an orphan that a client fetched by its hash after a rewind. It would
+            // hide all lower blocks from the other gateways.
             if (self.tip.node == node.id and node.mayHave(now) < self.tip.height) self.tip = .at(node.id, block);
         }
-        // If the node was doubted, it has only followed another.
+        // A node whose blocks were already in doubt has only followed another node's rewind, which must not count
+        // twice.
         if (node.history.rewound_at == ended and !was_doubted) {
             self.branches.rewind(block.height);
             self.doubtOthers(node, block, ended);
@@ -350,8 +386,8 @@ pub const Pool = struct {
         if (is_new and self.hasRival(block)) self.forked_until = now +| fork_ms;
     }
 
-    /// True if a trusted node has another block of this height. Each node shows each block, so a large pool remembers
-    /// that there is none. Whatever gives a trusted node a block must call this, or else `forgetUnrivalled`.
+    /// True if a trusted node has a different block at this height. Each node shows each block, so a large pool caches
+    /// a negative result. Code that gives a trusted node a block must call this function or `forgetUnrivalled`.
     fn hasRival(self: *Pool, block: Block) bool {
         const known = if (self.table.large()) |large| &large.unrivalled[block.height % large.unrivalled.len] else null;
         if (known != null and std.meta.eql(known.?.*, block)) return false;
@@ -366,7 +402,8 @@ pub const Pool = struct {
         if (self.table.large()) |large| large.unrivalled = @splat(.{});
     }
 
-    /// True if `head` is below a block that `node` has shown, and nothing else indicates a reorg or a rewind.
+    /// True if `head` is best explained by a lagging backend behind the node's address: it is below a block that the
+    /// node has shown, and nothing else indicates a reorg or a rewind.
     fn isLaggingHead(self: *const Pool, node: *const Node, head: Block, started: Stamp, now: i64) bool {
         const history = &node.history;
         if (!history.wasAbove(head.height, started)) return false;
@@ -376,22 +413,25 @@ pub const Pool = struct {
         return self.isLagging(node) and history.doubted_at > block_history.stampAt(now -| backend_lag_ms);
     }
 
-    /// A backend of `node` has no block above `height`. Only the first of a series counts: under load, no request
-    /// would otherwise be recent enough to end the doubt.
+    /// Record that one of the backends behind the node's address has no block above `height`, which puts the node's
+    /// higher blocks in doubt. Repeats are ignored: under load, no request would otherwise be recent enough to end the
+    /// doubt.
     pub fn learnLag(self: *Pool, node: *Node, height: u64, now: i64) void {
         if (height >= node.history.ceiling) return;
         self.lagged_at = self.stamp(now);
-        // A node that has not shown a higher block may be behind as a whole.
+        // Only a node that has shown a higher block has backends that differ. Any other may be behind as a whole.
         if (node.history.top().height > height) node.recordLag(now);
         node.history.doubtAbove(height, self.lagged_at);
     }
 
-    /// True if the node is doubted because of its own backend, and not because another node has gone back.
+    /// True if the node's newest blocks are in doubt because a backend behind its address has lagged, and not because
+    /// another node has gone back.
     pub fn isLagging(self: *const Pool, node: *const Node) bool {
         return node.history.isDoubted() and node.history.doubted_at > self.rewound_at;
     }
 
-    /// `node` has shown `block` and a rival to requests that overlapped, such as a slow probe. Either may be the newer.
+    /// Record a fork in which either block may be the newer: `node` has shown `block` and another of its height to
+    /// overlapping requests, such as a slow probe and a client's call.
     fn learnUnordered(self: *Pool, node: *Node, block: Block, at: Stamp, now: i64) void {
         if (self.branches.isNewRival(block)) node.claimed.raise(block.height +| 1, now);
         self.branches.add(block, 0);
@@ -406,22 +446,22 @@ pub const Pool = struct {
         const has_had_height = block.height <= node.history.highest(started).height;
         const is_reorg = has_had_height and !node.history.hasRivalSince(block, started);
         if (is_reorg and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
-        // Nodes that have the other block of this height may be behind, too.
+        // A new competitor counts one block higher, so that nodes with the other block of its height count as behind.
         const claimed = block.height +| @intFromBool(self.branches.isNewRival(block));
         if (claimed < @max(node.height(now), node.claimed.current(now)) or self.branches.isOrphan(block)) return;
         node.claimed.raise(claimed, now);
         node.unproven = block;
     }
 
-    /// `node` has named `block`. The pool may have passed that height between two probes, or without a block. Then
-    /// it is unknown whether this one is from a new branch.
+    /// Mark the node as possibly on a new branch, if it has named a recent block at a height that the pool has passed
+    /// without learning a hash. That happens between two probes, or where the chain has skipped a height.
     pub fn recordIfUncompared(self: *Pool, node: *Node, block: Block, now: i64) void {
         if (block.hash == 0 or block.height +| reorg_blocks <= node.height(now)) return;
         if (self.branches.winnerAt(block.height).hash != 0 or !self.hasReached(block.height, now)) return;
         node.uncompared_at = self.stamp(now);
     }
 
-    /// Record another gateway's tip as if its nodes had named those blocks here.
+    /// Record the newest blocks that another gateway has seen, as if the same nodes had named them to this gateway.
     pub fn learnTip(self: *Pool, tip: Tip, now: i64) void {
         if (self.claimant(tip.guessed_node, tip.guessed_height, now)) |node| {
             node.guessed.raise(tip.guessed_height, now);
@@ -439,7 +479,7 @@ pub const Pool = struct {
         return if (self.trust.includes(id) and self.isPlausible(height, now)) self.byId(id) else null;
     }
 
-    /// `node` has replaced its blocks from the height of `block` on. Its head is unknown.
+    /// Record that `node` has replaced its blocks from the height of `block` on. The node's new head is unknown.
     pub fn learnReorg(self: *Pool, node: *Node, block: Block, now: i64) void {
         const at = self.stamp(now);
         const previous = node.history.blockAt(block.height);
@@ -451,9 +491,11 @@ pub const Pool = struct {
         self.forgetUnrivalled();
     }
 
-    /// `node` has dropped the blocks above `height`, and perhaps replaced that one.
+    /// Invalidate the pool's cached responses and mark the pool as forked, after `node` has dropped its blocks above
+    /// `height` and perhaps replaced the one at `height`.
     fn afterReorg(self: *Pool, node: *Node, height: u64, at: Stamp, now: i64) void {
-        verify(at >= self.fence); // a fence that moved back would make invalid cache entries valid again
+        // Moving the cache's cut-off time back would make invalid entries valid again.
+        verify(at >= self.fence);
         verify(at == node.history.reorg_at);
         self.fence = at;
         self.reorg_at = at;
@@ -461,7 +503,8 @@ pub const Pool = struct {
         node.reported = @min(node.reported, height);
     }
 
-    /// `node` has gone back to `block`. The other nodes probably have as well.
+    /// Record that `node` has gone back to `block`, and put the other nodes' higher blocks in doubt, since they have
+    /// probably gone back too.
     fn doubtOthers(self: *Pool, node: *const Node, block: Block, at: Stamp) void {
         verify(at >= self.rewound_at);
         self.rewound_at = at;
@@ -481,7 +524,7 @@ pub const Pool = struct {
         return node.is_ejected_fork;
     }
 
-    /// The listed, trusted nodes that were last seen with this block.
+    /// The number of trusted nodes in service that were last seen with this block.
     pub fn countHolders(self: *Pool, block: Block) usize {
         var count: usize = 0;
         for (self.nodes()) |*node| {
@@ -491,7 +534,7 @@ pub const Pool = struct {
         return count;
     }
 
-    /// The listed, trusted node with the highest block, even if that is doubted.
+    /// The trusted node in service with the highest block, even if a rewind has put the block in doubt.
     pub fn highestNode(self: *Pool) ?*Node {
         var highest: ?*Node = null;
         for (self.nodes()) |*node| {
@@ -501,7 +544,7 @@ pub const Pool = struct {
         return highest;
     }
 
-    /// A listed, trusted node that has dropped blocks at `rewound_at` or since.
+    /// A trusted node in service that has dropped blocks in the pool's last rewind or since.
     pub fn rewoundNode(self: *Pool) ?*Node {
         for (self.nodes()) |*node| {
             if (node.listed and self.trust.includes(node.id) and node.history.reorg_at >= self.rewound_at) return node;
@@ -509,7 +552,7 @@ pub const Pool = struct {
         return null;
     }
 
-    /// Of the trusted nodes, without the blocks that are doubted.
+    /// The greatest height of any trusted node, ignoring blocks that a rewind has put in doubt.
     pub fn greatestHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| {
@@ -518,13 +561,13 @@ pub const Pool = struct {
         return greatest;
     }
 
-    /// True if `height` is at most `greatestHeight`. It mostly needs to look at only a few nodes.
+    /// True if some trusted node has reached `height`. This is cheaper than `greatestHeight`, which visits every node.
     pub fn hasReached(self: *Pool, height: u64, now: i64) bool {
         for (self.nodes()) |*node| if (node.height(now) >= height and self.trust.includes(node.id)) return true;
         return height == 0;
     }
 
-    /// Of the trusted nodes that can take requests.
+    /// The greatest height that a reachable, trusted node has recently named, with or without proof.
     pub fn greatestClaimedHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| {
@@ -548,6 +591,8 @@ pub const Pool = struct {
         return self.table.all();
     }
 
+    /// True if the chain can have reached `height`. The limit is the daemon's height, a margin, and twice the blocks
+    /// that have become due since that height changed. So the limit keeps rising while the daemon is down.
     pub fn isPlausible(self: *const Pool, height: u64, now: i64) bool {
         const elapsed: u64 = @intCast(@max(0, now -| self.height_at));
         const block_ms = if (self.block_ms > 0) self.block_ms else default_block_ms;
@@ -560,7 +605,8 @@ pub const Pool = struct {
         return self.table.byName(server);
     }
 
-    /// Invalidates pointers to other nodes.
+    /// Return the node with this server name, adding it if it is new; null if it cannot be stored. Adding a node
+    /// invalidates pointers to the others.
     pub fn findOrAdd(self: *Pool, id: u64, server: []const u8) ?*Node {
         return self.find(server) orelse self.add(id, server);
     }
@@ -583,8 +629,9 @@ pub const Pool = struct {
         self.prune(false, now);
     }
 
-    /// Forget the nodes that the daemon does not list. If its list is not `complete`, only once their reports expire. A
-    /// node that has just left service gets no requests, but its history still bounds what its clients have seen.
+    /// Forget the nodes that are absent from the daemon's report, after a grace period: a node's history still shows
+    /// what its clients may have seen. If `complete` is false, the report is only a selection, and a node stays while
+    /// it has a height from a recent response.
     fn prune(self: *Pool, complete: bool, now: i64) void {
         const slots = self.nodes();
         var kept: usize = 0;
@@ -607,7 +654,7 @@ pub const Pool = struct {
 
 threadlocal var locked_state: *shared.State = undefined;
 
-/// Lock the shared state and return a pool's; null if out of memory. Call `unlock` in both cases.
+/// Lock the shared memory and return the named pool's state; null if out of memory. Call `unlock` in both cases.
 pub fn lock(name: []const u8) ?*Pool {
     locked_state = shared.lock() orelse return null;
     return locked_state.pool(name);
@@ -616,7 +663,8 @@ pub fn lock(name: []const u8) ?*Pool {
 pub const unlock = shared.unlock;
 pub const isLocked = shared.isLocked;
 
-/// What the client with this key (`floors.keyOf`) has seen of the locked `pool`. Valid until the next call.
+/// The up-to-date record of what a client has seen of the pool's chain, valid until the next call. `key` comes from
+/// `floors.keyOf`. The caller holds the lock.
 pub fn client(pool: *Pool, key: u64, now: i64) *floors.Client {
     verify(isLocked());
     const found = locked_state.clients.getOrAdd(key, now);
@@ -630,7 +678,7 @@ pub fn isTrusted(name: []const u8, id: u64) bool {
     return (lock(name) orelse return false).trust.includes(id);
 }
 
-/// See `Trust.update`.
+/// Set a pool's trusted nodes from the daemon's report: server ids separated by commas, or `all`.
 pub fn setTrust(name: []const u8, text: []const u8) error{Invalid}!void {
     defer unlock();
     const pool = lock(name) orelse return;
@@ -638,7 +686,7 @@ pub fn setTrust(name: []const u8, text: []const u8) error{Invalid}!void {
     try pool.trust.update(text);
 }
 
-/// Record that a response of this server names a block. Its request `started` then, or else just now. False if the
+/// Record that a server's response names a block. `started` is the start of the request, or null for now. False if the
 /// height is implausible, and so ignored.
 pub fn report(
     name: []const u8,
@@ -664,7 +712,7 @@ pub fn report(
     if (shown.evidence == .claim) return true;
     node.claimed.raise(height, now);
     const is_outdated = request_started < node.history.reorg_at and height > node.history.kept_height;
-    // As for a claim, a lower height does not renew a higher one.
+    // A lower height does not renew a higher one, so that a wrong height expires.
     if (is_outdated or height < node.recent(now)) return true;
     if (height > before) node.changed_at = now;
     node.reported = height;
@@ -681,7 +729,7 @@ pub fn heightOf(name: []const u8, id: u64, now: i64) ?struct { height: u64, sinc
     return .{ .height = node.height(now), .since = node.changed_at };
 }
 
-/// Apply the daemon's report, in the format of `nodegate.haproxy.runtime.node_heights`.
+/// Apply the daemon's report on a pool's nodes and heights, in the format of `nodegate.haproxy.runtime.node_heights`.
 pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void {
     defer unlock();
     const pool = lock(name) orelse return;
@@ -715,9 +763,11 @@ fn listNodes(pool: *Pool, records: *std.mem.SplitIterator(u8, .scalar), now: i64
             pool.is_complete = false;
             continue;
         };
-        node.id = id; // a reload may renumber servers whose names have the same hash
+        // A reload may renumber servers whose names have the same hash.
+        node.id = id;
         const before = node.height(now);
-        if (probed < node.probed) node.reported = 0; // the node has gone back
+        // A lower probe means that the node has gone back, so the height from its responses is void.
+        if (probed < node.probed) node.reported = 0;
         node.probed = if (pool.isPlausible(probed, now)) probed else 0;
         node.preferred = preferred != 0;
         node.listed = true;
@@ -743,7 +793,7 @@ pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset
         if (started == node.probe_started or started +| offset > now or !pool.isPlausible(height, now)) continue;
         node.probe_started = started;
         node.probe_stamp = block_history.stampAt(started +| offset);
-        // The previous policy may have had hashes. Open reads would wait for one for ever.
+        // The pool's previous policy may have had hashes. Clients would wait for ever for a head with a hash.
         if (!with_hashes) node.has_hashes = false;
         const hash = if (with_hashes) block_history.parseHash(fields.rest()) else 0;
         const block: Block = .{ .height = height, .hash = hash };
@@ -753,13 +803,17 @@ pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset
     if (pool.rewound_at > 0) pools.setHeights(name, pool.usableHeights(now));
 }
 
-/// Subscribers are about to receive `block` from the server with this id. `addresses` are theirs, separated by spaces;
-/// null stands for all clients. `is_reorg`: it replaces blocks that they have received.
+/// Record a block that subscribers are about to receive as seen by them.
+///
+/// - `id`: the server that has supplied the block, or 0.
+/// - `is_reorg`: the block replaces blocks that the subscribers have received.
+/// - `addresses`: the subscribers' addresses, separated by spaces; null for all clients.
 pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, addresses: ?[]const u8, now: i64) void {
     defer unlock();
     const pool = lock(name) orelse return;
     if (!pool.isPlausible(block.height, now)) return;
-    if (id == 0 and pool.branches.isNewRival(block)) { // a quorum has seen a reorg first
+    if (id == 0 and pool.branches.isNewRival(block)) {
+        // A quorum read has revealed a reorg before any single node's response has.
         pool.branches.add(block, 0);
         pool.forked_until = now +| fork_ms;
     }
@@ -787,7 +841,7 @@ pub fn isOutdated(name: []const u8, id: u64, block: Block, is_reorg: bool) bool 
     return !is_reorg and node.history.blockAt(block.height).conflictsWith(block);
 }
 
-/// The server with this id has replaced its blocks from `block` on.
+/// Record that the server with this id has replaced its blocks from `block` on.
 pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
     defer unlock();
     const pool = lock(name) orelse return;

@@ -12,9 +12,9 @@ const Node = @import("node_heights.zig").Node;
 /// Nodes tracked per pool. The daemon lists at most half, which leaves space for those that have just left service.
 const max_nodes = 2048;
 const small_capacity = 96;
-/// Up to this many nodes, Lua gets all of them. Of more, it gets a selection.
+/// The most nodes of a pool that the guard lists in full for its Lua code. Of a larger pool, Lua gets a selection.
 pub const few_nodes = 48;
-/// Random nodes that `choose` tries before it looks at all.
+/// How many random nodes `choose` tries before it scans all.
 const max_draws = 32;
 
 /// A hash table with linear probing. An entry is a node's position plus one, or 0.
@@ -46,9 +46,9 @@ pub const Large = struct {
     count: usize,
     by_id: Index,
     by_name: Index,
-    /// By height: blocks of which no trusted node has a rival. See `Pool.hasRival`.
+    /// Blocks with which no trusted node conflicts, indexed by height modulo 64: a cache for `Pool.hasRival`.
     unrivalled: [64]Block,
-    /// A floor that all preferred nodes had `at` that time. See `allHaveFloor` in `monotonic.zig`.
+    /// A block that all nodes in normal load balancing had, and when: a cache for `allHaveFloor` in `monotonic.zig`.
     common_floor: struct { block: Block, at: block_history.Stamp },
     slots: [max_nodes]Node,
 
@@ -73,7 +73,7 @@ pub const Large = struct {
     fn reindex(self: *Large) void {
         @memset(&self.by_id.entries, 0);
         @memset(&self.by_name.entries, 0);
-        // Listed nodes are found first: one may have taken over the id of a node that has left.
+        // Nodes in service are indexed first, because one may have taken over the id of a node that has left.
         for (self.nodes(), 0..) |*node, position| if (node.listed) self.index(position);
         for (self.nodes(), 0..) |*node, position| if (!node.listed) self.index(position);
     }
@@ -87,12 +87,13 @@ fn hasName(node: *const Node, name: []const u8) bool {
     return std.mem.eql(u8, node.name(), name);
 }
 
-/// For `choose`. The lock protects it. On the stack or per thread, all of it would be written to.
+/// Scratch space for `choose`, protected by the lock of `shared.zig`. It is global, because an array on the stack or
+/// per thread would be initialised in full.
 var candidates: [max_nodes]*Node = undefined;
 
 pub const NodeTable = struct {
     slots: [small_capacity]Node = undefined,
-    /// The used `slots`: none once the pool has moved.
+    /// The number of `slots` in use; 0 once the nodes have moved to a `Large` table.
     count: usize = 0,
     /// Which `Large` table the pool has moved to.
     large_index: ?u16 = null,
@@ -115,7 +116,7 @@ pub const NodeTable = struct {
         return (self.large() orelse return null).byName(name);
     }
 
-    /// Null if there is no room. Invalidates pointers to nodes.
+    /// Store a copy of `node`, and return it; null if the table is full. This invalidates pointers to other nodes.
     pub fn add(self: *NodeTable, node: *const Node) ?*Node {
         if (self.count == small_capacity) self.moveToLarge();
         if (self.large()) |table| {
@@ -141,7 +142,8 @@ pub const NodeTable = struct {
         self.count = 0;
     }
 
-    /// Keep the first `count` nodes. Must follow any change of the nodes' positions or ids.
+    /// Keep the first `count` nodes, and rebuild the indexes. Call this after any change of the nodes' positions or
+    /// ids.
     pub fn truncate(self: *NodeTable, count: usize) void {
         if (self.large()) |table| {
             table.count = count;
@@ -152,7 +154,7 @@ pub const NodeTable = struct {
         }
     }
 
-    /// One of the nodes for which `filter.accepts(node)`. All are equally likely for a random `seed`.
+    /// Choose a node that `filter.accepts`; null if there is none. With a random `seed`, all are equally likely.
     pub fn choose(self: *NodeTable, seed: u64, filter: anytype) ?*Node {
         const nodes = self.all();
         if (nodes.len > few_nodes) {

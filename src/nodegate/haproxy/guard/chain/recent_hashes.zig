@@ -13,8 +13,11 @@ const shared = @import("../shared.zig");
 const new_ms = 180_000;
 const height_mask: u64 = (1 << 40) - 1;
 
-/// `report` has a fingerprint of the whole hash above its block's height. The key covers only a prefix, with which a
-/// client could make up a hash that keeps a real one out of the cache.
+/// What is stored about a recent hash.
+///
+/// - `new_until`: the time, in ms, until which the hash counts as new.
+/// - `report`: the height of its unfinalized block in the low 40 bits, and a fingerprint of the whole hash in the rest.
+///   The table's key covers only a prefix, so a made-up hash could otherwise keep a real one out of the cache.
 pub const Entry = struct { new_until: i64 = 0, report: u64 = 0 };
 
 /// What is known about a hash. `height` is that of its block, if the relay has reported it as not final yet.
@@ -42,20 +45,23 @@ pub fn find(pool: []const u8, hash: []const u8) Recent {
     };
 }
 
-/// unfinalized(POOL, HASH, HEIGHT): calls for this hash are not cacheable until the block at that height is.
+/// unfinalized(POOL, HASH, HEIGHT): record that a hash belongs to an unfinalized block. Calls for the hash bypass the
+/// persistent cache until the block at HEIGHT is cacheable.
 pub fn luaUnfinalized(lua: *api.Lua) callconv(.c) c_int {
     const hash = api.toString(lua, 2);
     const key = keyOf(api.toString(lua, 1), hash);
     const height: u64 = @intCast(std.math.clamp(api.toInteger(lua, 3), 0, height_mask));
     defer shared.unlock();
     const table = &(shared.lock() orelse return 0).recent_hashes;
-    // Clients can have any number of hashes reported. Dated back, those displace each other before the new ones.
+    // Clients can cause any number of these reports. Their entries are backdated, so that they evict each other rather
+    // than the hashes of new blocks.
     const entry = table.get(key) orelse table.getOrAdd(key, clock.monotonic() - new_ms);
     entry.report = fingerprintOf(hash) | height;
     return 0;
 }
 
-/// Announcements have only the first digits of `0x…`. Other hashes count whole: Bitcoin's all begin alike.
+/// The table's key for a hash. Of `0x…` only the first digits count, because the relay announces no more. Other hashes
+/// count whole, because Bitcoin's all begin alike.
 fn keyOf(pool: []const u8, hash: []const u8) u64 {
     if (hash.len < 2 + hash_digits or !std.ascii.startsWithIgnoreCase(hash, "0x")) return floors.keyOf(pool, hash);
     var buffer: [hash_digits]u8 = undefined;

@@ -11,23 +11,25 @@ const verify = @import("../assertions.zig").verify;
 const endsWith = std.mem.endsWith;
 const startsWith = std.mem.startsWith;
 
-/// A height with its quotes and the colon before it.
+/// The most bytes of a height in JSON, with its quotes and the colon before it.
 const max_number_bytes = 24;
-/// Between a block's height and its hash, in bytes. A block's header is shorter.
+/// How far from a block's height its hash is searched for, in bytes. A block's header is shorter than this.
 const max_hash_distance = 2048;
-/// The hashes of older blocks in a batch are not read.
+/// How many blocks below the greatest plausible height a block in a batch's response may be for its hash to be read.
 const max_hashed_depth = 80;
 /// The start of the `blockHash` that some nodes give a preconfirmed result, instead of null.
 pub const zero_hash = "\"0x00000000000000000000000000000000";
 
-/// What a method's height proves. `at_latest`: the call does not name another block.
+/// What a response of this method proves about the block that it names. `at_latest` is true if the call asks for the
+/// latest block.
 pub fn evidenceOf(method: *const Method, at_latest: bool) history.Evidence {
     if (method.block != null) return if (at_latest) .head else .claim;
     const is_lookup = method.blocks != null or method.receipts != null or method.lookup or method.final;
     return if (is_lookup or !method.idem) .claim else .head;
 }
 
-/// The block that a REST request names in the path segment `block`. Without that key, it reads the head.
+/// The block id in a REST request's path, at the segment that the method's policy key `block` selects; `head` if the
+/// method has no such key.
 pub fn blockOfTarget(method: *const Method, target: []const u8) []const u8 {
     var segments = std.mem.tokenizeAny(u8, target, "/?");
     const path = method.block orelse return "head";
@@ -36,9 +38,13 @@ pub fn blockOfTarget(method: *const Method, target: []const u8) []const u8 {
     return segments.next() orelse "";
 }
 
-/// The block that `text` names. `fields` are alternatives, separated by commas; `PARENT.NAME` is the first `NAME` after
-/// `PARENT`. Of a list, such as logs, the last item counts. The fields with the hash may follow after a semicolon;
-/// without one, they are those of EVM. With `@NAME`, the text is a response's headers, and that one has the height.
+/// The block that the response `text` names, or null. Of a list, such as logs, the highest block counts. `fields` says
+/// where to look:
+///
+/// - `A,B`: alternative fields with the height.
+/// - `PARENT.NAME`: the first field `NAME` after `PARENT`.
+/// - `HEIGHTS;HASHES`: the fields with the hash follow the semicolon. Without one, they are those of EVM.
+/// - `@NAME`: `text` is the response's headers, and the header `NAME` has the height.
 pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?Shown {
     if (std.mem.cutPrefix(u8, fields, "@")) |name| {
         return .{ .block = .{ .height = numberInHeader(text, name) orelse return null }, .evidence = evidence };
@@ -88,14 +94,15 @@ fn numberInHeader(headers: []const u8, name: []const u8) ?u64 {
     return null;
 }
 
-/// The hash of a block that `text` names without its height, if `fields` begin with the semicolon; else 0.
+/// The hash of a block that the response `text` names without a height; 0 unless `fields` has the form `;HASH_FIELDS`.
 pub fn bareHash(text: []const u8, fields: []const u8) u64 {
     return hashAt(text, std.mem.cutPrefix(u8, fields, ";") orelse return 0);
 }
 
-/// What the response to a batch of EVM calls names.
+/// The blocks that the response to a batch of EVM calls names.
 pub const BatchBlocks = struct {
-    /// Which call a result belongs to is unknown, so any number counts.
+    /// The greatest number in the response that may be a height. Results are not matched to calls, so any number
+    /// counts.
     height: u64 = 0,
     /// The highest block with a hash, and another of its height: one of them may be an orphan that was found by its
     /// hash. Unused slots have hash 0.
@@ -103,8 +110,9 @@ pub const BatchBlocks = struct {
     /// The result of some call is null.
     has_null: bool = false,
 
-    /// The height up to which lookups are worth retrying on the node. The nodes that have a rival of one of its blocks
-    /// may be behind. That is no proof of a reorg: the block may be an uncle, or simulated.
+    /// The height up to which calls that found nothing elsewhere are worth retrying on the responding node. A new
+    /// competitor of a known block counts one higher, since nodes with the known block may be behind. That is no proof
+    /// of a reorg: the block may be an uncle, or simulated.
     pub fn heightToRetry(self: BatchBlocks, branches: *const Branches) u64 {
         for (self.hashed) |block| if (branches.isNewRival(block)) return @max(self.height, block.height +| 1);
         return self.height;
@@ -117,7 +125,7 @@ pub const BatchBlocks = struct {
     }
 };
 
-/// Numbers above `limit` are not taken for heights.
+/// Scan a batch's response for block heights, hashes and null results. Numbers above `limit` are not taken for heights.
 pub fn readBatch(text: []const u8, limit: u64) BatchBlocks {
     var found: BatchBlocks = .{};
     var at: usize = 0;
@@ -156,8 +164,9 @@ fn hashOfBlock(text: []const u8) u64 {
     return if (is_of_transaction) 0 else parseHash(hash);
 }
 
-/// Of a hash without `0x`, the last digits count: a proof of work begins with zeros. runtime/node_heights.py does the
-/// same.
+/// The short form of the first hash that `text` has in one of the comma-separated `fields`; 0 if there is none. Of a
+/// hash without `0x`, the last digits count, because a proof of work begins with zeros. runtime/node_heights.py does
+/// the same.
 fn hashAt(text: []const u8, fields: []const u8) u64 {
     const end = "\"".len + 64;
     var alternatives = std.mem.tokenizeScalar(u8, fields, ',');
@@ -174,7 +183,7 @@ fn parseHash(value: []const u8) u64 {
     return if (startsWith(u8, value, "\"0x")) history.parseHash(value[3..]) else 0;
 }
 
-/// A number or a string with one, decimal or hexadecimal. Null if it may be truncated.
+/// Parse the decimal or hexadecimal number, quoted or not, with which `value` starts; null if invalid or truncated.
 fn number(value: []const u8) ?u64 {
     const start: usize = @intFromBool(startsWith(u8, value, "\""));
     const end = for (value[start..], start..) |byte, index| {
@@ -188,7 +197,7 @@ fn number(value: []const u8) ?u64 {
     return std.fmt.parseUnsigned(u64, digits, 10) catch null;
 }
 
-/// The text from the value of the first field with this path on.
+/// The rest of `text`, starting at the value of the first field with this dotted path; null if there is none.
 pub fn valueAt(text: []const u8, path: []const u8) ?[]const u8 {
     var rest = text;
     var names = std.mem.splitScalar(u8, path, '.');
@@ -196,7 +205,8 @@ pub fn valueAt(text: []const u8, path: []const u8) ?[]const u8 {
     return rest;
 }
 
-/// Quotes within strings are escaped, so these cannot imitate a field.
+/// The rest of `text`, starting at the value of the first field with this name; null if there is none. A string's
+/// content cannot imitate a field, because its quotes are escaped.
 fn fieldValue(text: []const u8, name: []const u8) ?[]const u8 {
     var at: usize = 0;
     while (find(text, at, ':')) |colon| : (at = colon + 1) {

@@ -6,11 +6,11 @@ const clock = @import("../clock.zig");
 const floors = @import("floors.zig");
 const shared = @import("../shared.zig");
 
-/// `digest` stands for the block's hash.
+/// The block that a client has received for a tag: its height, and a number derived from its hash.
 pub const Seen = struct { height: i64 = 0, digest: i64 = 0 };
 
-/// see_tagged(POOL, SUBJECT, HEIGHT, DIGEST, REPLACES): record a block for a client and tag, unless a higher one is
-/// recorded and it does not replace that. Returns the height and the digest that are recorded then.
+/// see_tagged(POOL, SUBJECT, HEIGHT, DIGEST, REPLACES): record a block for the client and tag that SUBJECT names. A
+/// higher recorded block stays, unless REPLACES is true. Return the height and the digest that are now on record.
 fn luaSeeTagged(lua: *api.Lua) callconv(.c) c_int {
     const key = floors.keyOf(api.toString(lua, 1), api.toString(lua, 2));
     const block: Seen = .{ .height = api.toInteger(lua, 3), .digest = api.toInteger(lua, 4) };

@@ -4,21 +4,23 @@
 const floors = @import("floors.zig");
 const Block = @import("block_history.zig").Block;
 
-/// Nodes are server ids, and 0 is none. The fields have the 32 bits of a stick table's columns.
+/// The newest block that a trusted node has shown to a gateway. The fields have the 32 bits of a stick table's columns.
 pub const Tip = struct {
+    /// The server id of the node that has shown the block; 0 if there is none.
     node: u32 = 0,
     height: u32 = 0,
     /// The low bits of the block's hash; 0 if unknown.
     hash: u32 = 0,
-    /// A higher block that a response may have shown. It is kept apart, because a client can choose such a number.
+    /// The server id of the node whose response had `guessed_height`; 0 if there is none.
     guessed_node: u32 = 0,
+    /// A greater height that a response may have shown. It is kept apart, because a client can choose such a number.
     guessed_height: u32 = 0,
 
     pub fn at(node: u64, block: Block) Tip {
         return .{ .node = @truncate(node), .height = @truncate(block.height), .hash = @truncate(block.hash) };
     }
 
-    /// Record a block that `node` has shown. `is_rival`: another one of its height was known.
+    /// Update the tip with a block that `node` has shown. `is_rival` is true if the block competes with a known one.
     pub fn record(self: *Tip, node: u64, shown: floors.Shown, is_rival: bool) void {
         const block = shown.block;
         if (shown.evidence == .claim and block.hash == 0) return self.guess(node, block.height);
@@ -35,7 +37,7 @@ pub const Tip = struct {
         self.guessed_height = @truncate(height);
     }
 
-    /// True if the tip may be another block than this one of its height.
+    /// True if the tip has a hash that `block`, which is of the same height, is not known to share.
     pub fn mayDifferFrom(self: Tip, block: Block) bool {
         return self.hash != 0 and self.hash != @as(u32, @truncate(block.hash));
     }

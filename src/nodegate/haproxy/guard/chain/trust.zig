@@ -7,15 +7,16 @@ const std = @import("std");
 
 const max_trusted = 1000;
 
-/// Instead of a list: the pool has no third parties.
+/// The text that the daemon sends in place of a list of trusted servers if the pool has no third parties.
 const everybody = "all";
 
 pub const Trust = struct {
     has_third_parties: bool = false,
-    /// Server ids, in ascending order.
+    /// The server ids of the trusted nodes, in ascending order.
     ids: [max_trusted]u32 = undefined,
     count: usize = 0,
-    /// Counts the reports of a pool with third parties. The daemon repeats its report whenever weights change.
+    /// How many reports with third parties the daemon has sent. It repeats its report whenever weights change, so a new
+    /// revision means that clients may have moved to other nodes.
     revision: u32 = 0,
 
     pub fn includes(self: *const Trust, id: u64) bool {
@@ -23,7 +24,7 @@ pub const Trust = struct {
         return std.sort.binarySearch(u32, self.ids[0..self.count], id, order) != null;
     }
 
-    /// Apply the daemon's report, in the format of `nodegate.haproxy.runtime.node_heights`.
+    /// Set the trusted nodes from the daemon's report: server ids separated by commas, or `all`.
     pub fn update(self: *Trust, text: []const u8) error{Invalid}!void {
         self.has_third_parties = !std.mem.eql(u8, text, everybody);
         self.count = 0;

@@ -5,9 +5,11 @@ const std = @import("std");
 const floors = @import("floors.zig");
 const shared = @import("../shared.zig");
 
-/// How long a client bypasses the head cache and hedging after a transaction, because its receipt may be newer.
+/// Milliseconds for which a client bypasses the head cache and hedging after sending a transaction. Its receipt may be
+/// from a newer block than the cache or another node has.
 const writer_ttl_ms = 60_000;
-/// How long a client stays with the node that took its transaction, even if weights change. By then the others know it.
+/// Milliseconds for which a client stays with the node that took its transaction, even if weights change. After this
+/// long, the other nodes know the transaction.
 const server_ttl_ms = 15_000;
 
 pub const Write = struct { at: i64 = 0, server: u64 = 0 };

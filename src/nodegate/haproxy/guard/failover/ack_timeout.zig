@@ -16,7 +16,8 @@ const Keyword = extern struct {
 
 const srv_find_kw = api.symbol(*const fn ([*:0]const u8) callconv(.c) ?*Keyword, "srv_find_kw");
 
-/// Does nothing if the entry is not as expected. The daemon then adds servers without the option.
+/// Patch HAProxy's table of server keywords so that `add server` accepts `tcp-ut`. If the keyword's entry is not as
+/// expected, nothing changes, and the daemon adds servers without the option.
 pub fn allowAtRunTime() void {
     const find = srv_find_kw orelse return;
     const keyword = find("tcp-ut") orelse return;

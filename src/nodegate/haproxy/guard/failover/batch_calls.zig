@@ -11,7 +11,8 @@ const zero_hash = @import("../chain/shown_block.zig").zero_hash;
 const Policy = policies.Policy;
 const Value = json.Value;
 
-/// False if no response in `text` is an error, or lacks anything. It is quick, and does not need the calls.
+/// True if the batch response `text` may contain an error, or a null, unconfirmed or pruned result. This is a quick
+/// pre-check that does not need the request.
 pub fn mayLack(policy: *const Policy, text: []const u8) bool {
     if (classify.nextError(text) != null or classify.hasNullResult(text)) return true;
     for ([_][]const u8{ "null", zero_hash }) |unconfirmed| {
@@ -22,8 +23,8 @@ pub fn mayLack(policy: *const Policy, text: []const u8) bool {
     return false;
 }
 
-/// True if a call of the batch `request` has a null result although its node should have the data. `head` is the
-/// pool's, or negative if that is unknown.
+/// True if a call of the batch `request` has a null result although its node should have the data. `head` is the pool's
+/// height, or negative if unknown.
 pub fn hasMissingData(policy: *const Policy, request: Document, response: []const u8, head: i64) bool {
     var responses: classify.Responses = .{ .batch = response };
     while (responses.next()) |each| {
@@ -52,7 +53,7 @@ fn callWithId(request: Document, id: []const u8) ?*const Value {
     return null;
 }
 
-/// The call names a hash, the pending block, or a block beyond the head.
+/// True if a healthy node may not know the call's block: it is given by hash, is pending, or is beyond the head.
 fn mayBeUnknown(request: Document, call: *const Value, method: *const policies.Method, head: i64) bool {
     const arguments = request.field(call, "params") orelse return false;
     const path = method.blockArgument() orelse return false;

@@ -1,26 +1,28 @@
-//! Which clients' batches are known to have small responses. A lane inspects those whole, so the relay need not hold
-//! them. A result's size depends on the call's arguments, so it is learnt per client and method. Times are in ms.
+//! Learns which clients' batches have small responses. The guard inspects a small response in full, so such a batch
+//! need not go through the relay. A result's size depends on the call's arguments, so sizes are kept per client and
+//! method. Times are in ms.
 //!
-//! Each worker of HAProxy learns by itself. What it does not know, it holds.
+//! Each worker of HAProxy learns by itself, and treats unknown batches as large.
 
 const std = @import("std");
 const clock = @import("../clock.zig");
 const Table = @import("../table.zig").Table;
 const inspected_bytes = @import("../contract.zig").inspected_bytes;
 
-/// Responses that must have been small before one is expected to be.
+/// How many responses must have been measured before the next one is predicted to be small.
 const min_samples = 3;
-/// How long the largest response counts.
+/// Milliseconds for which the largest measured response determines the predicted size.
 const memory_ms = 3_600_000;
 
 const Sizes = struct {
-    /// The most that a response has had per call, and when.
+    /// The greatest size per call of any recent batch response.
     bytes_per_call: u64 = 0,
+    /// When `bytes_per_call` was measured, in ms.
     at: i64 = 0,
     samples: u8 = 0,
 };
 
-/// The batches that `client` sends to `pool`, whose dearest call has this `method`.
+/// A group of batches whose responses should be of similar size: they share the pool, the client and the main method.
 pub const Batches = struct {
     pool: []const u8,
     client: []const u8,
@@ -32,13 +34,18 @@ pub const Batches = struct {
     }
 };
 
-/// A response to `calls` calls, of which a lane has seen `bytes`. Unless it `has_results`, the next may be far longer.
+/// The measured size of one batch response.
+///
+/// - `calls`: the number of calls in the batch.
+/// - `bytes`: how much of the response the guard has seen.
+/// - `has_results`: the response is complete, successful and without nulls. If not, the next may be far longer.
 pub const Sample = struct { calls: u64, bytes: u64, has_results: bool };
 
 var mutex: std.c.pthread_mutex_t = .{};
 var known: Table(Sizes, 1 << 14) = std.mem.zeroes(Table(Sizes, 1 << 14));
 
-/// True if the response to the next of these batches, with this many `calls`, is expected to be inspected whole.
+/// True if the response to a batch with this many calls is expected to be small enough for the guard to inspect in
+/// full.
 pub fn areSmall(batches: Batches, calls: u64) bool {
     _ = std.c.pthread_mutex_lock(&mutex);
     defer _ = std.c.pthread_mutex_unlock(&mutex);
@@ -47,7 +54,8 @@ pub fn areSmall(batches: Batches, calls: u64) bool {
 }
 
 pub fn record(batches: Batches, sample: Sample) void {
-    const is_large = sample.bytes >= inspected_bytes; // its real size is unknown
+    // The guard sees only the beginning of a large response, so its real size is unknown.
+    const is_large = sample.bytes >= inspected_bytes;
     if (sample.calls == 0 or !(is_large or sample.has_results)) return;
     const bytes_per_call = if (is_large) inspected_bytes else sample.bytes / sample.calls + 1;
     const now = clock.monotonic();

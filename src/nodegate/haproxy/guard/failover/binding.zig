@@ -34,16 +34,16 @@ const Response = struct {
     backend: []const u8 = "",
     method: []const u8,
     status: i64,
-    /// Null for a REST response, whose status decides.
+    /// The body of a JSON-RPC response; null for a REST response, which is classified by its status.
     body: ?[]const u8,
-    /// That of a REST response, which matters only with the status `internal_error`.
+    /// The body of a REST response. It is read only with status 500, to recognise pruned data.
     rest_body: []const u8 = "",
-    /// The body of a batch that `has_batched_null`, for the methods of its calls.
+    /// The request's body. It is set only for a batch with a null result, to find the method of each call.
     request: []const u8 = "",
     reading: classify.Reading = .{ .outcome = .ok },
     has_batched_null: bool = false,
 
-    /// A response that causes a panic is passed on as it is.
+    /// Classify the response. One that causes a panic is passed on to the client as it is.
     fn read(self: *Response) classify.Reading {
         if (self.body == null) {
             const is_pruned = self.status == internal_error and self.saysPruned(self.rest_body);
@@ -68,7 +68,7 @@ const Response = struct {
         self.recordSize(text);
     }
 
-    /// `text` is what has arrived of the response to a batch.
+    /// Record the size of a batch's response, to predict the client's next one. `text` is what has arrived of the body.
     fn recordSize(self: *const Response, text: []const u8) void {
         const policy = self.policy orelse return;
         const name = leadMethodOf(self.decision);
@@ -84,7 +84,8 @@ const Response = struct {
         );
     }
 
-    /// The reading once the `request` is known. It does not need the decision.
+    /// Classify a batch's response again with the request's body, which shows whether a null result means missing data.
+    /// This does not read `decision`, whose buffer may have been reused.
     fn readNulls(self: *Response, request: []const u8) classify.Reading {
         self.request = request;
         _ = guard.protected(runNulls, self);
@@ -112,8 +113,8 @@ const Response = struct {
         return false;
     }
 
-    /// A null receipt or transaction, like an empty list, is nearly always right; spot checks find the nodes where it
-    /// is not.
+    /// True if a null result of this call means that the node lacks data which it should have. A null receipt or
+    /// transaction, like an empty list, is nearly always right; spot checks find the nodes where it is not.
     fn isNullMissing(self: *const Response) bool {
         const policy = self.policy orelse return false;
         const method = policy.by_name.get(self.method) orelse return false;
@@ -123,7 +124,7 @@ const Response = struct {
         };
     }
 
-    /// The call names a hash, or a block beyond the pool's head.
+    /// True if a healthy node may not know the call's block: it is given by hash, or is beyond the pool's head.
     fn mayBeUnknown(self: *const Response) bool {
         const newest = decisions.newestOf(self.decision);
         return newest > 0 and newest > pools.headOf(poolOf(self.backend));
@@ -139,7 +140,8 @@ fn policyOf(pool: []const u8) ?*const Policy {
     return &(pools.policyOf(pool) orelse return null).policy;
 }
 
-/// `REFUSED` in providers/quotas.py: the gateway has held a request back for a provider's limits.
+/// The HTTP status of a request that the gateway has held back for a provider's limits: `REFUSED` in
+/// providers/quotas.py.
 const held_back = 425;
 
 /// The name under which a request is counted; empty for the gateway's own calls and responses, which are not inspected.
@@ -149,14 +151,15 @@ fn methodOf(decision: []const u8, status: i64) []const u8 {
     return if (decisions.numberPart(decision, .batch_size) == 1) lead else "batch";
 }
 
-/// The method of a request's dearest call; empty for the gateway's own calls.
+/// The request's method, or a batch's highest-ranking one; empty for the gateway's own calls.
 fn leadMethodOf(decision: []const u8) []const u8 {
     const policy_and_method = decisions.extract(decision, .key);
     const slash = find(policy_and_method, 0, '/') orelse return "";
     return if (slash == 0) "" else policy_and_method[slash + 1 ..];
 }
 
-/// `nodegate.common.model.node_errors.Classification`. Absent numbers are -1.
+/// A response's classification for the C API, mirroring `nodegate.common.model.node_errors.Classification`. Absent
+/// numbers are -1.
 const Classification = extern struct {
     outcome: [*:0]const u8,
     class: ?[*:0]const u8,
@@ -216,13 +219,13 @@ const CallCheck = struct {
     }
 };
 
-/// C API: see `batch_calls.mayLack`.
+/// C API: true if a batch's response may contain an error, or a null, unconfirmed or pruned result.
 export fn guard_may_lack(loaded: *const guard.LoadedPolicy, text: guard.String) bool {
     var check: CallCheck = .{ .policy = &loaded.policy, .text = text.slice() };
     return guard.protected(CallCheck.mayLack, &check) and check.result;
 }
 
-/// C API: true if the response to a lookup has not found its item, or not in a block.
+/// C API: true if the response says that the requested item, such as a transaction, is unknown or not in a block yet.
 export fn guard_is_miss(loaded: *const guard.LoadedPolicy, method: guard.String, response: guard.String) bool {
     var check: CallCheck = .{ .policy = &loaded.policy, .method = method.slice(), .text = response.slice() };
     return guard.protected(CallCheck.isMiss, &check) and check.result;
@@ -236,19 +239,21 @@ export fn guard_classify_status(status: i64) [*:0]const u8 {
 // ---- Counters
 
 const max_counters = 50_000;
-/// In the place of an outcome: the subject is an error that the table has no entry for.
+/// The pseudo-outcome under which the texts of errors without an entry in the error table are counted.
 const unmatched = "unmatched";
-/// Clients can make up texts, so these get only a small part of the counters.
+/// The most counters for unrecognised error texts. The limit is low, because clients can provoke arbitrary texts.
 const max_unmatched_texts = 500;
 threadlocal var key_buffer: [1024]u8 = undefined;
 const allocator = std.heap.c_allocator;
 
 var mutex: std.c.pthread_mutex_t = .{};
-/// By `BACKEND SERVER OUTCOME SUBJECT`.
+/// The responses since the daemon last collected the counts, by `BACKEND SERVER OUTCOME SUBJECT`. The subject is a
+/// method or an error's text.
 var counters: std.StringHashMapUnmanaged(u64) = .empty;
 var unmatched_texts: usize = 0;
 
-/// Beyond `max_counters`, which takes a daemon that has been down for long, new keys are dropped.
+/// Increment the counter for a backend, server, outcome and subject. New keys are dropped beyond `max_counters`, which
+/// is reached only if the daemon has been down for long.
 fn count(parts: [4][]const u8) void {
     var out: decisions.Output = .{ .buffer = &key_buffer };
     inline for (parts, 0..) |part, index| {
@@ -269,7 +274,8 @@ fn count(parts: [4][]const u8) void {
     counters.put(allocator, owned, 1) catch allocator.free(owned);
 }
 
-/// Count a request of a client that `server` has left unanswered. Every server of a pool is in its main backend.
+/// Count a timeout of a client's request at `server`. It is counted under the pool's main backend, which has all
+/// servers.
 pub fn countTimeout(pool: []const u8, server: []const u8, decision: []const u8) void {
     const method = methodOf(decision, 0);
     if (method.len == 0) return;
@@ -311,8 +317,10 @@ pub fn register() !void {
     try haproxy.addConverter("nodegate_inspect", inspect, 0);
 }
 
-/// Converter: a status to a sample, unless the current response may be its node's fault. Waits for enough of the body.
-/// The decision stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
+/// Converter: classify and count the current response, whose status is the input. There is no sample if the response
+/// may be the node's fault, or while more of the body is needed.
+///
+/// The decision's text stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
 pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
     const decision = variable(sample, contract.variables.decision) orelse return 1;
@@ -336,10 +344,10 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     };
     var reading = response.read();
     const may_grow = reading.needs_more and sample.flags & may_change != 0;
-    // No more is awaited: the buffer may be full before HAProxy says so.
+    // The wait ends at `inspected_bytes`, because the buffer may be full before HAProxy says so.
     if (may_grow and response.body.?.len < contract.inspected_bytes) return 0;
     if (response.has_batched_null) {
-        // The request takes the decision's buffer.
+        // Fetching the request overwrites the buffer that `method` points into, so the name is copied first.
         method = method_buffer[0..@min(method.len, method_buffer.len)];
         @memcpy(method_buffer[0..method.len], response.method[0..method.len]);
         if (variable(sample, contract.variables.resend)) |request| reading = response.readNulls(request);
@@ -352,8 +360,9 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
 
 // ---- Lua
 
-/// classify(DECISION, BACKEND, STATUS, BODY, REQUEST): the outcome, the name to count it under, whether the body was
-/// too short, whether the result is null, and the description of an unmatched error.
+/// classify(DECISION, BACKEND, STATUS, BODY, REQUEST): classify a node's response. Return the outcome, the method to
+/// count it under, whether more of the body is needed, whether the result is null, and the description of an
+/// unrecognised error.
 fn luaClassify(lua: *Lua) callconv(.c) c_int {
     const decision = toString(lua, 1);
     const backend = toString(lua, 2);
@@ -379,7 +388,7 @@ fn luaClassify(lua: *Lua) callconv(.c) c_int {
     return pushed;
 }
 
-/// has_result(BODY): see `classify.hasResult`. False after a panic.
+/// has_result(BODY): true if the response has a result for at least one call; false after a panic.
 fn luaHasResult(lua: *Lua) callconv(.c) c_int {
     const Search = struct {
         body: []const u8,
@@ -409,13 +418,13 @@ fn luaErrorClass(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, class) + api.pushBoolean(lua, reading.is_throttling);
 }
 
-/// count(BACKEND, SERVER, OUTCOME, SUBJECT)
+/// count(BACKEND, SERVER, OUTCOME, SUBJECT): increment a response counter. SUBJECT is a method or an error's text.
 fn luaCount(lua: *Lua) callconv(.c) c_int {
     count(.{ toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4) });
     return 0;
 }
 
-/// take_counts(): a line `COUNT KEY` for each counter, which starts again from zero.
+/// take_counts(): return a line `COUNT KEY` for each response counter, and reset all counters.
 fn luaTakeCounts(lua: *Lua) callconv(.c) c_int {
     _ = std.c.pthread_mutex_lock(&mutex);
     var taken = counters.move();

@@ -11,7 +11,8 @@ const Table = error_table.Table;
 const eql = std.mem.eql;
 const startsWith = std.mem.startsWith;
 
-/// `nodegate.common.model.call_stats.CallOutcome` describes these. Those after `ok` are faults.
+/// How a call has ended, as `nodegate.common.model.call_stats.CallOutcome` describes. The values after `ok` are faults
+/// of the node.
 pub const Outcome = enum(u8) {
     client,
     ok,
@@ -27,25 +28,26 @@ pub const Outcome = enum(u8) {
     }
 };
 
-/// What a response says. It is final unless `needs_more`: then it holds only if the body ends here.
+/// The classification of a response.
 pub const Reading = struct {
     outcome: Outcome,
+    /// More of the body could change the classification, which holds only if the body ends here.
     needs_more: bool = false,
     /// A single call's result is null.
     is_null: bool = false,
-    /// The class of its error. That of a batch is the one that makes it a fault.
+    /// The class of the response's error. A batch has the class of its first error that is the node's fault.
     class: ?Class = null,
     match: ?error_table.Match = null,
-    /// From a provider, it means that all clients' calls are refused for now. No text that a client can choose sets
-    /// this.
+    /// The error is a rate or plan limit, with which a provider refuses all clients' calls for now. No text that a
+    /// client can choose sets this flag.
     is_throttling: bool = false,
-    /// The JSON text from an error on that the table has no specific entry for.
+    /// The response's text starting at its error, if the error table has no specific entry for the error.
     unmatched: ?[]const u8 = null,
 };
 
 /// How much of an error object is read, whatever its size.
 const max_error_bytes = 1024;
-/// How much of a compressed body is inflated.
+/// The most bytes that are decompressed of a single call's response.
 const max_single_bytes = 2048;
 const max_batch_bytes = 16_384;
 threadlocal var inflated: [max_batch_bytes]u8 = undefined;
@@ -69,7 +71,7 @@ pub fn read(table: Table, status: i64, raw: []const u8) Reading {
     verify(found.outcome == .ok or !found.is_null);
     verify(found.class != null or !found.outcome.isFault());
     if (found.outcome != .ok or status == ok_status) return found;
-    // Not a JSON-RPC error, so the status decides.
+    // The body has no JSON-RPC error, so the HTTP status decides.
     if (isRefusal(status)) return .{ .outcome = .refused };
     var reading: Reading = .{ .outcome = ofStatus(status), .needs_more = found.needs_more };
     // Only in REST does 501 mean that the node lacks the method.
@@ -97,22 +99,25 @@ fn isRefusal(status: i64) bool {
     return status >= unauthorized and status <= forbidden;
 }
 
-/// The outcome of a REST response. Credentials are the client's here, and a timeout (504) is never retried.
+/// The outcome of a REST response with this status. An authentication error is the client's, who supplies the
+/// credentials. A timeout (504) counts as the client's too, so that it is never retried.
 pub fn ofStatus(status: i64) Outcome {
     if (status < first_client_error) return .ok;
     if (status < first_server_error or status == gateway_timeout) return .client;
     return if (status == not_implemented) .unsupported else .internal;
 }
 
-/// How much of a single call's response is needed: enough to tell a result from an error, or as much as of a batch.
+/// How much of a single call's response to decompress: enough to tell a result from an error (`start`), or up to
+/// `max_batch_bytes` (`all`).
 pub const Extent = enum { start, all };
 
-/// The beginning of a body's JSON text. It stays valid until the next call on this thread.
+/// The body's JSON text; of a compressed body, only the beginning. It stays valid until this thread's next call.
 pub fn decompressed(raw: []const u8, extent: Extent) []const u8 {
     return skipSpace(if (startsWith(u8, raw, "{")) raw else inflate(raw, extent));
 }
 
-/// The beginning of a gzip or zlib body, or else `raw` itself. No JSON text starts like either.
+/// Decompress the beginning of a gzip or zlib body, and return any other body unchanged. No JSON text starts like
+/// either format.
 noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
     const is_gzip = startsWith(u8, raw, gzip_magic);
     if (!is_gzip and !startsWith(u8, raw, zlib_magic)) return raw;
@@ -121,7 +126,8 @@ noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
     var out: std.Io.Writer = .fixed(&inflated);
     var limit: usize = if (extent == .all) max_batch_bytes else max_single_bytes;
     while (out.end < limit) {
-        // The buffer enforces the limit. In an uncompressed block, the library exceeds `.limited` and then panics.
+        // The buffer's length enforces the limit, because Zig's decompressor exceeds `.limited` in an uncompressed
+        // block, and then panics.
         out.buffer = inflated[0..limit];
         const count = stream.reader.stream(&out, .limited(limit - out.end)) catch break;
         if (count == 0) break;
@@ -130,10 +136,11 @@ noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
     return out.buffered();
 }
 
-/// Whether a single call's response has a result or an error. `failure` is the text from the error on.
+/// Whether a single call's response has a result or an error. `failure` is the response's text starting at the error.
 pub const Envelope = struct { failure: ?[]const u8 = null, is_null: bool = false, needs_more: bool = false };
 
-/// Stops at the field `result` or `error`. Only `jsonrpc` and `id` precede them, and their values are never containers.
+/// Scan a single call's response up to its field `result` or `error`. Only `jsonrpc` and `id` precede these fields, and
+/// their values are never containers.
 pub fn readSingle(body: []const u8) Envelope {
     const usual = "{\"jsonrpc\":\"2.0\",\"id\":";
     var at: usize = if (startsWith(u8, body, usual)) usual.len else 0;
@@ -141,11 +148,12 @@ pub fn readSingle(body: []const u8) Envelope {
         at = endOfString(body, start) orelse break;
         const name = body[start..at];
         const value = valueAt(body, at) orelse continue;
-        if (value.len < "null".len and startsWith(u8, "null", value)) break; // it may be cut off
+        // The body may have been cut off in the middle of `null`.
+        if (value.len < "null".len and startsWith(u8, "null", value)) break;
         if (eql(u8, name, "\"error\"") and !startsWith(u8, value, "null")) return .{ .failure = value };
         if (!eql(u8, name, "\"result\"")) continue;
         if (!startsWith(u8, value, "null")) return .{};
-        // JSON-RPC 1.0 has both fields.
+        // In JSON-RPC 1.0, an error may follow a null result.
         return if (nextError(value)) |failure| .{ .failure = failure } else .{ .is_null = true };
     }
     return .{ .needs_more = true };
@@ -158,8 +166,8 @@ pub fn readCall(table: Table, status: i64, body: []const u8) Reading {
     return .{ .outcome = .ok, .is_null = envelope.is_null, .needs_more = envelope.needs_more };
 }
 
-/// Only the calls' own errors count: a trace or a simulation has errors within its result, and the client chooses
-/// those.
+/// Classify the response to a batch, in which the first fault of the node decides. Errors within a result, as in a
+/// trace or a simulation, do not count, because the client can choose them.
 fn readBatch(table: Table, status: i64, body: []const u8) Reading {
     verify(body[0] == '[');
     var batch: Reading = .{ .outcome = .ok, .needs_more = true };
@@ -194,7 +202,7 @@ pub const Responses = struct {
     }
 };
 
-/// The text from the next error object on.
+/// The rest of `text`, starting at the first object in a field `error`; null if there is none.
 pub fn nextError(text: []const u8) ?[]const u8 {
     return nextValue(text, "\"error\"", 'r', "{");
 }
@@ -203,8 +211,10 @@ pub fn hasNullResult(text: []const u8) bool {
     return nextValue(text, "\"result\"", 'u', "null") != null;
 }
 
-/// The text from the next value on that has this field and starts with `prefix`. It searches for the field's `letter`,
-/// which hexadecimal data must not have. Quotes within strings are escaped, so these cannot imitate the field.
+/// The rest of `text`, starting at the first value of `field` that begins with `prefix`; null if there is none.
+///
+/// For speed, the scan looks for `letter`, a character of the field's name that hexadecimal data lacks. A string's
+/// content cannot imitate the field, because its quotes are escaped.
 pub fn nextValue(text: []const u8, comptime field: []const u8, comptime letter: u8, prefix: []const u8) ?[]const u8 {
     const before_letter = comptime std.mem.findScalar(u8, field, letter).?;
     var at: usize = before_letter;
@@ -228,7 +238,7 @@ pub fn endOfString(text: []const u8, start: usize) ?usize {
     return null;
 }
 
-/// The text from a field's value on, if its colon follows at `at`.
+/// The rest of `text`, starting at the value of the field whose name ends at index `at`; null if no colon follows.
 pub fn valueAt(text: []const u8, at: usize) ?[]const u8 {
     const rest = skipSpace(text[at..]);
     return if (startsWith(u8, rest, ":")) skipSpace(rest[1..]) else null;
@@ -262,7 +272,8 @@ noinline fn readError(table: Table, status: i64, failure: []const u8) Reading {
     };
 }
 
-/// A node of our own sees the client's address, so its rate limit concerns only that client.
+/// The outcome of a call whose error has this class. A rate limit counts as the client's problem, because an own node
+/// sees the client's address and limits only that client.
 fn outcomeOf(class: Class) Outcome {
     return switch (class) {
         .missing => .missing,
@@ -282,7 +293,8 @@ pub const ErrorFields = struct {
     message_buffer: [max_error_bytes]u8,
     data_buffer: [max_error_bytes]u8,
 
-    /// `failure` starts with the error: an object, or only a message.
+    /// Extract an error's code, message and data. `failure` starts with the error, which is an object or only a
+    /// message.
     pub fn parse(self: *ErrorFields, status: i64, failure: []const u8) void {
         const head = failure[0..@min(failure.len, max_error_bytes)];
         const end = endOfValue(head);
@@ -328,7 +340,8 @@ fn textOf(value: []const u8, is_whole: bool, buffer: *[max_error_bytes]u8) error
         const escape = escapeAt(content[at..]) orelse break;
         used += std.unicode.wtf8Encode(escape.char, buffer[used..]) catch 0;
         at += escape.length;
-        verify(used <= at); // no escape is shorter than its character, so the text fits
+        // No escape is shorter than its character, so the text fits into the buffer.
+        verify(used <= at);
     }
     for (buffer[0..used]) |*char| char.* = @max(' ', std.ascii.toLower(char.*));
     return .{ .bytes = std.mem.trim(u8, buffer[0..used], " "), .is_whole = is_whole };

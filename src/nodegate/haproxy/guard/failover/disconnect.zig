@@ -19,10 +19,11 @@ fn localPort(descriptor: c_int) ?u16 {
     };
 }
 
-/// disconnect(DESCRIPTOR, LOCAL_PORT). The port shows that the descriptor has not been reused since it was listed.
+/// disconnect(DESCRIPTOR, LOCAL_PORT): shut one of HAProxy's sockets down. Nothing happens if the socket has another
+/// local port, because the descriptor has then been reused.
 fn luaDisconnect(lua: *api.Lua) callconv(.c) c_int {
     const listed = std.math.cast(c_int, api.toInteger(lua, 1)) orelse return 0;
-    // Through a copy, because another thread could reuse the descriptor after the check.
+    // The descriptor is duplicated, because another thread could reuse it between the check and the shutdown.
     const descriptor = c.dup(listed);
     if (descriptor < 0) return 0;
     defer _ = c.close(descriptor);

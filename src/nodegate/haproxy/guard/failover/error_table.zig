@@ -4,7 +4,7 @@ const std = @import("std");
 const find = @import("../validation/headers.zig").find;
 const verify = @import("../assertions.zig").verify;
 
-/// `nodegate.common.model.node_errors.ErrorClass`.
+/// The category of a node's error, as `nodegate.common.model.node_errors.ErrorClass` describes.
 pub const Class = enum {
     client,
     timeout,
@@ -22,8 +22,10 @@ pub const Class = enum {
     @"maybe-known",
 };
 
-/// Patterns are in lower case. An empty list or pattern is no condition. `index` is the entry's position in the policy.
+/// One entry of the error table: the conditions under which an error has a class. Patterns are in lower case. An empty
+/// list or pattern matches any error.
 pub const Entry = struct {
+    /// The entry's position in the policy.
     index: u32,
     class: Class,
     codes: []const i64,
@@ -32,16 +34,16 @@ pub const Entry = struct {
     data: []const u8,
     catch_all: bool,
 
-    /// True if the entry depends on something that a client cannot choose, unlike a text.
+    /// True if the entry requires an error code or an HTTP status. Unlike a message, a client cannot choose these.
     pub fn hasCodeOrStatus(self: *const Entry) bool {
         return self.codes.len > 0 or self.status != null;
     }
 };
 
-/// In the order of matching.
+/// A policy's error table, with the entries in the order in which they are tried.
 pub const Table = []const Entry;
 
-/// A field of an error, in lower case. If it is not `whole`, this is its beginning.
+/// An error's message or data, in lower case. `is_whole` is false if only its beginning is available.
 pub const Text = struct { bytes: []const u8 = "", is_whole: bool = true };
 
 pub const NodeError = struct { status: i64, code: ?i64 = null, message: Text = .{}, data: Text = .{} };
@@ -53,19 +55,20 @@ pub const Numbers = struct {
     first: ?i64 = null,
     last: ?i64 = null,
 
-    /// The length of the range that the error suggests.
+    /// The number of blocks that the error suggests requesting instead; null if it suggests no range.
     pub fn suggestedBlocks(self: Numbers) ?i64 {
         if (self.blocks) |blocks| return blocks;
         const first = self.first orelse return null;
         const last = self.last orelse return null;
-        verify(first >= 0 and last >= 0); // `numberAt` reads no sign, so the difference cannot overflow
+        // `numberAt` reads no sign, so the difference cannot overflow.
+        verify(first >= 0 and last >= 0);
         return last - first +| 1;
     }
 };
 
 pub const Match = struct { entry: *const Entry, numbers: Numbers };
 
-/// The first entry that matches.
+/// The first entry of the table that matches the error, with the numbers that its placeholders have captured.
 pub fn match(table: Table, failure: NodeError) ?Match {
     for (table) |*entry| {
         if (entry.status != null and entry.status != failure.status) continue;
@@ -86,7 +89,8 @@ fn hasCode(entry: *const Entry, code: ?i64) bool {
     return false;
 }
 
-/// Each part between two stars takes its leftmost match, so there is no backtracking across a star.
+/// True if the glob `pattern` matches all of `text`. Placeholders are captured in `numbers`. Each part between two
+/// stars takes its leftmost match, so there is no backtracking across a star.
 fn matches(pattern: []const u8, text: Text, numbers: *Numbers) bool {
     var parts = std.mem.splitScalar(u8, pattern, '*');
     var at = matchPart(parts.first(), text.bytes, 0, numbers) orelse return false;
@@ -98,20 +102,22 @@ fn matches(pattern: []const u8, text: Text, numbers: *Numbers) bool {
     return text.is_whole and at == text.bytes.len;
 }
 
-/// The end of the first match of `part` from `from` on; with `at_end`, of the first that ends the text.
+/// Search `text` for a part of a pattern, starting at index `from`, and return the index after the first match. If
+/// `at_end` is set, the match must end the text.
 fn findPart(part: []const u8, text: []const u8, from: usize, at_end: bool, numbers: *Numbers) ?usize {
     if (part.len == 0) return from;
     var start = from;
     while (start < text.len) : (start += 1) {
         if (part[0] != '{') start = find(text, start, part[0]) orelse return null;
         const end = matchPart(part, text, start, numbers) orelse continue;
-        verify(end > start); // a part that is not empty matches at least one byte
+        // A part that is not empty matches at least one byte.
+        verify(end > start);
         if (!at_end or end == text.len) return end;
     }
     return null;
 }
 
-/// The end of `part`, if the text has it at `start`.
+/// Match a part of a pattern exactly at index `start`, and return the index after the match; null if it does not match.
 fn matchPart(part: []const u8, text: []const u8, start: usize, numbers: *Numbers) ?usize {
     verify(start <= text.len);
     var rest = part;
@@ -147,7 +153,7 @@ fn placeholderAt(pattern: []const u8) ?Placeholder {
 
 const Number = struct { value: i64, end: usize };
 
-/// A whole number such as `1000`, `10,000`, `2k` or `0x3e8`. Its value saturates.
+/// Parse an integer such as `1000`, `10,000`, `2k` or `0x3e8` that begins at index `start`. The value saturates.
 fn numberAt(text: []const u8, start: usize) ?Number {
     if (start == text.len or !std.ascii.isDigit(text[start])) return null;
     if (start > 0 and std.ascii.isDigit(text[start - 1])) return null;

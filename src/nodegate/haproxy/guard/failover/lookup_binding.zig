@@ -1,5 +1,5 @@
-//! The HAProxy binding for lookups: reads them from a request, and finds other nodes for those that a response has not
-//! found. `config/retries/failover.py` has the rules.
+//! The HAProxy binding for lookups, the calls that ask for one item such as a receipt. It reads the items from a
+//! request, and finds other nodes for the items that a response lacks. `config/retries/failover.py` has the rules.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -32,13 +32,13 @@ fn contextOf(backend: []const u8, decision: []const u8) ?lookups.Context {
     return .{ .pool = pool, .policy = &loaded.policy, .decision = decision };
 }
 
-/// Parsing runs under panic protection: a request that causes one has no lookups.
+/// Extracts the items that a request looks up. A request that causes a panic counts as having none.
 const RequestReader = struct {
     context: lookups.Context,
     /// The target of a REST request, otherwise the body.
     text: []const u8,
 
-    /// The value for `txn.lookups`; empty if there is nothing to keep.
+    /// Return the request's items, serialised for HAProxy's variable `txn.lookups`; empty if there is nothing to keep.
     fn read(self: *RequestReader, shape: lookups.Request.Shape) []const u8 {
         request.at = clock.monotonic();
         request.shape = shape;
@@ -54,7 +54,7 @@ const RequestReader = struct {
     }
 };
 
-/// Reads the response to `request`, also under panic protection.
+/// Determines which of the requested items a node's response has found, under panic protection.
 const ResponseReader = struct {
     context: lookups.Context,
     server: i64,
@@ -63,13 +63,13 @@ const ResponseReader = struct {
     /// More of the body may arrive.
     is_partial: bool,
     needs_more: bool = false,
-    /// See `sightings.Response.hasUsableResults`.
+    /// The client can use this response, so another node's may replace it only if that is more complete.
     has_usable_results: bool = false,
-    /// See `sightings.Response.lacksOldItem`. It is set only with `grades`.
+    /// An item was not found, and may be old, since no client has sent it lately. Computed only if `grades` is set.
     lacks_old_item: bool = false,
-    /// Something is missing that a node may have which is not known to be ahead.
+    /// The nodes' heads must be compared, because a node that is not yet known to be ahead may have a missing item.
     needs_heads: bool = false,
-    /// Gets the grade of each lookup once the response is read, if the caller needs them.
+    /// An optional output that receives how complete the result for each item is.
     grades: ?[]sightings.Grade = null,
 
     /// Record what the node has, and return the nodes to retry on; null if more of the body is needed first.
@@ -105,7 +105,7 @@ const ResponseReader = struct {
         return response.alternatives(&server_ids);
     }
 
-    /// True if a method with `compare_heads` has not found something.
+    /// True if a call lacks a complete result, and the policy sets `compare_heads` for its method.
     fn comparesHeads(self: *const ResponseReader) bool {
         for (request.all(), results[0..request.count]) |item, result| {
             const method = self.context.methodOf(&request, item) orelse continue;
@@ -129,8 +129,8 @@ const ResponseReader = struct {
     }
 };
 
-/// Read-your-writes: lookups of an EVM transaction that was just sent must not go to the lane for old receipts, to
-/// which its node may not belong.
+/// Read-your-writes: mark the hash of an EVM transaction that was just sent as new. Lookups for it then avoid the lane
+/// for old receipts, which may lack the node that took the transaction.
 fn markAsNew(pool: []const u8, response: []const u8) void {
     _, const result = std.mem.cut(u8, response, "\"result\"") orelse return;
     _, const hash = std.mem.cut(u8, result, "\"0x") orelse return;
@@ -169,8 +169,10 @@ pub fn register() !void {
     try haproxy.addConverter("nodegate_alternatives", readResponse, 0);
 }
 
-/// Converter: a decision to the value for `txn.lookups`; no sample if the request is neither a lookup nor a write.
-/// The decision stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
+/// Converter: serialise the items that the current request looks up, for `txn.lookups`. The input is the guard's
+/// decision. There is no sample if the request is neither a lookup nor a write.
+///
+/// The decision's text stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
 fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const decision = sample.bytes();
     if (!fetches.backend.of(sample)) return 0;
@@ -183,8 +185,8 @@ fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     return @intFromBool(value.len > 0);
 }
 
-/// Converter: a status to a sample if the current response has not found what another node may have. Waits for enough
-/// of the body.
+/// Converter: yield a sample if the current response lacks an item that another node may have. The input is the HTTP
+/// status. HAProxy is made to wait until enough of the body has arrived.
 pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
     if (!request.restore(failover.variable(sample, contract.variables.lookups) orelse return 0)) return 0;
@@ -203,7 +205,8 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
         .is_partial = sample.flags & failover.may_change != 0,
     };
     const ids = reader.alternatives() orelse return 0;
-    haproxy.setString(sample, "retry"); // also ends the wait
+    // Setting the sample also ends HAProxy's wait for more of the body.
+    haproxy.setString(sample, "retry");
     return @intFromBool(ids.len > 0 or reader.needs_heads);
 }
 
@@ -214,7 +217,8 @@ fn isDiverted(sample: *Sample) bool {
 
 // ---- Lua
 
-/// lookups(BACKEND, DECISION, TARGET, BODY): same as the converter.
+/// lookups(BACKEND, DECISION, TARGET, BODY): serialise the items that a request looks up, for `txn.lookups`; nil if the
+/// request is neither a lookup nor a write.
 fn luaLookups(lua: *Lua) callconv(.c) c_int {
     const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return 0;
     const text = if (context.policy.form == .rest) toString(lua, 3) else toString(lua, 4);
@@ -223,9 +227,14 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
     return if (value.len > 0) api.pushString(lua, value) else 0;
 }
 
-/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL, IS_DIVERTED): the server ids to retry
-/// on, best first and separated by spaces; `has_usable_results`; the `Grade` of each lookup; `lacks_old_item`; and
-/// `needs_heads`. Nil if more of the body is needed.
+/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL, IS_DIVERTED): find other nodes for the
+/// items that a response lacks. Return nil if more of the body is needed, and otherwise:
+///
+/// - the server ids to retry on, best first and separated by spaces;
+/// - whether the client could use this response;
+/// - a digit per item that says how complete its result is (`Grade`);
+/// - whether a missing item may be old;
+/// - whether the nodes' heads must be compared.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
     context.is_diverted = api.toBoolean(lua, 8);
@@ -250,7 +259,7 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     return pushed;
 }
 
-/// is_just_sent(LOOKUPS): see `sightings.isJustSent`.
+/// is_just_sent(LOOKUPS): true if clients have lately sent all of the requested items through this gateway.
 fn luaIsJustSent(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, request.restore(toString(lua, 1)) and isJustSent());
 }

@@ -17,12 +17,13 @@ const Wyhash = std.hash.Wyhash;
 const base64 = std.base64.standard;
 const assert = @import("../assertions.zig").assert;
 
-/// As many calls as HAProxy forwards in one batch. Further lookups of a request are ignored.
+/// The most items that are tracked per request, which is as many calls as HAProxy forwards in one batch.
 pub const max_items = 100;
-/// The lengths of ids in the response to a write: from a digest in base58 to a hash in trytes.
+/// The shortest string in a write's response that is taken for an id: a digest in base58.
 const min_id_bytes = 43;
+/// The longest string in a write's response that is taken for an id: a hash in trytes.
 const max_id_bytes = 81;
-/// Fields of an IRI transaction, in trytes.
+/// The offsets of the address and of the bundle hash in an IRI transaction, in trytes.
 const iri_address_offset = 2187;
 const iri_bundle_offset = 2349;
 
@@ -30,11 +31,15 @@ const ok_status = 200;
 const first_redirect_status = 300;
 const not_found_status = 404;
 
-/// One thing that is looked up. `key` identifies it within all pools. `call` is the hash of its JSON-RPC call's id, and
-/// `method` the index of that call's method in the policy.
+/// One thing that a request looks up, such as a receipt.
+///
+/// - `key`: a hash that identifies the item across all pools.
+/// - `call`: the hash of its JSON-RPC call's id.
+/// - `method`: the index of the call's method in the policy.
 pub const Item = extern struct { key: u64, call: u32 = 0, method: u32 = 0 };
 
-/// A request's lookups. HAProxy keeps the bytes in use in a variable until the response arrives.
+/// The items that a request looks up. HAProxy keeps the used part of this struct in a variable until the response
+/// arrives.
 pub const Request = extern struct {
     /// When the request was read, in ms.
     at: i64,
@@ -42,8 +47,12 @@ pub const Request = extern struct {
     count: u32 = 0,
     items: [max_items]Item = undefined,
 
-    /// `list`: one call for several ids. `write`: the request looks nothing up, but its response names what it has
-    /// created.
+    /// How a request relates to its items.
+    ///
+    /// - `single`: one call for one item.
+    /// - `list`: one call for several ids.
+    /// - `batch`: a JSON-RPC batch.
+    /// - `write`: the request looks nothing up, but creates items.
     pub const Shape = enum(u32) { single, list, batch, write };
     const header_bytes = @offsetOf(Request, "items");
 
@@ -51,7 +60,7 @@ pub const Request = extern struct {
         return std.mem.asBytes(self)[0 .. header_bytes + self.count * @sizeOf(Item)];
     }
 
-    /// The inverse of `bytes`; false if `text` has another format.
+    /// Load the request from the output of `bytes`; false if `text` has another format.
     pub fn restore(self: *Request, text: []const u8) bool {
         if (text.len < header_bytes or text.len > @sizeOf(Request)) return false;
         @memcpy(std.mem.asBytes(self)[0..text.len], text);
@@ -77,7 +86,7 @@ pub const Context = struct {
     /// A node was chosen for its height, but another one has responded.
     is_diverted: bool = false,
 
-    /// The request's method; of a batch, the most dangerous one.
+    /// The request's method, or a batch's highest-ranking one.
     pub fn method(self: Context) ?*const policies.Method {
         const key = decisions.extract(self.decision, .key);
         const slash = find(key, 0, '/') orelse return null;
@@ -94,8 +103,8 @@ pub const Context = struct {
         return json.eql(decisions.extract(self.decision, .id), "[");
     }
 
-    /// Whether a call of this method may find nothing on a node that is behind. The decision names no block for the
-    /// latest and for old ones, which all nodes have, and the end of a range is routed to a node that has it.
+    /// True if a call of this method may find nothing on a node that is behind. That excludes the latest block and old
+    /// blocks, which all nodes have, and ranges, which are routed to a node that has their end.
     fn isLookup(self: Context, called: *const policies.Method) bool {
         if (!called.lookup) return false;
         if (called.blockArgument() == null or self.policy.form == .rest) return true;
@@ -103,11 +112,12 @@ pub const Context = struct {
         return newest != 0 and (called.range == null or newest < blocks.required);
     }
 
-    /// The shape of the request as far as the decision shows it; null if it is neither a lookup nor a write.
+    /// Tell from the guard's decision whether the request is a single lookup, a batch with lookups, or a write; null if
+    /// it is none of these.
     pub fn shape(self: Context) ?Request.Shape {
         const called = self.method() orelse return null;
         if (json.eql(called.class, "write")) return .write;
-        // IRI only returns the result of proof of work, while HORNET also submits it.
+        // A REST request for proof of work is a write, because HORNET also submits the result. IRI only returns it.
         if (json.eql(called.class, "pow") and self.policy.form == .rest) return .write;
         if (!self.isBatch()) return if (self.isLookup(called)) .single else null;
         if (decisions.newestOf(self.decision) != 0) return .batch;
@@ -115,8 +125,8 @@ pub const Context = struct {
         return null;
     }
 
-    /// The key of an id in an argument. A write returns a hash in hexadecimal, which a lookup may give in base64, or
-    /// quote in a query.
+    /// The `Item.key` for an id in a call's arguments. The id is normalised first: a write returns a hash in
+    /// hexadecimal, which a lookup may give in base64, or quote in a query.
     fn keyOfId(self: Context, text: []const u8) u64 {
         if (std.mem.cutScalar(u8, text, '\'')) |around| return self.keyOf("", std.mem.sliceTo(around[1], '\''));
         var hash: [32]u8 = undefined;
@@ -126,7 +136,7 @@ pub const Context = struct {
         return self.keyOf("", &std.fmt.bytesToHex(hash, .lower));
     }
 
-    /// The key of an id, or of a whole call of `method_name`. Case and whitespace are ignored.
+    /// Hash an id, or a method's name and arguments, into an `Item.key`. Case and whitespace in `text` are ignored.
     fn keyOf(self: Context, method_name: []const u8, text: []const u8) u64 {
         var hash: Wyhash = .init(Wyhash.hash(Wyhash.hash(0, self.pool), method_name));
         var buffer: [128]u8 = undefined;
@@ -146,7 +156,7 @@ pub const Context = struct {
 
 // ---- Requests
 
-/// Add the lookup of a REST request. `target` is its path and query.
+/// Add the item that a REST request looks up to `request`. `target` is the path and the query.
 pub fn readTarget(context: Context, target: []const u8, request: *Request) void {
     const method = context.method() orelse return;
     if (method.lookup_ids.len == 0) return request.add(.{ .key = context.keyOf(method.name, target) });
@@ -172,7 +182,8 @@ fn readCall(context: Context, document: Document, call: *const Value, request: *
     const is_command = context.policy.form == .command;
     const name = document.field(call, if (is_command) "command" else "method") orelse return;
     var method = context.policy.by_name.get(name.text) orelse return;
-    // A call that counts as a variant is alone in its request, so the decision names that.
+    // The policy may treat a call as a variant of its method. Such a call is never batched, so the decision names the
+    // variant.
     if (method.variant != null and decisions.numberPart(context.decision, .batch_size) == 1) {
         method = context.method() orelse return;
     }
@@ -236,9 +247,10 @@ pub fn argumentAt(document: Document, arguments: *const Value, path: policies.Pa
 
 /// What a response says about an item.
 pub const Result = union(enum) {
-    /// It is another error, or the item lies beyond the response's beginning.
+    /// The response does not tell: it has an unrelated error, or the item lies beyond the inspected beginning.
     unknown,
-    /// The item lies beyond the response's beginning, and the batch has not reached the node that was chosen for it.
+    /// The item may be missing: it lies beyond the inspected beginning of the response, and the batch has not reached
+    /// the node that was chosen for its height.
     unread,
     found,
     /// A transaction's receipt in this block. Some nodes give a preconfirmed one a block hash that looks real.
@@ -246,8 +258,8 @@ pub const Result = union(enum) {
     /// A transaction that is in none of the node's blocks.
     pending,
     not_found,
-    /// The node lacks the item's block, but only a node that is ahead explains why: the result is preconfirmed, or an
-    /// error such as `header not found` may also be the node's fault.
+    /// The node lacks the item's block: the result is preconfirmed, or an error such as `header not found`. This counts
+    /// as lag only if another node is ahead, since the error may also be the node's fault.
     no_block,
 
     pub fn isMissing(self: Result) bool {
@@ -255,7 +267,7 @@ pub const Result = union(enum) {
     }
 };
 
-/// How much of a result is searched for its block.
+/// How many bytes of a response are searched for the block that its result belongs to.
 const block_search_bytes = 2048;
 
 /// Whether more of the body could change the results. `body` is decompressed.
@@ -290,7 +302,7 @@ pub fn resultOfCall(
 ) Result {
     const is_rpc = policy.form == .jsonrpc;
     if (status != ok_status and !is_rpc) return if (status == not_found_status) .not_found else .unknown;
-    // JSON-RPC 1.0 has errors under other statuses.
+    // JSON-RPC 1.0 nodes send errors with HTTP error statuses, so such a response may still say "not found".
     if (status != ok_status and classify.readSingle(body).failure == null) return .unknown;
     if (saysNotFound(called orelse return .unknown, body)) return .not_found;
     return if (is_rpc) resultOfRpc(policy, status, body) else .found;
@@ -301,7 +313,7 @@ pub fn saysNotFound(method: *const policies.Method, body: []const u8) bool {
     return false;
 }
 
-/// A `*` in the phrase stands for the text up to the next quote.
+/// True if `body` contains `phrase`, in which a `*` stands for the text up to the next quote.
 fn hasPhrase(body: []const u8, phrase: []const u8) bool {
     const before, const after = std.mem.cutScalar(u8, phrase, '*') orelse return classify.contains(body, phrase);
     var at: usize = 0;
@@ -329,7 +341,7 @@ fn resultOfRpc(policy: *const policies.Policy, status: i64, response: []const u8
     return .{ .receipt = shown.block };
 }
 
-/// The source of a response's own `id`, which may follow its result.
+/// The JSON text of a response's top-level `id`, which may follow the result; null if it is missing or cut off.
 pub fn callIdOf(response: []const u8) ?[]const u8 {
     var at: usize = 1;
     while (at < response.len) switch (response[at]) {

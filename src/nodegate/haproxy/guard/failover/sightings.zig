@@ -1,5 +1,6 @@
-//! Which trusted nodes may have what a lookup has not found: one that has returned or created the same thing, or one
-//! that is ahead.
+//! Finds the nodes that may have an item, such as a receipt, which another node has not found: those that have returned
+//! or created the item, and trusted nodes that are ahead.
+//!
 //! A pending transaction is on no node's chain, so each lookup is retried only once for each new height. Times are in
 //! ms.
 
@@ -11,32 +12,36 @@ const shared = @import("../shared.zig");
 const Node = node_heights.Node;
 const few_nodes = @import("../chain/node_table.zig").few_nodes;
 
-/// After this long, gossip has spread an item, or the probes show which nodes are behind.
+/// Milliseconds for which the guard remembers which node has an item. After this long, gossip has spread the item, or
+/// the probes show which nodes are behind.
 const ttl_ms = 60_000;
-/// Nodes are probed at different times. Up to this much of the time between two probes explains a lead.
+/// The longest time between two nodes' probes, in ms, that is accepted as the reason for their different heights.
 const max_probe_gap_ms = 5_000;
 /// The most nodes that `alternatives` returns.
 pub const max_alternatives = few_nodes;
-/// Of a large pool, only this many nodes that are ahead are offered. Lua searches its lane for each.
+/// The most nodes of a large pool that are offered for a retry because they are ahead. Each costs Lua a search of the
+/// lane.
 const max_ahead_in_large_pool = 6;
 
-/// What is known about an item. Nodes are server ids, and 0 is none.
+/// Where an item, such as a transaction, was recently found or missed. Nodes are server ids, and 0 is none.
 pub const Sighting = struct {
     at: i64 = 0,
     /// The node that last returned the item.
     found_on: u32 = 0,
-    /// The node that a client has sent it to, and when.
+    /// The node to which a client has sent the item.
     written_to: u32 = 0,
     written_at: i64 = 0,
-    /// A node of this height did not have it, on the branch after the pool's reorg at `absent_since`.
+    /// The greatest height at which a node is known to have lacked the item.
     absent_at: u64 = 0,
+    /// The time of the pool's last reorg when `absent_at` was recorded. A later reorg voids `absent_at`.
     absent_since: block_history.Stamp = 0,
 };
 
 /// How complete a result is, as a digit that Lua can compare. An `unproven` receipt may be preconfirmed.
 pub const Grade = enum(u8) { missing = '0', pending = '1', unproven = '2', complete = '3' };
 
-/// True if clients have sent all of a request's items through this gateway lately. `state` is locked.
+/// True if clients have lately sent all of a request's items through this gateway. The caller holds the lock on
+/// `state`.
 pub fn isJustSent(state: *shared.State, request: *const lookups.Request, now: i64) bool {
     for (request.all()) |item| {
         const sighting = state.sightings.get(item.key) orelse return false;
@@ -45,13 +50,14 @@ pub fn isJustSent(state: *shared.State, request: *const lookups.Request, now: i6
     return request.count > 0;
 }
 
-/// A node's response to a request. `state` is locked. `is_paid`: calls in this pool cost money or quota.
+/// A node's results for the items that a request looks up. The caller holds the lock on `state`.
 pub const Response = struct {
     state: *shared.State,
     pool: *node_heights.Pool,
     server: u32,
     request: *const lookups.Request,
     results: []const lookups.Result,
+    /// Calls in this pool cost money or quota.
     is_paid: bool,
     now: i64,
 
@@ -63,11 +69,11 @@ pub const Response = struct {
         return sighting;
     }
 
-    /// Remember what a trusted node has and what it lacks. Repeating this changes nothing.
+    /// Remember which items the responding node has and lacks; of a third party, only what was sent to it. Idempotent.
     pub fn record(self: Response) void {
         for (self.request.all(), self.results) |item, result| {
             if (result == .unknown or result == .unread) continue;
-            // The response to a list does not say which of its items are missing.
+            // The response to a call for several ids does not say which of them are missing.
             if (result.isMissing() and self.request.shape == .list) continue;
             var sighting = self.sightingOf(item);
             if (sighting.at == 0) sighting.at = self.now;
@@ -104,13 +110,15 @@ pub const Response = struct {
         const own = self.ownNode() orelse return;
         if (self.hasAdvanced(own) or !self.wasOnNewestBranch(own)) return;
         if (self.now < own.lag_known_until) {
-            for (self.pool.nodes()) |*node| if (self.mayLeadBackend(node, own)) return; // that node's response counts
+            // A lagging backend may have responded, so the miss is ignored if a node without backends is as high.
+            for (self.pool.nodes()) |*node| if (self.mayLeadBackend(node, own)) return;
         }
         sighting.absent_at = @max(sighting.absent_at, own.height(self.now));
         sighting.absent_since = self.pool.reorg_at;
     }
 
-    /// True if the client can use the result, although a node that is ahead may have it in a block.
+    /// True for a pending transaction, or a receipt that may be preconfirmed. The client can use such a result, but a
+    /// node that is ahead may have the transaction in a block.
     fn isUnconfirmed(self: Response, result: lookups.Result) bool {
         if (result != .receipt) return result == .pending;
         const own = self.ownNode() orelse return false;
@@ -118,21 +126,21 @@ pub const Response = struct {
         return was_below and !self.pool.branches.isWinner(result.receipt);
     }
 
-    /// A result that was not read is assumed to be complete.
+    /// How complete a result is. One about which the response says nothing (`unknown`) is assumed to be complete.
     pub fn gradeOf(self: Response, result: lookups.Result) Grade {
         if (result.isMissing()) return .missing;
         if (result == .pending) return .pending;
         return if (self.isUnconfirmed(result)) .unproven else .complete;
     }
 
-    /// True if another node's response must replace this one only if it is better. That node may not know a pending
-    /// transaction at all.
+    /// True if the client can use this response, so that another node's may replace it only if that is more complete.
+    /// The other node may not know a pending transaction at all.
     pub fn hasUsableResults(self: Response) bool {
         for (self.results) |result| if (result.isMissing()) return self.hasFreshWrite();
         return true;
     }
 
-    /// True if something is missing that may be old: no client has sent it through this gateway lately.
+    /// True if an item was not found and may be old: no client has sent it through this gateway lately.
     pub fn lacksOldItem(self: Response) bool {
         for (self.request.all(), self.results) |item, result| {
             if (result == .not_found and self.sightingOf(item).written_to == 0) return true;
@@ -150,7 +158,8 @@ pub const Response = struct {
             if (result != .not_found or !is_unseen_write or !self.isUsable(sighting.written_to)) continue;
             appendNew(&ids, sighting.written_to);
         }
-        // Read-your-writes: these stay first on any branch. In a large pool, others could use up all retries.
+        // Read-your-writes: the nodes that took the items stay first, whatever their branch. In a large pool, other
+        // nodes could use up all retries.
         const writers = ids.items.len;
         var absent_at: ?u64 = null;
         for (self.request.all(), self.results) |item, result| {
@@ -158,7 +167,8 @@ pub const Response = struct {
             const sighting = self.sightingOf(item);
             const lacking = if (result == .receipt) result.receipt.height -| 1 else sighting.absent_at;
             absent_at = @min(absent_at orelse lacking, lacking);
-            // A node that is not behind has no excuse for a fault, which the failover then counts and retries.
+            // Only a plain "not found" is retried on the node that last had the item. An error from a node that is not
+            // behind is a fault, which the failover counts and retries.
             if (result == .not_found and self.isUsable(sighting.found_on)) appendNew(&ids, sighting.found_on);
         }
         const absent_to = absent_at orelse return ids.items;
@@ -170,13 +180,14 @@ pub const Response = struct {
         return ids.items;
     }
 
-    /// The nodes that may have what `own` lacks, and what is absent up to the height `absent_to`. The best come first.
+    /// The trusted nodes that may have an item which the responding node `own` lacks, best first. `absent_to` is the
+    /// height up to which the item is known to be absent.
     fn bestAhead(self: Response, own: *const Node, absent_to: u64, out: *[max_alternatives]*const Node) []*const Node {
         const nodes = self.pool.nodes();
         const is_large = nodes.len > few_nodes;
         var best: std.ArrayList(*const Node) = .initBuffer(if (is_large) out[0..max_ahead_in_large_pool] else out);
         const was_on_old_branch = !self.wasOnNewestBranch(own);
-        // Among equals the first wins, so one node would otherwise get the retries of all others.
+        // Each node starts the scan elsewhere: among equals the first wins, and would get the retries of all others.
         const start = if (is_large) own.id % nodes.len else 0;
         for ([_][]Node{ nodes[start..], nodes[0..start] }) |part| for (part) |*node| {
             if (node == own) continue;
@@ -198,8 +209,8 @@ pub const Response = struct {
         return if (is_newest == self.mayBeOnNewestBranch(other)) isHigher(self.now, node, other) else is_newest;
     }
 
-    /// Read-your-writes: a batch or list is retried as a whole, and another node may lack what was just sent to this
-    /// one.
+    /// Read-your-writes: true if one of the request's several items was just sent to the responding node. The request
+    /// is retried as a whole, and another node may lack that item.
     fn hasFreshWrite(self: Response) bool {
         if (self.request.count == 1) return false;
         for (self.request.all(), self.results) |item, result| {
@@ -210,7 +221,8 @@ pub const Response = struct {
         return false;
     }
 
-    /// Whether to retry on a node that has had an item. The other parts of a batch or list must not become older.
+    /// True if the request may be retried on `server`, which has had one of its items. With several items, the server
+    /// must not be behind the responding node, or the other results could become older.
     fn isUsable(self: Response, server: u64) bool {
         if (server == 0 or server == self.server) return false;
         if (self.request.shape == .single) return true;
@@ -228,7 +240,8 @@ pub const Response = struct {
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
     }
 
-    /// Whether `node` is sure to have a block that a backend of `other` may lack, because one has lagged lately.
+    /// True if `node` is sure to have a block that some backend behind the address of `other` may lack, because one of
+    /// these backends has lagged lately.
     fn mayLeadBackend(self: Response, node: *const Node, other: *const Node) bool {
         if (self.now >= other.lag_known_until or node.has_backends or !node.listed or !node.preferred) return false;
         return node.height(self.now) >= other.height(self.now) and self.pool.trust.includes(node.id);
@@ -255,7 +268,7 @@ pub const Response = struct {
         return self.mayBeOnNewestBranch(node) and !self.mayBeOnNewestBranch(other);
     }
 
-    /// The blocks that a node gains between two probes.
+    /// The number of blocks that the chain may have gained between two probe times, given in ms.
     fn blocksBetween(self: Response, earlier: i64, later: i64) u64 {
         const gap: u64 = @intCast(std.math.clamp(later -| earlier, 0, max_probe_gap_ms));
         const block_ms = self.pool.block_ms;
@@ -281,7 +294,8 @@ pub const Response = struct {
 
 fn isHigher(now: i64, node: *const Node, other: *const Node) bool {
     if (node.mayHave(now) != other.mayHave(now)) return node.mayHave(now) > other.mayHave(now);
-    return node.height(now) > other.height(now); // a claim may be a preconfirmed block
+    // The proved height breaks a tie, because a block that a node has only mentioned may be preconfirmed.
+    return node.height(now) > other.height(now);
 }
 
 fn appendNew(ids: *std.ArrayList(u64), id: u64) void {

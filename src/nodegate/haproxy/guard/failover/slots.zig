@@ -13,7 +13,7 @@ const Name = [*:0]const u8;
 /// The start of HAProxy's `struct hlua_txn`.
 const Transaction = extern struct { stream: *Stream, backend: *Proxy };
 
-/// HAProxy's `PR_CAP_BE`.
+/// HAProxy's flag `PR_CAP_BE`, which restricts a search for a proxy to backends.
 const backend_capability = 2;
 
 const toTransaction = api.symbol(*const fn (*api.Lua, c_int) callconv(.c) ?*const Transaction, "lua_touserdata");
@@ -22,12 +22,13 @@ const findServer = api.symbol(*const fn (*Proxy, Name) callconv(.c) ?*Server, "s
 const changeServer = api.symbol(*const fn (*Stream, ?*Server) callconv(.c) void, "sess_change_server");
 const dequeue = api.symbol(*const fn (*Server) callconv(.c) void, "process_srv_queue");
 
-/// Lua strings end in NUL.
+/// The Lua argument at `index` as a C string. No copy is needed, because Lua's strings end in NUL.
 fn nameAt(lua: *api.Lua, index: c_int) Name {
     return @ptrCast(api.toString(lua, index).ptr);
 }
 
-/// release_slot(TXN_USERDATA, BACKEND, SERVER, HAS_QUEUE): does nothing if HAProxy's internals are not as expected.
+/// release_slot(TXN_USERDATA, BACKEND, SERVER, HAS_QUEUE): stop counting a request against its server's `maxconn`, and
+/// let a queued request take its place. Nothing happens if HAProxy's internals are not as expected.
 fn luaReleaseSlot(lua: *api.Lua) callconv(.c) c_int {
     inline for (.{ toTransaction, findProxy, findServer, changeServer, dequeue }) |function| {
         if (function == null) return 0;

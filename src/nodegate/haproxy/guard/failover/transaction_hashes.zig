@@ -32,8 +32,9 @@ fn asHex(digest: [digest_bytes]u8, case: std.fmt.Case, out: *Buffer) []const u8 
 
 const blob_type = 3;
 const last_known_type = 4;
-/// The first bytes of RLP lists: with up to 55 bytes, and longer ones.
+/// The lowest first byte of an RLP list with up to 55 bytes of content.
 const short_list = 0xc0;
+/// The lowest first byte of an RLP list with more than 55 bytes of content.
 const long_list = 0xf8;
 
 /// The hash of a transaction in hex (EIP-2718). Null for the types of other chains, which may be hashed differently.
@@ -51,7 +52,7 @@ pub fn ethereum(text: []const u8, out: *Buffer) ?[]const u8 {
     return out;
 }
 
-/// A blob transaction is sent as a list of the transaction and its blobs (EIP-4844). Only the former is hashed.
+/// The part of a blob transaction (EIP-4844) that is hashed. Clients send a list of the transaction and its blobs.
 fn withoutSidecar(hex: []const u8) ?[]const u8 {
     const outer = listAt(hex) orelse return null;
     const items = hex[2 * outer.header_bytes ..];
@@ -61,7 +62,7 @@ fn withoutSidecar(hex: []const u8) ?[]const u8 {
 
 const List = struct { header_bytes: usize, content_bytes: usize };
 
-/// The complete RLP list with which `hex` starts.
+/// The sizes of the RLP list with which `hex` starts; null if there is no list, or it is cut off.
 fn listAt(hex: []const u8) ?List {
     const first = byteAt(hex, 0) orelse return null;
     if (first < short_list) return null;
@@ -83,9 +84,9 @@ const lock_time_bytes = 4;
 const outpoint_bytes = 36;
 const sequence_bytes = 4;
 const amount_bytes = 8;
-/// It follows the version of a transaction that has witnesses (BIP 144). Other flags are those of other chains.
+/// The marker and flag after the version of a transaction with witnesses (BIP 144). Other flags belong to other chains.
 const witness_flag = "0001";
-/// The first byte of a count that continues in 2, 4 or 8 bytes.
+/// The lowest first byte of a CompactSize integer that continues in 2, 4 or 8 bytes.
 const first_long_count = 0xfd;
 
 /// The txid of a transaction in hex, which does not cover its witnesses.
@@ -109,9 +110,10 @@ pub fn bitcoin(hex: []const u8, out: *Buffer) ?[]const u8 {
     return asHex(digest, .lower, out);
 }
 
-/// Reads a transaction's inputs and outputs. `at` is in bytes.
+/// A cursor over the inputs and outputs of a Bitcoin transaction in hex.
 const BitcoinFields = struct {
     hex: []const u8,
+    /// The cursor's position, in decoded bytes.
     at: usize = 0,
 
     /// Skip a list whose items have a script, with this many bytes before and after it.
@@ -123,7 +125,7 @@ const BitcoinFields = struct {
         }
     }
 
-    /// Null if it is cut off, or larger than the transaction.
+    /// Read a CompactSize integer; null if it is cut off, or larger than the transaction.
     fn count(self: *BitcoinFields) ?usize {
         const first = byteAt(self.hex, self.at) orelse return null;
         self.at += 1;

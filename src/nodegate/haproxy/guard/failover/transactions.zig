@@ -10,7 +10,7 @@ const pools = @import("../pools.zig");
 const Document = @import("../cache/keys.zig").Document;
 const Lua = api.Lua;
 
-/// Instead of a hash: the transaction may be resent, but its hash is unknown.
+/// The placeholder for the hash of a transaction that may be resent, but whose hash is unknown.
 const no_hash = "-";
 
 /// Reads a call's transaction under panic protection.
@@ -44,7 +44,8 @@ const Reader = struct {
     }
 };
 
-/// C API: write what `Reader.read` returns to `out`, which must hold 66 bytes, and return its length; 0 for null.
+/// C API: write the hash of a call's transaction, or `-` if unknown, to `out`, which must hold 66 bytes. Return the
+/// length, or 0 if the method is never resent.
 export fn guard_transaction(
     loaded: *const guard.LoadedPolicy,
     method: guard.String,
@@ -58,7 +59,8 @@ export fn guard_transaction(
     return hash.len;
 }
 
-/// The reader for a request that is a single call; its body is still empty.
+/// A transaction reader for the request with this decision; null for a batch or an unknown method. The caller sets
+/// `body`.
 fn readerOf(pool: []const u8, decision: []const u8) ?Reader {
     const policy = &(pools.policyOf(pool) orelse return null).policy;
     const context: lookups.Context = .{ .pool = pool, .policy = policy, .decision = decision };
@@ -66,7 +68,8 @@ fn readerOf(pool: []const u8, decision: []const u8) ?Reader {
     return .{ .policy = policy, .method = context.method() orelse return null, .body = "" };
 }
 
-/// transaction(POOL, DECISION, BODY): see `Reader.read`.
+/// transaction(POOL, DECISION, BODY): return the hash of a call's transaction, or `-` if unknown; nil if the request
+/// must not be resent.
 fn luaTransaction(lua: *Lua) callconv(.c) c_int {
     var reader = readerOf(api.toString(lua, 1), api.toString(lua, 2)) orelse return 0;
     reader.body = api.toString(lua, 3);
@@ -79,7 +82,8 @@ fn luaLookupMethod(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, reader.method.transaction_lookup orelse return 0);
 }
 
-/// transaction_result(POOL, DECISION): see `Method.result_template`; nil if the result is the hash itself.
+/// transaction_result(POOL, DECISION): return the policy's template for the result of a successful send; nil if the
+/// result is the transaction's hash itself.
 fn luaResultTemplate(lua: *Lua) callconv(.c) c_int {
     const reader = readerOf(api.toString(lua, 1), api.toString(lua, 2)) orelse return 0;
     return api.pushString(lua, reader.method.result_template orelse return 0);

@@ -18,22 +18,22 @@ const startsWith = std.mem.startsWith;
 
 const pool = "pool";
 const clients = [_][]const u8{ "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4" };
-/// The last one is a node that the daemon never lists.
+/// The simulated nodes. The daemon's reports never list the last one.
 const nodes = [_]storage.Node{
     .{ .id = "1", .server = "a" },
     .{ .id = "2", .server = "b" },
     .{ .id = "3", .server = "c" },
     .{ .id = "4", .server = "d" },
 };
-/// They give one request several keys.
+/// The request paths to choose from, which give one request several cache keys.
 const paths = [_][]const u8{ "/", "/a", "/b", "/head/head/head/head/head/head" };
 const max_steps = 48;
 const start_ms = 1_000_000;
-/// Few enough to cause evictions.
+/// The cache's capacity in entries, small enough to cause evictions.
 const max_entries = 3;
 const max_bytes = 40_000;
 
-/// The same as `Operation` in scripts/fuzz_guard.py.
+/// What a step of the simulation does. The values must match `Operation` in scripts/fuzz_guard.py.
 const Operation = enum(u4) {
     request,
     respond,
@@ -51,14 +51,14 @@ const Operation = enum(u4) {
     _,
 };
 
-/// Two bytes of input. Each operation has its own use for the options.
+/// One step of the simulation, decoded from two bytes of input. Each operation has its own use for the options.
 const Step = packed struct(u16) {
     operation: Operation,
     client: u2,
     node: u2,
     /// Selects the height, near `support.head`.
     offset: u3,
-    /// Selects the hash at that height, or a path.
+    /// Selects one of four block hashes at the step's height, or a request path.
     variant: u2,
     first_option: bool,
     second_option: bool,
@@ -76,13 +76,14 @@ const Step = packed struct(u16) {
     }
 };
 
-/// A client's last request that missed.
+/// A client's last request that missed the cache: its serialised `Miss`, and the `Simulation.epoch` at the time.
 const Pending = struct { line: []const u8 = "", epoch: u64 = 0 };
 
 var output: [cache.max_output_bytes]u8 = undefined;
 
-/// `input` is the request headers, the request body (for REST, the method's name), the response headers, the response
-/// body and the steps, separated by NUL. In the response, `$N` stands for a height, `$H` for a hash, `$P` for padding.
+/// Run one simulation of the cache. `input` is the request headers, the request body (for REST, the method's name), the
+/// response headers, the response body and the steps, separated by NUL. In the response, `$N` stands for a height, `$H`
+/// for a hash, `$P` for padding.
 pub fn run(base: *const Policy, input: []const u8) void {
     var policy = base.*;
     policy.answers = max_entries;
@@ -100,14 +101,14 @@ pub fn run(base: *const Policy, input: []const u8) void {
     var steps = parts.rest();
     for (0..max_steps) |_| {
         if (steps.len < @sizeOf(Step)) break;
-        // An error is a full buffer or the like, after which the cache must still work.
+        // Errors, such as a full buffer, are ignored, because the cache must still work after them.
         simulation.apply(@bitCast(std.mem.readInt(u16, steps[0..2], .little))) catch {};
         steps = steps[@sizeOf(Step)..];
     }
     simulation.checkNothingIsHeld();
 }
 
-/// Only allowed requests reach the cache.
+/// True if the policy allows the request. In production, no other request reaches the cache.
 fn isAllowed(policy: *const Policy, body: []const u8) bool {
     if (policy.form == .rest) return policy.by_name.contains(body);
     var validator = support.validator(policy);
@@ -115,7 +116,7 @@ fn isAllowed(policy: *const Policy, body: []const u8) bool {
     return decisions.isAllowed(validator.out.buffer[0..validator.out.used]);
 }
 
-/// There is only one thread, so the store can be used without its lock.
+/// The cache's store, unlocked, which is safe because the fuzzer has only one thread.
 fn store() *storage.Store {
     defer cache.unlock();
     return cache.lock();
@@ -129,7 +130,8 @@ const Simulation = struct {
     response: []const u8,
     pending: [clients.len]Pending = @splat(.{}),
     generation: u64 = 1,
-    /// Rises whenever all entries become invalid. No request may then hit until a later one has had a response.
+    /// A counter that rises whenever all cache entries become invalid. No request may hit until one from the new epoch
+    /// has had a response.
     epoch: u64 = 1,
     filled_epoch: u64 = 0,
 
@@ -201,7 +203,7 @@ const Simulation = struct {
         };
     }
 
-    /// The client gets a hit, or holds on to its miss line.
+    /// Handle the output of a cache lookup: check a hit, or remember a miss for the client's later steps.
     fn receive(self: *Simulation, step: Step, action: []const u8, epoch: u64) !void {
         if (isHit(action)) return self.checkHit(step, action["hit--|".len..]);
         if (startsWith(u8, action, "later|")) support.reached("coalesced request");
@@ -238,7 +240,7 @@ const Simulation = struct {
         }, self.subject.now);
     }
 
-    /// The daemon lists up to three nodes. One may be a block behind.
+    /// Simulate the daemon's report on up to three nodes, of which one may be a block behind.
     fn probe(self: *const Simulation, step: Step) !void {
         var report: Writer = .fixed(&output);
         const height = step.height();
@@ -249,7 +251,7 @@ const Simulation = struct {
         try node_heights.update(pool, report.buffered(), self.subject.now);
     }
 
-    /// Whatever a node has sent, a cached response is valid JSON.
+    /// Assert that a cache hit is valid JSON, whatever the node has sent.
     fn checkHit(self: *const Simulation, step: Step, hit: []const u8) !void {
         const is_delivery = startsWith(u8, hit, "@");
         const is_client_gone = step.third_option;
@@ -269,7 +271,7 @@ const Simulation = struct {
         }
     }
 
-    /// Read the delivery `ID|BYTES|ENCODING` in chunks, and return its text.
+    /// Read a large or compressed cache hit in chunks, and return its text. `delivery` is `ID|BYTES|ENCODING`.
     fn download(self: *const Simulation, delivery: []const u8, step: Step) ![]const u8 {
         var fields = std.mem.splitScalar(u8, delivery, '|');
         const id = std.fmt.parseInt(u64, fields.first(), 10) catch unreachable;
@@ -289,7 +291,7 @@ const Simulation = struct {
         return text;
     }
 
-    /// Abandoned deliveries expire, and release all that they hold.
+    /// Assert that partly sent cache hits expire, and release all their memory.
     fn checkNothingIsHeld(self: *const Simulation) void {
         const deliveries = &store().deliveries;
         deliveries.sweep(support.memory.allocator(), self.subject.now + std.time.ms_per_hour);

@@ -9,10 +9,11 @@ const support = @import("support.zig");
 const Policy = @import("../validation/policy.zig").Policy;
 const assert = @import("../assertions.zig").assert;
 
-/// Up to this length, all of a compressed body is read.
+/// The longest body whose classification is compared with that of its compressed form. The guard decompresses no more
+/// of a single call's response.
 const max_compared_bytes = 2048;
 
-/// The input is the status in two bytes, big-endian, and then the body.
+/// Fuzz the scanners with one response. `input` is the HTTP status in two bytes, big-endian, and then the body.
 pub fn run(policy: *const Policy, input: []const u8) void {
     if (input.len < 2) return;
     const status = std.mem.readInt(u16, input[0..2], .big);
@@ -42,7 +43,7 @@ fn checkReading(reading: classify.Reading) void {
         if (match.numbers.suggestedBlocks() != null) support.reached("suggested range");
     }
     if (reading.unmatched) |failure| {
-        // The daemon reads it as one line with three fields.
+        // The daemon reads the description as one line with three fields.
         const description = error_patterns.describe(failure);
         for (description) |char| assert(std.ascii.isPrint(char));
         assert(std.mem.count(u8, description, "|") == 2);

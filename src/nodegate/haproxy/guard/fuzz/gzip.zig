@@ -7,7 +7,8 @@ const assert = @import("../assertions.zig").assert;
 
 const max_inflated_bytes = 1 << 16;
 
-/// The first byte selects where the text is cut into two segments.
+/// Decompress the input as an arbitrary body, and check that it survives compression in two segments. The first byte
+/// selects where the text is cut.
 pub fn run(input: []const u8) void {
     if (input.len == 0) return;
     const text = input[1..];

@@ -14,7 +14,7 @@ pub const head = 5000;
 pub var scratch: json.Scratch = undefined;
 var decisions: [1 << 22]u8 = undefined;
 var memory_buffer: [1 << 26]u8 = undefined;
-/// Reset before each input, so nothing needs to be freed.
+/// The fuzz targets' allocator. It is reset before each input, so nothing needs to be freed.
 pub var memory: std.heap.FixedBufferAllocator = .init(&memory_buffer);
 
 pub fn validator(policy: *const Policy) Validator {

@@ -15,23 +15,29 @@ if not native then
   end
 end
 
--- The next event ends the action, but HAProxy keeps the wake-up time for as long as a later rule waits. It does not return
--- `act.YIELD`: that would stay on the stream's stack, and count as the result of any later function that returns none.
+-- Action: make HAProxy evaluate the response rules again after txn.hedge_delay ms.
+-- The stream's next event ends the action, but HAProxy keeps the wake-up time for as long as a later rule waits. The
+-- action must not return `act.YIELD`, which would stay on the stream's stack, and count as the result of any later
+-- function that returns none.
 core.register_action("nodegate_hedge_timer", { "tcp-res" }, function(txn)
   local delay = tonumber(txn:get_var(Var.HEDGE_DELAY))
   txn:unset_var(Var.HEDGE_DELAY)
-  if txn.f:status() then return end -- no further event would come
-  act.wake_time(delay + 1) -- timers and `date` round differently
+  -- Once the response has arrived, no further event would end the wait.
+  if txn.f:status() then return end
+  -- The extra millisecond is needed because HAProxy's timers and its `date` round differently.
+  act.wake_time(delay + 1)
   coroutine.yield()
 end)
 
 core.register_fetches("nodegate_may_hedge", function(txn)
   local f, backend = txn.f, txn.f:be_name()
-  txn:unset_var(Var.HEDGE_AT) -- a timer expires once
+  -- The deadline is removed, so that the timer expires only once.
+  txn:unset_var(Var.HEDGE_AT)
   if f:status() or txn:get_var(Var.UNBUFFERED) then return end
-  -- HAProxy would choose the second node without regard to a new block, a quorum read, or nodes that have failed.
+  -- A steered, pinned or retried request is not hedged: HAProxy would choose the second node without regard to a new
+  -- block, a quorum read, or nodes that have failed.
   if txn:get_var(Var.AHEAD) or txn:get_var(Var.PINNED) or txn:get_var(Var.TRIED) then return end
-  -- A lane with a queue, or more than half full, is busy.
+  -- Hedging adds load, so the lane must have no queue and be at most half full.
   if f:nbsrv(backend) > 1 and f:queue(backend) == 0 and f:be_conn_free(backend) >= f:be_conn(backend) then return "1" end
 end)
 

@@ -18,22 +18,23 @@ const Kind = @import("tracker.zig").Kind;
 const Tracker = @import("tracker.zig").Tracker;
 const Lua = api.Lua;
 
-/// A lane times at most one response in this many ms, after a burst: timing all would cost each 2,000 instructions.
+/// Milliseconds between two responses whose latency a lane measures, after an initial burst. Each measurement costs
+/// 2,000 instructions.
 const sample_interval_ms = 10;
 const sample_burst_ms = 1000;
 
-/// A timer for one request needs Lua, which costs a third of the request. So timers are set only while nodes stall:
-/// each stall allows this many.
+/// How many requests get a hedge timer after a node has stalled. Timers are not always set, because they need Lua,
+/// which costs a third of a request's CPU.
 const timers_per_stall = 2000;
 
-/// A request of this age is late, so it may be given a deadline, and counts as a timeout if it gets no response.
+/// The age in ms from which a request is late: it may be given a deadline, and counts as a timeout without a response.
 const late_ms = 900;
 
 const max_subject_bytes = 512;
 
-/// Guarded by the cache's lock, since hedging also depends on the cache's state.
+/// The response times of all pools. The cache's lock guards them, since hedging also depends on the cache's state.
 var tracker: Tracker = .{ .allocator = std.heap.c_allocator };
-/// Lanes share these slots by hash.
+/// The time, in ms, from which each lane may measure its next response. Lanes share these slots by hash.
 var next_sample_at: [256]std.atomic.Value(i64) = @splat(.init(0));
 var timers_left: std.atomic.Value(i64) = .init(0);
 threadlocal var digits: [20]u8 = undefined;
@@ -64,7 +65,8 @@ const Request = struct {
         return tracker.record(self.kind, subject, client, self.elapsed, clock.monotonic());
     }
 
-    /// What the client votes on: `NODE CLASS`, or `NODE CLASS/LANE` outside the lane of that class.
+    /// Format the key under which the request's latency is recorded: `NODE CLASS`, or `NODE CLASS/LANE` if the request
+    /// is not in the lane of its method's class.
     fn printSubject(self: Request, buffer: []u8) ![]const u8 {
         const lane = decisions.extract(self.decision, .lane);
         const class = self.className() orelse lane;
@@ -78,7 +80,7 @@ const Request = struct {
         return method.class;
     }
 
-    /// Only its own node is sure to know a client's recent transaction.
+    /// True if the client has recently sent a transaction, which only its usual node is sure to know.
     fn isFromWriter(self: Request) bool {
         return writes.isWriter(self.kind.pool, sessions.of(self.decision), clock.monotonic());
     }
@@ -92,7 +94,7 @@ const Request = struct {
     }
 };
 
-/// Each operation runs under the lock and returns a number, or null for no sample.
+/// An operation on the latency tracker. It runs under the cache's lock, and returns a number, or null for no sample.
 const Operation = fn (Request, *const Store) error{OutOfMemory}!?i64;
 
 fn recordResponse(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
@@ -100,7 +102,8 @@ fn recordResponse(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
     return null;
 }
 
-/// The ms after which to hedge the request, if that is safe and free.
+/// The milliseconds after which to hedge the request; null if hedging would cost money or could show another head, or
+/// if the usual latency is unknown. The request also adds to the hedge budget.
 fn timerFor(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
     _ = timers_left.fetchSub(1, .monotonic);
     try tracker.earn(request.kind);
@@ -111,7 +114,8 @@ fn timerFor(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
     return tracker.hedgeDelay(request.kind);
 }
 
-/// 1 if the request is to be hedged now, which is charged to the budget and counts as a slow response of its node.
+/// Return 1 if the request is to be hedged now. A hedge is charged to the budget, and counts as a slow response of the
+/// first node.
 fn startHedge(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
     const delay = tracker.hedgeDelay(request.kind) orelse return null;
     if (request.elapsed < delay or request.isFromWriter()) return null;
@@ -145,7 +149,7 @@ fn locked(comptime operation: Operation) Function {
     }.call;
 }
 
-/// Whether to time a response of this backend. Threads may race, which costs a sample more.
+/// Return "1" if this response of the backend is to be timed, else "". A race between threads only adds a measurement.
 fn isSampled(backend: []const u8) []const u8 {
     const slot = &next_sample_at[std.hash.Wyhash.hash(0, backend) % next_sample_at.len];
     const now = clock.monotonic();
@@ -159,7 +163,7 @@ fn hasTimers(_: []const u8) []const u8 {
     return if (timers_left.load(.monotonic) > 0) "1" else "";
 }
 
-/// The input is `SERVER_ID|CLIENT|POOL`.
+/// Record which server has taken a client's transaction. `input` is `SERVER_ID|CLIENT|POOL`.
 fn recordWrite(input: []const u8) []const u8 {
     var fields = std.mem.splitScalar(u8, input, '|');
     const server = std.fmt.parseInt(u64, fields.first(), 10) catch return "";
@@ -167,22 +171,23 @@ fn recordWrite(input: []const u8) []const u8 {
     return "";
 }
 
-/// From `CLIENT|POOL` to the id of the server that has just taken its transaction.
+/// The id of the trusted server that has just taken a client's transaction, or empty. `input` is `CLIENT|POOL`.
 fn lastWrite(input: []const u8) []const u8 {
     const server = writes.serverOf(input, clock.monotonic()) orelse return "";
-    // A third party could keep a busy sender for good, after load balancing has moved it.
+    // Clients do not follow their writes to a third party, which could otherwise keep a frequent sender for ever.
     _, const pool = std.mem.cutScalar(u8, input, '|') orelse return "";
     if (!node_heights.isTrusted(pool, server)) return "";
     return std.fmt.bufPrint(&digits, "{d}", .{server}) catch "";
 }
 
-/// The input is a request's arrival. There is a sample if the request is late.
+/// Return "1" if the request is at least `late_ms` old, else "". `input` is its arrival, in ms since the epoch.
 fn isLate(input: []const u8) []const u8 {
     const arrival = std.fmt.parseInt(i64, input, 10) catch return "";
     return if (clock.sinceEpoch() -| arrival >= late_ms) "1" else "";
 }
 
-/// For a `Request` that has ended without a response. A client that leaves at once says nothing about its node.
+/// Count a timeout for a request that has ended without a response. An early end is ignored, because a client that
+/// leaves at once says nothing about its node.
 fn countTimeout(input: []const u8) []const u8 {
     const request = Request.parse(input) orelse return "";
     if (request.elapsed >= late_ms) outcomes.countTimeout(request.kind.pool, request.node, request.decision);
@@ -206,7 +211,8 @@ fn Bound(comptime function: Function) type {
         fn converter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
             const found = function(sample.bytes());
             haproxy.setString(sample, found);
-            sample.value.text.size = 0; // read-only
+            // A size of 0 tells HAProxy that the string is read-only.
+            sample.value.text.size = 0;
             return @intFromBool(found.len > 0);
         }
 
@@ -221,7 +227,7 @@ pub fn register() !void {
     inline for (converters) |each| try haproxy.addConverter("lua.nodegate_" ++ each[0], Bound(each[1]).converter, 0);
 }
 
-/// slow_clients(): see `Tracker.report`.
+/// slow_clients(): return how many clients find each node slow, in the format of `Tracker.report`.
 fn luaSlowClients(lua: *Lua) callconv(.c) c_int {
     var lines: std.Io.Writer.Allocating = .init(std.heap.c_allocator);
     defer lines.deinit();

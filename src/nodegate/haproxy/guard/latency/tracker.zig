@@ -5,27 +5,28 @@
 
 const std = @import("std");
 
-/// Responses of a method before its latency is known.
+/// How many responses of a method must be measured before its latency counts as known.
 const min_samples = 8;
 /// A histogram's counts are halved at this total, so that it follows the last few hundred responses.
 const max_samples = 256;
 /// The hedge delay is this multiple of the 90th percentile, but at least `min_delay_ms`.
 const delay_factor = 2;
 const min_delay_ms = 25;
-/// A response beyond its hedge delay is a stall if it also took this long.
+/// The shortest response time, in ms, that counts as a stall. A stall must also reach its method's hedge delay.
 const min_stall_ms = 100;
 /// A response is slow if it took `slow_factor` times the first quartile, plus `slow_margin_ms`. The quartile describes
 /// the fast nodes even when a slow one has most of the traffic.
 const slow_factor = 3;
 const slow_margin_ms = 30;
-/// A slow response counts twice if it exceeds the quartile by this much. A client may make only one such call.
+/// The excess over the usual response time, in ms, from which a slow response counts twice. A client may make only one
+/// call that is so slow.
 const long_delay_ms = 2000;
-/// How long a client counts for its node after a response.
+/// Milliseconds after a client's last measured response during which it has a say in whether the node is slow.
 const client_ttl_ms = 30_000;
-/// Limit on each table. A full table starts again.
+/// The most entries in the tracker's tables of histograms and of votes. A full table is cleared.
 const max_entries = 10_000;
 
-/// The budget in hundredths of a call: each call earns `hedge_percent`, each hedged call costs `hedge_cost`.
+/// The percentage of calls that may be hedged. Each call adds this much to the budget, and a hedged call costs 100.
 const hedge_percent = 8;
 const hedge_cost = 100;
 const max_budget = 10 * hedge_cost;
@@ -87,9 +88,9 @@ pub const Kind = struct {
 /// What a node's clients experience with one class of calls. Each has one vote, so that one client's expensive calls
 /// cannot make a node look slow. Clients share the slots by hash.
 const Votes = [64]struct {
-    /// Positive if most of the last few responses were slow.
+    /// The client's slow responses minus its fast ones, within ±`max_balance`. Positive if most recent ones were slow.
     balance: i8 = 0,
-    /// By how much the last slow one exceeded the usual time.
+    /// Milliseconds by which the client's last slow response exceeded the usual time.
     delay: u32 = 0,
     at: i64 = 0,
 };
@@ -98,11 +99,12 @@ const max_balance = 3;
 pub const Tracker = struct {
     allocator: std.mem.Allocator,
     histograms: std.AutoHashMapUnmanaged(u64, Histogram) = .empty,
-    /// By subject, which is `NODE CLASS`.
+    /// The clients' votes on whether a node is slow for a class of calls, keyed by `NODE CLASS` or `NODE CLASS/LANE`.
     votes: std.StringHashMapUnmanaged(Votes) = .empty,
     budgets: std.AutoHashMapUnmanaged(u64, i64) = .empty,
 
-    /// Record that `subject` took `ms` for a request of `client`. Returns true if that was a stall.
+    /// Record a response time of `ms`, and return true if it was long enough to be a stall. `subject` names the node
+    /// and the class of the call.
     pub fn record(self: *Tracker, kind: Kind, subject: []const u8, client: []const u8, ms: i64, now: i64) !bool {
         if (self.histograms.count() >= max_entries) self.histograms.clearRetainingCapacity();
         const histogram = (try self.histograms.getOrPutValue(self.allocator, kind.hash(), .{})).value_ptr;
@@ -121,12 +123,12 @@ pub const Tracker = struct {
         return ms >= @max(min_stall_ms, histogram.hedgeDelay().?);
     }
 
-    /// After how long such a request is unusually slow; null while its latency is unknown.
+    /// The milliseconds after which a request of this kind is unusually slow; null while its latency is unknown.
     pub fn hedgeDelay(self: *const Tracker, kind: Kind) ?i64 {
         return (self.histograms.getPtr(kind.hash()) orelse return null).hedgeDelay();
     }
 
-    /// Add a request's share to its pool's budget.
+    /// Credit the pool's hedge budget for a request's calls.
     pub fn earn(self: *Tracker, kind: Kind) !void {
         const budget = try self.budgetOf(kind.pool);
         budget.* = @min(max_budget, budget.* + hedge_percent * @as(i64, kind.calls));
@@ -140,7 +142,8 @@ pub const Tracker = struct {
         return true;
     }
 
-    /// Write `SUBJECT: CLIENTS DELAY...` for each subject with recent clients. Each who finds it slow has a delay.
+    /// Write a line `NODE CLASS: CLIENTS DELAY...` for each node and class with recent clients. CLIENTS is their
+    /// number. Each client that finds the node slow adds a DELAY in ms.
     pub fn report(self: *const Tracker, out: *std.Io.Writer, now: i64) !void {
         var each = self.votes.iterator();
         while (each.next()) |subject| {

@@ -9,11 +9,12 @@
 --   lua.nodegate_floor_for_relay   a converter from POOL|DECISION to the height of the client's floor
 --   nodegate nodes and others      commands on the runtime socket
 
--- If the response is new enough, this records it as seen.
+-- Return "older" if the response may be older than what its client has seen. Otherwise record the response as seen.
 local function is_older(txn)
   local f, ticket = txn.f, txn:get_var(Var.FLOOR)
   local detour = (txn:get_var(Var.AHEAD) or "") .. (txn:get_var(Var.TRIED) or "")
-  local names_header = string.find(ticket, "@", 1, true) -- in the ticket's fields
+  -- An `@` in the ticket means that a response header, not the body, has the block's height.
+  local names_header = string.find(ticket, "@", 1, true)
   return guard.floor_check(f:srv_id() .. "|" .. detour .. "|" .. ticket, f:srv_name(), names_header and f:res_hdrs() or f:res_body() or "")
 end
 
@@ -42,8 +43,9 @@ do
   report("heads", "heads", guard.set_heads)
   report("trusted", "trusted nodes", guard.set_trusted)
 
-  -- The guard gets the report in one piece, so no request sees half of it. All parts arrive on one connection, and so on one
-  -- thread. Those of a connection that breaks off are dropped at the next first part.
+  -- The parts received so far of a long report on node heights. The guard gets the report in one piece, so no request
+  -- sees half of it. All parts arrive on one connection, and so on one thread. A new first part discards an unfinished
+  -- report.
   local parts = {}
   core.register_cli({ "nodegate", "part" }, "nodegate part POOL N COUNT TEXT: a part of a report for `nodegate nodes`", function(applet, ...)
     local pool, number, count, text = select(-4, ...)

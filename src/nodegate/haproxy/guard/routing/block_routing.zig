@@ -18,32 +18,38 @@ const writes = @import("../chain/writes.zig");
 const Lua = api.Lua;
 const eql = std.mem.eql;
 
-/// Instead of a server: the request must not go to a node without its block, so the relay chooses.
+/// The placeholder for a server name that makes the relay choose, because the request must not go to a node without its
+/// block.
 const undecided = "?";
 
-/// The most that `luaNodesByBlock` writes for one node.
+/// The most bytes that `luaNodesByBlock` writes for one node.
 const max_line_bytes = 280;
 threadlocal var output: [shortlist.max_nodes * max_line_bytes]u8 = undefined;
 
-/// `newest` is as in the decision. `affinity` identifies a sticky client, which last used `last_server`.
+/// What routing by height needs to know about a request.
 const Request = struct {
     pool: []const u8,
+    /// The newest block that the request needs, or one of the special values of `Blocks.newest`.
     newest: u64,
     client: []const u8,
+    /// The key that load balancing hashes: a sticky client's session, or else a random number.
     affinity: []const u8,
+    /// The id of the server that last served the client; 0 if unknown.
     last_server: u64,
     decision: []const u8 = "",
     is_batch: bool = false,
 };
 
-/// The server of a node that has the needed block, or `undecided`; empty if all nodes have it or none is known to.
+/// The server name of a node that has the block which the request needs, or `undecided` if the relay must choose. Empty
+/// if normal load balancing applies, as when all nodes have the block or none is known to.
 fn serverWith(request: Request, now: i64) []const u8 {
     if (request.newest == blocks.pending) return "";
     const is_required = request.newest >= blocks.required;
     // Without stickiness, the affinity is a random number.
     const is_sticky = std.mem.findNone(u8, request.affinity, "0123456789") != null;
     const is_named = request.newest != 0 and request.newest != decisions.any_block;
-    // A writer stays with its own node, which knows its transactions before they are in a block.
+    // A client that has just sent a transaction stays with its node, which knows the transaction before it is in a
+    // block.
     const is_writer = !is_named and writes.isWriter(request.pool, request.client, now);
     if (is_writer and request.newest == 0) return "";
     // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
@@ -62,9 +68,10 @@ fn serverWith(request: Request, now: i64) []const u8 {
         const may_be_missing = pool.height != null and (height > pool.common or has_rewound);
         return if (may_be_missing) undecided else "";
     }
-    // Most third parties of such a pool are not tracked, so all their clients would go to the few trusted nodes.
+    // If the daemon lists only some nodes, most third parties have no known height, and all their clients would be
+    // diverted to the few trusted nodes.
     if (pool.trust.has_third_parties and !pool.is_complete and !is_named) return "";
-    // No lookup is retried on a third party, so its writer would not find its way back.
+    // A client that has sent a transaction to a third party stays there, because no retry would lead back to it.
     if (is_writer and pool.trust.has_third_parties and !pool.trust.includes(ownServer(pool, request, now))) return "";
     if (needs_newest) {
         height = @max(atMostReached(pool, pool.height orelse 0, now), pool.greatestClaimedHeight(now));
@@ -72,10 +79,10 @@ fn serverWith(request: Request, now: i64) []const u8 {
         // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
         height = atMostReached(pool, height, now);
     } else if (is_named and has_batched_lookups and !pool.hasReached(height, now)) {
-        // No node has that block, but the batch's other lookups still need the newest one.
+        // No node has the named block, but the batch's other calls still need the newest block there is.
         height = @min(height, @max(pool.greatestHeight(now), pool.greatestClaimedHeight(now)));
     }
-    // A claim may be a preconfirmed block, so it counts only if no node has proved that height.
+    // A block that a node has only mentioned may be preconfirmed, so it counts only if no node has proved its height.
     const trusts_claim = has_batched_lookups and !pool.hasReached(height, now);
     if (height == 0 or (height <= pool.level and !has_rewound)) return "";
     const need: Need = .{
@@ -87,7 +94,7 @@ fn serverWith(request: Request, now: i64) []const u8 {
     };
     const own_id = ownServer(pool, request, now);
     if (if (is_sticky) pool.byId(own_id) else null) |own| {
-        // Only load balancing knows whether a third party still is the client's own node.
+        // A third party is never named here: only load balancing knows whether it is still the client's node.
         if (need.isMetBy(own, true)) return if (pool.trust.includes(own.id)) copy(own.name()) else "";
     }
     const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(now), request.affinity);
@@ -102,8 +109,10 @@ fn atMostReached(pool: *node_heights.Pool, height: u64, now: i64) u64 {
 const Need = struct {
     pool: *const node_heights.Pool,
     height: u64,
+    /// A node qualifies by having mentioned the block, as in a receipt, without proving that it has the block.
     trusts_claim: bool,
-    /// A probe alone diverts only calls that need the block: the client's own node may just not be probed yet.
+    /// A probe's height suffices to divert the request to a node. This is set only for calls that need the block, since
+    /// the client's own node may just not have been probed yet.
     trusts_probe: bool,
     now: i64,
 
@@ -118,15 +127,16 @@ const Need = struct {
     }
 };
 
-/// An API key's account does not tell: its last server may be that of another address, or in another pool. Nor does
-/// that of a third party's client, after a detour.
+/// The server id of the client's usual node; 0 if unknown. HAProxy's record of the last server is not used with an API
+/// key, where it may stem from another address or pool, nor with third parties, where it may stem from a diverted
+/// request.
 fn ownServer(pool: *node_heights.Pool, request: Request, now: i64) u64 {
     const is_known = request.last_server != 0 and !pool.trust.has_third_parties;
     if (is_known and !accounts.hasKey(request.decision)) return request.last_server;
     return homeOf(pool, request.pool, request.client, now);
 }
 
-/// The id of the server that load balancing last chose for a client, trusted ones included; 0 if unknown.
+/// The id of the server that load balancing last chose for a client, even one that is exempt from limits; 0 if unknown.
 fn homeOf(pool: *node_heights.Pool, name: []const u8, session: []const u8, now: i64) u64 {
     return node_heights.client(pool, floors.keyOf(name, session), now).home;
 }
@@ -144,7 +154,7 @@ fn copy(text: []const u8) []const u8 {
     return output[0..text.len];
 }
 
-/// `input` is POOL|AFFINITY|DECISION.
+/// Choose a server by the block that a request needs, as `serverWith` does. `input` is POOL|AFFINITY|DECISION.
 fn serverFor(input: []const u8, last_server: i64) []const u8 {
     var each = std.mem.splitScalar(u8, input, '|');
     const pool = each.first();
@@ -182,15 +192,17 @@ pub fn register() !void {
     try haproxy.addConverter("lua.nodegate_own_node", ownNode, 0);
 }
 
-/// Converter: `serverFor`; no sample if normal balancing applies.
+/// Converter: yield the name of a server that has the block which the request needs, or `?` if the relay must choose.
+/// The input is POOL|AFFINITY|DECISION. There is no sample if normal load balancing applies.
 fn blockServer(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const input = sample.bytes(); // stays valid: fetching a counter uses no buffer
+    // The input needs no copy, because fetching a counter uses none of HAProxy's scratch buffers.
+    const input = sample.bytes();
     const found = serverFor(input, if (haproxy.last_server.of(sample)) sample.value.number else 0);
     haproxy.setString(sample, found);
     return @intFromBool(found.len > 0);
 }
 
-/// Converter: `needsOwnNode`, as 1 or 0.
+/// Converter: yield 1 if read-your-writes needs the client's usual node, and otherwise 0. The input is POOL|DECISION.
 fn ownNode(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
     haproxy.setString(sample, copy(if (needsOwnNode(sample.bytes())) "1" else "0"));
     return 1;
@@ -198,13 +210,14 @@ fn ownNode(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callco
 
 // ---- Lua
 
-/// block_server(INPUT, LAST_SERVER): same as the converter.
+/// block_server(INPUT, LAST_SERVER): return the name of a server that has the block which the request needs, `?` if the
+/// relay must choose, or nil for normal load balancing. INPUT is POOL|AFFINITY|DECISION.
 fn luaBlockServer(lua: *Lua) callconv(.c) c_int {
     const found = serverFor(api.toString(lua, 1), api.toInteger(lua, 2));
     return if (found.len > 0) api.pushString(lua, found) else 0;
 }
 
-/// own_node(INPUT): same as the converter.
+/// own_node(INPUT): return "1" if read-your-writes needs the client's usual node, else "0". INPUT is POOL|DECISION.
 fn luaOwnNode(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, if (needsOwnNode(api.toString(lua, 1))) "1" else "0");
 }
@@ -215,7 +228,7 @@ fn luaRequiredBlock(lua: *Lua) callconv(.c) c_int {
     return if (newest < blocks.required) 0 else api.pushInteger(lua, @intCast(newest % blocks.required));
 }
 
-/// home_of(POOL, DECISION): see `homeOf`.
+/// home_of(POOL, DECISION): return the id of the server that load balancing last chose for the client; 0 if unknown.
 fn luaHomeOf(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
     const session = sessions.of(api.toString(lua, 2));
@@ -228,7 +241,7 @@ fn toUnsigned(lua: *Lua, index: c_int) u64 {
     return @intCast(@max(0, api.toInteger(lua, index)));
 }
 
-/// Sorts a pool's nodes by whether they have a block.
+/// A filter for `shortlist.select` that tells which nodes have reached a block.
 const ByBlock = struct {
     pool: *const node_heights.Pool,
     block: u64,
@@ -243,8 +256,9 @@ const ByBlock = struct {
     }
 };
 
-/// nodes_by_block(POOL, BLOCK, QUERY...): a line `ID PREFERRED HAS_BLOCK SERVER` per node of the shortlist, and whether
-/// the block is plausible. Nil if it needs a `shortlist.Query`.
+/// nodes_by_block(POOL, BLOCK, QUERY...): return a line `ID PREFERRED HAS_BLOCK SERVER` per node, and whether the
+/// block's height is plausible. Of a large pool, only a selection is listed, and the result is nil without a QUERY
+/// (`shortlist.Query`).
 fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
     const block = toUnsigned(lua, 2);
@@ -253,7 +267,8 @@ fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
     var lines: std.Io.Writer = .fixed(&output);
     var is_plausible = false;
     {
-        defer node_heights.unlock(); // before Lua allocates, which may raise an error
+        // The lock is released before Lua allocates, which may raise an error.
+        defer node_heights.unlock();
         if (node_heights.lock(name)) |pool| {
             if (query == null and shortlist.needsQuery(pool)) return 0;
             is_plausible = pool.isPlausible(block, now);
@@ -269,7 +284,7 @@ fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, lines.buffered()) + api.pushBoolean(lua, is_plausible);
 }
 
-/// True if this server is known to have the block. Without a `server`, if any is.
+/// True if the named server is known to have the block, or any server if `server` is empty.
 fn hasBlock(name: []const u8, block: u64, server: []const u8, now: i64) bool {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return false;
@@ -279,26 +294,26 @@ fn hasBlock(name: []const u8, block: u64, server: []const u8, now: i64) bool {
     return false;
 }
 
-/// has_block(POOL, BLOCK, SERVER): see `hasBlock`.
+/// has_block(POOL, BLOCK, SERVER): true if the server is known to have the block, or any server if SERVER is empty.
 fn luaHasBlock(lua: *Lua) callconv(.c) c_int {
     const is_known = hasBlock(api.toString(lua, 1), toUnsigned(lua, 2), api.toString(lua, 3), clock.monotonic());
     return api.pushBoolean(lua, is_known);
 }
 
-/// set_node_heights(POOL, REPORT): see `node_heights.update`; false if the report is invalid.
+/// set_node_heights(POOL, REPORT): apply the daemon's report on the nodes' heights; false if the report is invalid.
 fn luaSetNodeHeights(lua: *Lua) callconv(.c) c_int {
     const report = api.toString(lua, 2);
     node_heights.update(api.toString(lua, 1), report, clock.monotonic()) catch return api.pushBoolean(lua, false);
     return api.pushBoolean(lua, true);
 }
 
-/// set_trusted(POOL, REPORT): see `Trust.update`; false if the report is invalid.
+/// set_trusted(POOL, REPORT): apply the daemon's list of trusted nodes; false if the list is invalid.
 fn luaSetTrusted(lua: *Lua) callconv(.c) c_int {
     node_heights.setTrust(api.toString(lua, 1), api.toString(lua, 2)) catch return api.pushBoolean(lua, false);
     return api.pushBoolean(lua, true);
 }
 
-/// is_trusted(POOL, SERVER_ID): see `node_heights.isTrusted`.
+/// is_trusted(POOL, SERVER_ID): true if the server is a trusted node. With the id 0, true if all nodes are.
 fn luaIsTrusted(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, node_heights.isTrusted(api.toString(lua, 1), toUnsigned(lua, 2)));
 }
@@ -323,7 +338,7 @@ export fn routing_report(pool: guard.String, id: guard.String, server: guard.Str
     return node_heights.report(pool.slice(), id.slice(), server.slice(), shown, null, now);
 }
 
-/// `out` must hold 255 bytes.
+/// Write the name of the server that routing by height chooses to `out`, which must hold 255 bytes. Return its length.
 export fn routing_server_with(
     pool: guard.String,
     newest: u64,

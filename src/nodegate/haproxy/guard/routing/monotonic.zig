@@ -1,5 +1,7 @@
-//! Monotonic reads in the lanes: routes a request by its client's floor (`floors.zig`), checks the response, and
-//! records what it shows. The HAProxy rules are in config/retries/monotonic.py; whatever must wait is in
+//! Monotonic reads in the lanes: routes a request to a node that has the client's *floor*, the newest block that the
+//! client has seen. Then checks the response, and records what it shows.
+//!
+//! `chain/floors.zig` has the invariant, and config/retries/monotonic.py the HAProxy rules. Whatever must wait is in
 //! relay/routing/floors.py.
 
 const std = @import("std");
@@ -27,40 +29,47 @@ const Lua = api.Lua;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
 
-/// How long a client gets errors instead of older results, from when it last saw a block that no node has now.
+/// Milliseconds for which a client gets errors instead of older results, from when it last saw a block that no node has
+/// now.
 const hold_ms = 5000;
-/// The same for a block that may not exist: see `Floor.isConfirmed`. A request waits longer, so it gets no error.
+/// Milliseconds for which older results are kept from a client that has seen a block which may not exist
+/// (`Floor.isConfirmed`). A request waits longer than this, so the client gets no error.
 const unconfirmed_hold_ms = 1400;
 /// How long after a client has seen a block a healthy node may still lack it.
 const fresh_ms = 1000;
-/// Between two requests of a pool that have nodes asked for a floor. Others go to a node that is known to have it.
+/// Milliseconds between two requests of a pool for which the relay asks the nodes whether they have a client's newest
+/// block. Requests in between go to a node that is known to have the block.
 const ask_interval_ms = 100;
-/// The longest time between two calls for a provider's head that only let its clients leave it.
+/// The longest interval, in ms, between two calls for a provider's head that only serve to move clients to another
+/// node.
 const max_leave_interval_ms = 10_000;
-/// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by
-/// then.
+/// Milliseconds after a write during which the client's reads wait for its node rather than go to another. After this
+/// long, the write is in a block.
 const write_hold_ms = 10_000;
 /// How long a client counts as spread over all nodes after a request that was balanced without affinity. The cache
 /// needs this state, because a hit is served before load balancing.
 const spread_ms = 2000;
 const reorg_blocks = node_heights.reorg_blocks;
-/// A longer response is not searched for a null result, which shows nothing.
+/// The longest response that is searched for a null result or an error.
 const max_null_bytes = 256;
-/// A number in a batch's response that leads its node's known height by more is not taken for a height.
+/// The most blocks by which a number in a batch's response may exceed its node's height and still be taken for a
+/// height.
 const max_batch_lead = 16;
-/// How often a request is repeated because of `mayLackNamed`. It must be below `MAX_OLDER` in relay/routing/faults.py.
+/// How often a request is repeated for a response that only suggests a missing block (`mayLackNamed`). This must be
+/// below `MAX_OLDER` in relay/routing/faults.py.
 const max_unsure_repeats = 2;
 const ok_status = 200;
 
 /// Who chooses a request's node.
 const Route = enum {
-    /// Normal load balancing.
+    /// HAProxy's normal load balancing chooses the node.
     any,
-    /// The ticket, with its `server`.
+    /// The guard has chosen the node, and names it in `Ticket.server`.
     use,
-    /// The relay.
+    /// The relay chooses the node, and may first ask the nodes for their blocks.
     ask,
-    /// The relay has chosen a node for its old data. The response counts as seen, but need not have the floor.
+    /// The relay has chosen a node for its old data. The response counts as seen, but its node may be behind the
+    /// client.
     old,
 
     pub fn text(self: Route) []const u8 {
@@ -68,7 +77,7 @@ const Route = enum {
     }
 };
 
-/// One of a client's open reads in a ticket.
+/// An earlier response to the client that named no block: its server id and end time, in hexadecimal for a `Ticket`.
 const OpenRead = extern struct {
     node: [lines.hex_digits]u8,
     ended: [lines.hex_digits]u8,
@@ -78,25 +87,29 @@ const OpenRead = extern struct {
     }
 };
 
-/// What HAProxy keeps in txn.floor from a request to its response. The rules read the first two fields.
+/// A request's state for monotonic reads, which HAProxy keeps in txn.floor until the response. HAProxy's rules read the
+/// first two fields.
 const Ticket = struct {
     route: Route = .any,
     server: []const u8 = "",
+    /// The request's `Options`, as bits.
     flags: u64 = 0,
     client: u64,
-    /// When the cache, or else the lane, first had the request; and when its node was chosen.
+    /// When the request first reached the cache, or else the lane.
     started: u64,
+    /// When the request's node was chosen.
     routed: u64,
-    /// The block that the request names, if it is recent.
+    /// The height of the recent block that the request names; 0 if there is none.
     named: u64 = 0,
-    /// The client's floor and its open reads at that time.
+    /// The height of the newest block that the client had seen when the request was routed. With the next three fields,
+    /// it is a copy of the client's `floors.Floor`.
     height: u64 = 0,
     hash: u64 = 0,
     node: u64 = 0,
     at: u64 = 0,
-    /// An array of `OpenRead`, as text.
+    /// The client's earlier responses that named no block: an array of `OpenRead`, as text.
     open: []const u8 = "",
-    /// Where the response names its block; empty if nowhere.
+    /// The response's fields that name its block, in the syntax of `shown_block.read`; empty if there are none.
     fields: []const u8 = "",
     pool: []const u8,
 
@@ -104,13 +117,15 @@ const Ticket = struct {
         return .{ .block = .{ .height = self.height, .hash = self.hash }, .node = self.node, .at = self.at };
     }
 
-    /// The floor, advanced over the open reads at other nodes than this one; null if one cannot be closed yet.
+    /// The block that `node` needs in order to serve the client: the newest that the client may have seen, including in
+    /// other nodes' responses that named no block. Null while one of those nodes has yet to show its head.
     fn floorFor(self: *const Ticket, node: u64, pool: *node_heights.Pool, now: i64) ?floors.Floor {
         var advanced = self.floor();
         for (self.openReads()) |*open| {
             const read = open.parse();
             if (read.node == node) continue;
-            // A head from after a rewind does not bound the read, and the response may be from before it.
+            // If the other node has rewound since routing, its new head is no limit on what it showed the client
+            // before.
             const has_gone_back = if (pool.byId(read.node)) |other| other.history.rewound_at > self.routed else false;
             if (has_gone_back or !advanced.close(pool, read, now)) return null;
         }
@@ -126,7 +141,7 @@ const Ticket = struct {
         return reads[0 .. self.open.len / @sizeOf(OpenRead)];
     }
 
-    /// Take over what the client has seen. The ticket is valid until this thread's next call.
+    /// Copy what the client has seen into the ticket. `open` stays valid until this thread's next call.
     fn copyFrom(self: *Ticket, client: *const floors.Client) void {
         self.height = client.floor.block.height;
         self.hash = client.floor.block.hash;
@@ -141,8 +156,9 @@ const Ticket = struct {
         self.open = std.mem.sliceAsBytes(open_reads_buffer[0..count]);
     }
 
-    /// True if `read` satisfies the floor. A call for an older block needs the floor too: a node that lacks it may be
-    /// on a branch that no response has shown to be orphaned yet.
+    /// True if the node of `read` had the client's newest block, `floor_now`, and the last block of a requested range.
+    /// Even a call for an older block needs the former: a node without it may be on a branch that is not yet known to
+    /// be orphaned.
     fn allows(
         self: *const Ticket,
         floor_now: floors.Floor,
@@ -158,12 +174,15 @@ const Ticket = struct {
         return floor_now.allows(pool, read, head, now);
     }
 
-    /// True if the request satisfies the floor at the node with this id, regardless of open reads.
+    /// True if the node with this id has the newest block that the client is known to have seen. Earlier responses that
+    /// named no block are ignored.
     fn allowsNode(self: *const Ticket, pool: *node_heights.Pool, id: u64, now: i64) bool {
         return self.allows(self.floor(), pool, .{ .node = id, .started = self.routed }, null, now);
     }
 
-    /// `closed`, advanced over an open read at a node with backends. The best of them may have served that read.
+    /// The newest block that the client may have seen, for a node with several backends behind its address. If an
+    /// earlier response of this node named no block, the best backend may have served it, so `closed` is raised to the
+    /// node's highest block.
     fn floorAtBackends(
         self: *const Ticket,
         closed: floors.Floor,
@@ -179,8 +198,9 @@ const Ticket = struct {
         return advanced;
     }
 
-    /// True if `block` is new for the node, and is its result for the policy's call for a block by its number. Unlike a
-    /// receipt, that is not preconfirmed. Providers are rarely asked for their heads, so it may be the only proof.
+    /// True if the response proves that the node has the new block `block`, because the request has fetched it by
+    /// number. Unlike a receipt, such a result is never preconfirmed. Providers are rarely asked for their heads, so
+    /// this may be the only proof.
     fn provesBlock(self: *const Ticket, block: history.Block, node: *const node_heights.Node) bool {
         if (!self.options().reads_named_only or !self.options().null_lacks_block) return false;
         if (block.height != self.named or block.height <= node.history.top().height) return false;
@@ -188,8 +208,8 @@ const Ticket = struct {
         return eql(u8, self.fields, call.height);
     }
 
-    /// The greatest height that a node can have which has not found the named block; null if that shows nothing. The
-    /// named block must be known to exist, because some chains skip heights.
+    /// The greatest height that a node can have, given that it has not found the requested block; null if nothing
+    /// follows from that. The block must be known to exist, because some chains skip heights.
     fn heightAfterNull(
         self: *const Ticket,
         seen: floors.Floor,
@@ -210,7 +230,7 @@ const Ticket = struct {
         return if (self.named == 0) newest else @min(self.named, newest);
     }
 
-    /// True if the client has an open read at another node than this one.
+    /// True if the client has had a response from another node than `node` whose block is still unknown.
     fn isOpenElsewhere(self: *const Ticket, node: u64) bool {
         for (self.openReads()) |*open| if (open.parse().node != node) return true;
         return false;
@@ -218,41 +238,50 @@ const Ticket = struct {
 };
 
 const OptionBits = u32;
+/// How monotonic reads treat one request.
 const Options = packed struct(OptionBits) {
-    /// The request goes to a node that has the floor.
+    /// The request is routed to a node that has the newest block which its client has seen.
     is_routed: bool = false,
-    /// The response of any other node is replaced.
+    /// The response is discarded if it may be older than what the client has seen.
     is_checked: bool = false,
-    /// Only if its result is null: what it looks up is the same on all nodes that have it.
+    /// Only a null result is checked for its age, because the requested item is the same on all nodes that have it.
     checks_null_only: bool = false,
-    /// Only if its result is null or in a block: other nodes may not know a pending transaction.
+    /// A pending transaction is accepted even from a node that is behind, because other nodes may not know it.
     accepts_pending: bool = false,
-    /// Load balancing keeps the client at one node. If not, tracking open reads would cost a call per request.
+    /// Load balancing keeps the client at one node. For other clients, tracking responses that name no block would cost
+    /// a call for a head per request.
     is_sticky: bool = false,
+    /// The relay has fixed the request's node, as for a quorum read.
     is_pinned: bool = false,
+    /// The block that the response names is its node's head.
     names_head: bool = false,
+    /// The request is a single call about one recent block, which it names by number.
     reads_named_only: bool = false,
-    /// It reads a range, which a node without its last block would cut short.
+    /// The request reads a range of blocks, which a node without the last block would cut short.
     requires_named: bool = false,
-    /// It matters only which branch its node is on. Whether that has the block is up to other rules.
+    /// The request reads an old range, so only its node's branch matters. Other rules ensure that the node has the
+    /// blocks.
     needs_branch_only: bool = false,
-    /// It is a write whose effects its node shows at once, before they are in a block.
+    /// The request is a write whose effects its node shows at once, before they are in a block.
     is_write: bool = false,
-    /// It looks up one thing. If a node with the floor has not found that, any node's result is newer.
+    /// The request looks up one item, such as a receipt. If an up-to-date node has not found the item, any node that
+    /// finds it is new enough.
     is_lookup: bool = false,
-    /// Its lane may lack some nodes, so load balancing may choose another node than in the other lanes.
+    /// The request's lane may lack some nodes, so load balancing may choose another node than in the other lanes.
     in_partial_lane: bool = false,
     is_batch: bool = false,
-    /// It is a batch with calls that may be about a new block.
+    /// The request is a batch with calls that may be about a new block.
     has_batched_lookups: bool = false,
-    /// Its node must have what the client's open reads may have shown.
+    /// The request's node must also be as new as the client's earlier responses that named no block.
     follows_open_reads: bool = false,
-    /// Its result is null only if the node lacks the block.
+    /// The call's result is null only if the node lacks the requested block.
     null_lacks_block: bool = false,
-    /// It is a single call that a pruned node may fail. No node with the floor could replace what another has found.
+    /// The request is a single call that a pruned node may fail. Old data is accepted from a node that is behind, since
+    /// the up-to-date nodes may have pruned it.
     may_be_pruned: bool = false,
-    /// It prefers trusted nodes, and its client's own node may be a third party. That could claim a block which they
-    /// lack, so the floor only delays their responses: see relay/routing/preference.py.
+    /// The request prefers trusted nodes, while its client's usual node may be a third party. A third party could claim
+    /// a block that trusted nodes lack, so their responses are only delayed for it, never discarded: see
+    /// relay/routing/preference.py.
     leaves_third_party: bool = false,
     unused: u13 = 0,
 
@@ -262,7 +291,7 @@ const Options = packed struct(OptionBits) {
     }
 };
 
-/// The most that `writeState` writes for one node.
+/// The most bytes that `writeState` writes for one node.
 const max_line_bytes = 280;
 const max_ticket_bytes = 2048;
 threadlocal var output: [max_ticket_bytes + shortlist.max_nodes * max_line_bytes]u8 = undefined;
@@ -271,7 +300,7 @@ threadlocal var input_copy: [max_ticket_bytes]u8 = undefined;
 
 // ---- The request
 
-/// How to treat a request; null if it does not depend on the chain, or is the gateway's own.
+/// Decide how monotonic reads treat a request; null if its result does not depend on the recent chain.
 fn optionsOf(
     policy: *const policies.Policy,
     method: *const policies.Method,
@@ -302,7 +331,8 @@ fn optionsOf(
     const is_old = newest == 0 and method.range == null and in_history_lane;
     if (is_old and is_single) return null;
     options.in_partial_lane = in_history_lane or std.mem.findScalar(u8, lane, '.') != null;
-    // A quorum's calls are pinned, and do not count as idempotent because they are never retried.
+    // A quorum's calls, which are pinned to their nodes, are reads too. They lack the idempotent flag only because they
+    // are never retried.
     const is_read = is_pinned or decisions.extract(decision, .idempotent).len > 0;
     if (is_old or !is_read) return options;
     if (!is_volatile) {
@@ -314,7 +344,7 @@ fn optionsOf(
         // Read-your-writes: only its own node is sure to know a client's pending transaction.
         if (writes.isWriter(pool, sessions.of(decision), now)) {
             options.accepts_pending = options.is_lookup and !is_pinned;
-            // Another node's nonce replaces it only if that is greater.
+            // A nonce is checked too, but another node's nonce replaces it only if that is greater.
             options.is_checked = options.accepts_pending or (method.nonce and !is_pinned);
             return options;
         }
@@ -324,8 +354,8 @@ fn optionsOf(
     return options;
 }
 
-/// Like `optionsOf`, for a policy with the table `monotonic`. Unless it `describes_blocks`, its calls name no recent
-/// blocks and are never batched.
+/// Decide how monotonic reads treat a request whose policy has the table `monotonic`; null if they do not apply. In a
+/// policy without `describes_blocks`, calls name no recent blocks and are never batched.
 fn optionsByTable(
     policy: *const policies.Policy,
     method: *const policies.Method,
@@ -350,15 +380,15 @@ fn optionsByTable(
     const is_recent = number != null and number.? > pools.headOf(pool) - reorg_blocks;
     return .{
         .is_routed = true,
-        // After a 404 for a recent slot, a node that is behind may return an orphan. Other blocks are the same
-        // everywhere.
+        // Only responses about the head or a recent slot are checked. After a 404 for a recent slot, a node that is
+        // behind may return an orphan, whereas older blocks are the same on all nodes.
         .is_checked = at_latest or is_recent,
         .names_head = shown_block.evidenceOf(method, at_latest) == .head,
         .is_lookup = method.lookup and method.block == null,
     };
 }
 
-/// Also true for the old data of a method with a feature, such as `heavy.debug.archive`.
+/// True if the named lane is for old state, blocks or receipts. That includes lanes such as `heavy.debug.archive`.
 fn isHistoryLane(policy: *const policies.Policy, name: []const u8) bool {
     const lane = if (std.mem.findScalarLast(u8, name, '.')) |dot| name[dot + 1 ..] else name;
     return eql(u8, lane, policy.archive_lane) or
@@ -366,8 +396,8 @@ fn isHistoryLane(policy: *const policies.Policy, name: []const u8) bool {
         eql(u8, lane, policy.receipts_lane);
 }
 
-/// Write a request's ticket, if it needs one. `input` is POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION, where STARTED is
-/// from the cache's miss line, if there is one.
+/// Route a request for monotonic reads, and write its `Ticket`; nothing if they do not apply. `input` is
+/// POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION, where STARTED is the time of the cache miss, if there was one.
 fn route(input: []const u8, now: i64, out: *Writer) !void {
     const Input = struct {
         pool: []const u8,
@@ -385,7 +415,8 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     const method = policy.by_name.get(decisions.extract(decision, .method)) orelse &(policy.unlisted orelse return);
     const is_pinned = request.pinned.len > 0;
     if (is_pinned and policy.monotonic != null) return;
-    if (policy.monotonic == null and policy.block_call == null) return; // its nodes cannot be asked for their heads
+    // Monotonic reads need a way to ask a node for its head.
+    if (policy.monotonic == null and policy.block_call == null) return;
     const found = if (policy.monotonic != null)
         optionsByTable(policy, method, request.pool, decision, request.target, now)
     else
@@ -393,7 +424,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     var options = found orelse return;
     const is_spread = isRandomNumber(request.affinity);
     options.is_sticky = !is_spread and !is_pinned;
-    // In a batch, every call has a result.
+    // A height in the bare field `result` cannot be read from a batch, where every call has such a field.
     const is_single = decisions.numberPart(decision, .batch_size) == 1;
     const fields = method.height orelse method.bare_hash orelse "";
     const has_fields = is_single or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
@@ -434,19 +465,21 @@ fn prefersTrusted(decision: []const u8) bool {
     return eql(u8, decisions.extract(decision, .trust), @tagName(decisions.TrustNeed.preferred));
 }
 
-/// True for the affinity of a client that is spread over the nodes. That of any other is its session.
+/// True if the load-balancing key is a random number, as for a client that is spread over the nodes. A sticky client's
+/// key is its session.
 fn isRandomNumber(affinity: []const u8) bool {
     for (affinity) |byte| if (!std.ascii.isDigit(byte)) return false;
     return true;
 }
 
+/// Set who chooses the request's node: normal load balancing, the guard or the relay.
 fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client, pinned: []const u8, now: i64) void {
     ticket.copyFrom(client);
     const open_reads = ticket.openReads().len;
     const at = ticket.routed;
     if (ticket.options().is_pinned) {
-        // The relay has required the floor's height as far as the call needs it, but knows neither its branch nor open
-        // reads.
+        // The relay has picked a node that is high enough for the call. But it knows neither the client's branch, nor
+        // the client's responses that named no block.
         const node = pool.find(pinned) orelse return;
         const is_open_elsewhere = ticket.isOpenElsewhere(node.id);
         const may_differ = pool.isForked(now) or node.history.highest(at).height == ticket.height;
@@ -466,14 +499,15 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
         if (ticket.isOpenElsewhere(home_id)) ticket.route = .ask;
         return;
     }
-    // `block_routing.zig` finds a node for a newer block than the floor.
+    // `block_routing.zig` finds the node for a call about a newer block than the client has seen.
     if (ticket.options().reads_named_only and ticket.named > ticket.height and open_reads == 0) return;
     if (ticket.options().has_batched_lookups and ticket.heightForBatch(pool, now) > @max(ticket.height, pool.level)) {
         return;
     }
     const all_have_it = !is_home_known and allHaveFloor(ticket, pool, now);
     if (all_have_it and open_reads == 0) return;
-    // Otherwise the few trusted nodes would collect the clients of all third parties.
+    // A recent writer waits for its usual node. So does a third party's client, or the few trusted nodes would collect
+    // the clients of all third parties.
     const needs_home = now < client.writing_until or (ticket.options().is_sticky and !pool.trust.includes(home_id));
     const must_ask = all_have_it or needs_home or now -| pool.asked_at >= ask_interval_ms;
     if (if (must_ask) null else Detour.choose(.{ .ticket = ticket, .pool = pool, .now = now })) |node| {
@@ -485,8 +519,9 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     }
 }
 
-/// Route the request to a node without backends that has the floor, in place of the client's own node, whose backends
-/// differ. Most responses do not show that they are from a lagging one. False if the request stays.
+/// Route the request away from `home`, the client's usual node, whose address has several backends of different
+/// heights. Most responses do not reveal a lagging backend, so a single node that is new enough is safer. False if the
+/// request stays.
 fn leaveBackends(
     ticket: *Ticket,
     pool: *node_heights.Pool,
@@ -506,8 +541,8 @@ fn leaveBackends(
     const stays = last != null and steady.accepts(last.?);
     const node = (if (stays) last else pool.table.choose(ticket.client, steady)) orelse return false;
     if (needs_head) {
-        // The response is accepted only once the provider has been asked for its head. That costs a call, and is in
-        // vain while the provider is ahead. So the intervals grow.
+        // Another node's response is accepted only once the provider has been asked for its head. That costs a call,
+        // and is in vain while the provider is ahead, so the intervals grow.
         const interval = @divFloor(home.avoidedFor(now), 2);
         home.next_ask_at = now +| std.math.clamp(interval, ask_interval_ms, max_leave_interval_ms);
     }
@@ -516,7 +551,7 @@ fn leaveBackends(
     return true;
 }
 
-/// Like `Detour`, among the nodes without backends.
+/// A filter for the nodes that can serve a request at once, and do not have several backends behind their address.
 const SteadyDetour = struct {
     detour: Detour,
 
@@ -528,8 +563,9 @@ const SteadyDetour = struct {
     }
 };
 
-/// True if any node that load balancing may choose has the floor. A busy client needs this for each request, so a large
-/// pool remembers the result until the daemon's next report, or a sign that a node has gone back.
+/// True if every node in normal load balancing has the newest block that the client has seen. A busy client needs this
+/// for each request, so a large pool caches the result until the daemon's next report, or a sign that a node has gone
+/// back.
 fn allHaveFloor(ticket: *const Ticket, pool: *node_heights.Pool, now: i64) bool {
     const floor = ticket.floor().block;
     const needs_floor_only = !ticket.options().requires_named;
@@ -559,7 +595,7 @@ const Detour = struct {
         const open = ticket.openReads();
         const seed = if (ticket.options().is_sticky) ticket.client else ticket.routed;
         if (open.len == 0) return self.pool.table.choose(seed, self);
-        // Any other node would have to wait until the read is closed.
+        // An earlier response named no block. Only its node can serve the client without waiting for that node's head.
         const node = self.pool.byId(open[0].parse().node) orelse return null;
         return if (open.len == 1 and self.canServe(node)) node else null;
     }
@@ -622,11 +658,11 @@ const Response = struct {
     body: []const u8,
 };
 
-/// True if the client may get the response, which is then recorded as seen.
+/// Return true if the response is new enough for its client, and in that case record it as seen.
 fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const options = ticket.options();
     const is_short = response.body.len <= max_null_bytes;
-    // Nodes such as geth compress even the shortest response. Most calls need not have that inflated.
+    // The body is decompressed only if it is read, since nodes such as geth compress even the shortest response.
     const needs_text = ticket.fields.len > 0 or (is_short and options.dependsOnNull());
     const whole = if (needs_text) classify.decompressed(response.body, .start) else response.body;
     // A batch of one call counts as that call.
@@ -660,7 +696,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
-    // Shared: the block may be newer than the node's known head, so lookups are worth retrying there.
+    // A block that is named only by its hash may be newer than the node's known head, so other clients' lookups are
+    // worth retrying on this node.
     if (bare_hash != 0 and bare_hash != node.history.top().hash) {
         node.uncompared_at = pool.stamp(now);
         if (pool.trust.includes(id)) pool.tip.guess(id, node.mayHave(now) +| 1);
@@ -671,17 +708,17 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         pool.recordIfUncompared(node, found.hashed[0], now);
     }
     const client = node_heights.client(pool, ticket.client, now);
-    // Load balancing follows a write, too (config/backend/writers.py).
+    // A write also sets the client's usual node, because load balancing follows writes (config/backend/writers.py).
     if ((response.is_home or options.is_write) and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
     if (options.is_write) client.writing_until = now +| write_hold_ms;
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
     const is_same_everywhere = options.checks_null_only and !is_null;
     const is_unconfirmed = options.accepts_pending and !is_null and shown == null;
-    // The node that has failed may have the transaction in a block which the client has seen.
+    // A node that has failed an earlier attempt may have the transaction in a block which the client has seen.
     const may_be_mined = is_unconfirmed and response.attempts.has_fault and !response.attempts.has_miss_elsewhere;
     const is_pending = is_unconfirmed and !may_be_mined;
-    // Where a call `may_be_pruned`, the least-pruned node's error is final even if that node is behind.
+    // For data that nodes may have pruned, the least-pruned node's error is final even if that node is behind.
     const is_found = !is_null and (!is_error or options.may_be_pruned);
     const is_found_elsewhere = options.is_lookup and response.attempts.has_miss and is_found and !may_be_mined;
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
@@ -708,7 +745,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         }
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
         const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
-        // Only a lookup has a reason to leave the client's branch before its own node does.
+        // Only a lookup that another node has missed may move the client to a new branch before its usual node moves.
         const is_on_newer_branch = response.attempts.has_miss and floor.isPassedBy(pool, routed);
         if (!is_found_beyond and !is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
     }
@@ -720,9 +757,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     return true;
 }
 
-/// True for an error that says that a block is missing, and for a batch with a null result that does not show its
-/// newest named block. Either may have another reason, such as an index beyond a block's transactions. So it must not
-/// use up the request's attempts.
+/// True if the response suggests that the node lacks the requested block: an error that says so, or a batch with a null
+/// result and without its newest requested block. Either may have another cause, such as an index beyond a block's
+/// transactions. So this is false after `max_unsure_repeats`, which saves the request's remaining attempts.
 fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, response: Response) bool {
     if (response.attempts.older_count >= max_unsure_repeats) return false;
     if (in_batch) |found| return found.has_null and found.height < ticket.named;
@@ -730,7 +767,8 @@ fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, respo
     return classify.read(loaded.policy.errors, ok_status, response.body).class == .missing;
 }
 
-/// Shared: lookups of a head block and its transactions must not go to a lane that lacks the node which has shown it.
+/// Mark the hashes of the head block in `body`, and of its transactions, as new. Any client's lookups for them then
+/// avoid the lanes for old data, which may lack the node that has shown the block.
 fn markAsNew(pool: []const u8, body: []const u8, now: i64) void {
     const block_hash = shown_block.valueAt(classify.decompressed(body, .start), "hash") orelse return;
     const prefix = hashPrefix(block_hash) orelse return;
@@ -747,8 +785,8 @@ fn hashPrefix(value: []const u8) ?[]const u8 {
     return if (digits.len < history.hash_digits) null else digits[0..history.hash_digits];
 }
 
-/// Shared: any call of a batch may have shown a new block, although the ticket has only one method's fields.
-/// The body is inflated and scanned without the lock, which all threads need.
+/// Scan a batch's response for blocks, since any of its calls may have shown a new one. The body is decompressed and
+/// scanned without the lock, which all threads need.
 fn readBatch(pool_name: []const u8, id: u64, response: Response, now: i64) ?shown_block.BatchBlocks {
     const known_height = locked: {
         defer node_heights.unlock();
@@ -759,8 +797,8 @@ fn readBatch(pool_name: []const u8, id: u64, response: Response, now: i64) ?show
     return shown_block.readBatch(classify.decompressed(response.body, .all), known_height +| max_batch_lead);
 }
 
-/// True for a block far below the head, as in an indexer's receipts. It cannot outdate the head cache, so it needs no
-/// lock on it.
+/// True if a response only mentions a block far below the head, as an indexer's receipts do. Such a block cannot
+/// outdate the head cache, so recording it does not need the cache's lock.
 fn isOldClaim(pool: []const u8, shown: floors.Shown) bool {
     return shown.evidence == .claim and shown.block.height < pools.headOf(pool) - reorg_blocks;
 }
@@ -782,8 +820,9 @@ fn protect(comptime work: anytype, arguments: anytype) []const u8 {
     return if (guard.protected(Task.run, &task)) task.out.buffered() else "";
 }
 
-/// Write `older` if the response must be replaced. `input` is SERVER_ID|DETOUR|TICKET, where DETOUR is empty if load
-/// balancing has chosen the node.
+/// Write `older` if the response may be older than what its client has seen. `input` is SERVER_ID|DETOUR|TICKET. DETOUR
+/// has the server to which the request was steered, and its discarded attempts; it is empty if load balancing has
+/// chosen the node.
 fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64, out: *Writer) !void {
     const Input = struct { node: []const u8, detour: []const u8, ticket: []const u8 };
     const fields = lines.parseFields(Input, input) orelse return;
@@ -832,7 +871,8 @@ fn checkConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque)
     const length = sample.bytes().len;
     if (length > input_copy.len) return 0;
     @memcpy(input_copy[0..length], sample.bytes());
-    const names_header = std.mem.findScalar(u8, input_copy[0..length], '@') != null; // in the ticket's fields
+    // An `@` in the input means that a response header, not the body, has the block's height.
+    const names_header = std.mem.findScalar(u8, input_copy[0..length], '@') != null;
     const source = if (names_header) fetches.headers else fetches.body;
     const body = if (source.of(sample)) sample.bytes() else "";
     const server = if (fetches.server.of(sample)) sample.bytes() else "";
@@ -845,21 +885,22 @@ fn pushFound(lua: *Lua, found: []const u8) c_int {
     return if (found.len > 0) api.pushString(lua, found) else 0;
 }
 
-/// floor_route(INPUT): same as the converter.
+/// floor_route(INPUT): route a request for monotonic reads, and return its `Ticket`, or nil. `route` describes INPUT.
 fn luaRoute(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(route, .{api.toString(lua, 1)}));
 }
 
-/// floor_check(INPUT, SERVER, BODY): same as the converter.
+/// floor_check(INPUT, SERVER, BODY): return "older" if a response may be older than what its client has seen. Otherwise
+/// record the response as seen. `checkInput` describes INPUT.
 fn luaCheck(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(checkInput, .{ api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3) }));
 }
 
-/// Sorts a pool's nodes by whether they have a ticket's floor.
+/// A filter for `shortlist.select` that tells which nodes have the newest block that a request's client has seen.
 const ByFloor = struct {
     ticket: *const Ticket,
     pool: *node_heights.Pool,
-    /// The ticket's open reads may have been closed since it was written.
+    /// Also require the heads that nodes have shown since the client's responses that named no block.
     closes_reads: bool,
     now: i64,
 
@@ -875,9 +916,14 @@ const ByFloor = struct {
     }
 };
 
-/// Write the ticket for a request that starts now; a line `HEIGHT HELD WRITING` about the floor; and a line
-/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node of the shortlist. With `release`, it calls
-/// `Floor.release` first. It does nothing if it needs a `query`. HELD is 2 while the floor is also fresh.
+/// Describe for the relay which nodes have a client's floor, the newest block that it has seen. The lines are:
+///
+/// - the ticket `text`, renewed for an attempt that starts now;
+/// - `HEIGHT HELD WRITING` about the floor, where HELD is 1 while older results are refused, and 2 while even a healthy
+///   node may lack the block;
+/// - `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` for each node that `shortlist.select` returns.
+///
+/// If `release` is set, the floor is first relaxed by a step. For a large pool, nothing happens without a `query`.
 fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
@@ -885,8 +931,8 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     if (query == null and shortlist.needsQuery(pool)) return;
     const client = node_heights.client(pool, ticket.client, now);
     if (release) client.floor.release(pool, now);
-    // Several owners announce blocks, but only the client's own node may serve it. If that lags by more than a block,
-    // it never has the latest announcement. The floor at the request's start suffices.
+    // Subscribers get blocks from several owners, but only one third party may serve this client. If that node lags by
+    // more than a block, it never has the latest one. So what the client had seen at the request's start suffices.
     const has_risen = client.floor.node == 0 and ticket.height > 0 and client.floor.block.height > ticket.height;
     const keeps_floor = pool.trust.has_third_parties and has_risen and !release and !pool.isForked(now);
     if (!keeps_floor) ticket.copyFrom(client);
@@ -920,7 +966,8 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     }
 }
 
-/// floor_state(TICKET, RELEASE, QUERY...): see `writeState`.
+/// floor_state(TICKET, RELEASE, QUERY...): describe which nodes have the newest block that a client has seen, in the
+/// format of `writeState`.
 fn luaState(lua: *Lua) callconv(.c) c_int {
     const query = shortlist.Query.read(lua, 3);
     return pushFound(lua, protect(writeState, .{ api.toString(lua, 1), api.toBoolean(lua, 2), query }));
@@ -936,7 +983,8 @@ fn writeFloorForRelay(input: []const u8, now: i64, out: *Writer) !void {
     const client = node_heights.client(pool, floors.keyOf(request.pool, session), now);
     const newest = decisions.newestOf(request.decision);
     if (newest > 0 and decisions.isFinalized(request.decision)) {
-        // No lane sees a hit of the persistent cache. With instant finality, some nodes may still lack its block.
+        // The block is recorded as seen here, because no lane sees a hit of the persistent cache. With instant
+        // finality, some nodes may still lack the block.
         const cacheable = std.math.cast(u64, pools.cacheableOf(request.pool)) orelse 0;
         const named = if (newest == decisions.any_block) cacheable else newest % blocks.required;
         client.floor.advance(pool, .{ .block = .{ .height = @min(named, cacheable) }, .at = pool.stamp(now) });
@@ -949,7 +997,8 @@ fn writeFloorForRelay(input: []const u8, now: i64, out: *Writer) !void {
     try out.print("{d}", .{height});
 }
 
-/// floor_for_relay(INPUT): for a request that the relay is about to get; see `writeFloorForRelay`.
+/// floor_for_relay(INPUT): return the greatest height that the client is known to have seen, for a request that the
+/// relay is about to get. INPUT is POOL|DECISION.
 fn luaFloorForRelay(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(writeFloorForRelay, .{api.toString(lua, 1)}));
 }
@@ -960,12 +1009,13 @@ fn writeStamp(name: []const u8, now: i64, out: *Writer) !void {
     try out.writeAll(&lines.formatHex(pool.stamp(now)));
 }
 
-/// stamp(POOL): the present time, for `learn_block`.
+/// stamp(POOL): return a timestamp for the present, which `learn_block` later takes as the start of a request.
 fn luaStamp(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(writeStamp, .{api.toString(lua, 1)}));
 }
 
-/// `input` is POOL|SERVER_ID|SERVER|STARTED|EVIDENCE|FIELD. Writes the height.
+/// Record the block that a node's response `body` names, and write its height. `input` is
+/// POOL|SERVER_ID|SERVER|STARTED|EVIDENCE|FIELD.
 fn learn(input: []const u8, body: []const u8, now: i64, out: *Writer) !void {
     const Input = struct {
         pool: []const u8,
@@ -984,13 +1034,14 @@ fn learn(input: []const u8, body: []const u8, now: i64, out: *Writer) !void {
     try out.print("{d}", .{shown.block.height});
 }
 
-/// learn_block(INPUT, BODY): learn from the response to one of the gateway's own calls for a block; see `learn`.
+/// learn_block(INPUT, BODY): record the block in the response to one of the gateway's own calls, and return its height.
+/// `learn` describes INPUT.
 fn luaLearnBlock(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(learn, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }
 
-/// head_requests(POOL): the field with the height and the methods or paths, separated by spaces, by which its policy
-/// asks a node for its head; nil if it has none.
+/// head_requests(POOL): return how the pool's policy asks a node for its head: the response's field with the height,
+/// and the methods or paths, separated by spaces. Nil if the policy has no table `monotonic`.
 fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
     const loaded = pools.policyOf(api.toString(lua, 1)) orelse return 0;
     const table = loaded.policy.monotonic orelse return 0;
@@ -999,7 +1050,8 @@ fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, table.height) + api.pushString(lua, out.buffered());
 }
 
-/// block_call(POOL): the field with the height, and the template of the policy's call for a block; nil if it has none.
+/// block_call(POOL): return how the pool's policy asks a node for a block: the response's field with the height, and
+/// the call's template. Nil if the policy has no such call.
 fn luaBlockCall(lua: *Lua) callconv(.c) c_int {
     const loaded = pools.policyOf(api.toString(lua, 1)) orelse return 0;
     const call = loaded.policy.block_call orelse return 0;
@@ -1020,12 +1072,14 @@ fn setUnreachable(name: []const u8, server: []const u8, now: i64, _: *Writer) er
     node.no_head_until = node.unreachable_until;
 }
 
-/// report_unreachable(POOL, SERVER): the node has not responded to one of the gateway's own calls.
+/// report_unreachable(POOL, SERVER): mark a node as unreachable for a while, after one of the gateway's own calls has
+/// failed.
 fn luaReportUnreachable(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(setUnreachable, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }
 
-/// False if a node that is asked for its head cannot show its hash. A read would then stay open until the next probe.
+/// True if the pool's call for a node's head returns the block's hash. If not, the probes' hashes must be ignored too,
+/// or clients would wait until the next probe for a head with a hash.
 fn tracksHashes(pool: []const u8) bool {
     const loaded = pools.policyOf(pool) orelse return true;
     const table = loaded.policy.monotonic orelse return true;
@@ -1037,7 +1091,7 @@ fn setHeads(name: []const u8, text: []const u8, now: i64, out: *Writer) !void {
     try out.writeAll("ok");
 }
 
-/// set_heads(POOL, REPORT): see `node_heights.updateHeads`; nil if the report is invalid.
+/// set_heads(POOL, REPORT): apply the heads that the daemon's probes have found; nil if the report is invalid.
 fn luaSetHeads(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(setHeads, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }

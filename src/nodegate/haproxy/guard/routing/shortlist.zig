@@ -1,6 +1,8 @@
-//! Which of a pool's nodes Lua gets to see. It spends thousands of instructions on each, several times per waiting
-//! request. So of a large pool it gets those that it names, and a few of each sort from the request's lane.
-//! config/retries/record.lua is the other side. Needs the lock of `shared.zig`.
+//! Selects the nodes that the guard lists for the Lua code, which spends thousands of instructions on each, several
+//! times per waiting request. Of a large pool, Lua gets the nodes that it names, and a few more from the request's
+//! lane.
+//!
+//! config/retries/record.lua is the other side. Everything here needs the lock of `shared.zig`.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -9,10 +11,10 @@ const few_nodes = @import("../chain/node_table.zig").few_nodes;
 const Node = node_heights.Node;
 const Pool = node_heights.Pool;
 
-/// The most nodes on a list.
+/// The most nodes that `select` returns.
 pub const max_nodes = 64;
-/// Of the preferred nodes and of the others: how many with what the request needs, and how many without. Several,
-/// because Lua rules out those that are down or have failed the request.
+/// How many nodes are selected from each of four groups: in normal load balancing or not, and with the needed block or
+/// not. One would not do, because Lua rules out nodes that are down or have failed the request.
 const per_group = 8;
 const max_named = max_nodes - 4 * per_group;
 
@@ -20,16 +22,16 @@ comptime {
     std.debug.assert(few_nodes <= max_nodes);
 }
 
-/// What Lua must supply for a large pool.
+/// The arguments from Lua by which a few nodes of a large pool are selected.
 pub const Query = struct {
     /// The server ids of the lane, as an array of `u32`.
     lane: []const u8,
     /// The nodes that must be on the list, separated by spaces: names, or `#` and an id.
     named: []const u8,
-    /// Decides where in the lane the search starts.
+    /// A seed that decides at which of the lane's servers the search starts.
     turn: u64,
 
-    /// From the arguments LANE, NAMED and TURN, starting at `index`; null if there are none.
+    /// Read a query from the Lua arguments LANE, NAMED and TURN, starting at `index`; null if they are absent.
     pub fn read(lua: *api.Lua, index: c_int) ?Query {
         if (!api.toBoolean(lua, index)) return null;
         return .{
@@ -40,16 +42,19 @@ pub const Query = struct {
     }
 };
 
-/// True if `select` needs a `Query` for this pool.
+/// True if the pool is too large to list in full, so that `select` needs a `Query`.
 pub fn needsQuery(pool: *Pool) bool {
     return pool.nodes().len > few_nodes;
 }
 
-/// The lock protects it.
+/// The storage for the result of `select`, protected by the lock of `shared.zig`.
 var buffer: [max_nodes]*Node = undefined;
 
-/// The list, valid until the next call. The nodes with the `required` ids are on it. Of the rest, it takes only trusted
-/// ones for which `filter.isUsable(node)`, and sorts them by `filter.suffices(node)`.
+/// Return all nodes of a small pool, or a selection from a large one. The result is valid until the next call.
+///
+/// - `required`: server ids that must be in the selection, like those that `query` names.
+/// - `filter`: its `isUsable` admits further trusted nodes, and its `suffices` says whether a node has the needed
+///   block.
 pub fn select(pool: *Pool, query: ?Query, required: []const u64, filter: anytype) []const *Node {
     var list: std.ArrayList(*Node) = .initBuffer(&buffer);
     if (!needsQuery(pool)) {

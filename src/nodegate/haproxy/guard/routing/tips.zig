@@ -1,5 +1,5 @@
-//! The HAProxy binding for the exchange of tips (`chain/tip.zig`). `config/cluster/tips.py` has the rules.
-//! As text, a tip is its fields in order, separated by `|`.
+//! The HAProxy binding by which gateways exchange each pool's tip, the newest block that they have seen
+//! (`chain/tip.zig`). `config/cluster/tips.py` has the rules. As text, a tip is its fields in order, separated by `|`.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -12,7 +12,7 @@ const fields = std.meta.fieldNames(Tip);
 
 threadlocal var output: [fields.len * "4294967295|".len]u8 = undefined;
 
-/// The pool's tip, if it has changed since the last call; otherwise empty.
+/// The pool's newest block as text for the other gateways; empty if it has not changed since the last call.
 fn takeNew(name: []const u8) []const u8 {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return "";
@@ -23,7 +23,7 @@ fn takeNew(name: []const u8) []const u8 {
     return text.buffered();
 }
 
-/// `input` is POOL|TIP, with another gateway's tip.
+/// Record the newest block that another gateway has seen. `input` is POOL|TIP.
 fn merge(input: []const u8) void {
     var parts = std.mem.splitScalar(u8, input, '|');
     const name = parts.first();
@@ -43,14 +43,14 @@ pub fn register() !void {
     try haproxy.addConverter("lua.nodegate_merge_tip", mergeTip, 0);
 }
 
-/// Converter: `takeNew`; no sample if it is empty.
+/// Converter: yield the named pool's newest block for the other gateways; no sample if unchanged since the last call.
 fn newTip(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
     const text = takeNew(sample.bytes());
     haproxy.setString(sample, text);
     return @intFromBool(text.len > 0);
 }
 
-/// Converter: `merge`. It has no result.
+/// Converter: record the newest block that another gateway has seen. The input is POOL|TIP, and there is no result.
 fn mergeTip(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
     merge(sample.bytes());
     return 0;
@@ -58,13 +58,13 @@ fn mergeTip(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callc
 
 // ---- Lua
 
-/// new_tip(POOL): same as the converter.
+/// new_tip(POOL): return the pool's newest block for the other gateways; nil if unchanged since the last call.
 fn luaNewTip(lua: *api.Lua) callconv(.c) c_int {
     const text = takeNew(api.toString(lua, 1));
     return if (text.len > 0) api.pushString(lua, text) else 0;
 }
 
-/// merge_tip(INPUT): same as the converter.
+/// merge_tip(INPUT): record the newest block that another gateway has seen. INPUT is POOL|TIP.
 fn luaMergeTip(lua: *api.Lua) callconv(.c) c_int {
     merge(api.toString(lua, 1));
     return 0;
