@@ -1,9 +1,10 @@
-"""Health evaluation: from probe observations to each node's status. Pure. docs/concepts/health-checks.md explains the limits.
+"""Health evaluation: derives each node's status from the results of probes. Pure. docs/concepts/health-checks.md
+explains the limits.
 
 There are single-node rules (`rules`), stateful rules (`memory`) and pool rules (`pool`). `assess` applies the
 single-node rules; `evaluate_health` adds the pool rules and the hysteresis (rise, fall).
 
-Clients' responses replace no probe, because they show neither a node's chain nor its sync flag.
+Responses to clients' calls cannot replace probes, because they show neither a node's chain nor its sync flag.
 """
 
 from nodegate.core.health.evaluation import evaluate_health, restore_since, with_latest_since

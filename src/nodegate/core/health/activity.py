@@ -1,4 +1,7 @@
-"""Which pools are idle: they have no clients, and nothing has changed lately. Their nodes are checked less often."""
+"""Tracks which pools are idle, so that the daemon can check their nodes less often.
+
+A pool is idle if it has had no recent requests, and none of its nodes has recently changed its status.
+"""
 
 from __future__ import annotations
 
@@ -12,30 +15,34 @@ from nodegate.common.model.lanes import pool_and_lane
 from nodegate.core.facts import ReconcileFacts
 
 BUSY_AFTER_REQUEST = Seconds(3.0)
-"""How long a request keeps its pool busy: long enough for a round of comparisons."""
+"""Seconds for which a pool counts as busy after a request: long enough for one comparison of its nodes' data."""
 
 BUSY_AFTER_CHANGE = Seconds(30.0)
-"""The same for a start, and for a node that is new or has another status."""
+"""Seconds for which a pool counts as busy after the daemon starts, a node is added, or a node's status changes."""
 
 CLIENT_TTL = Seconds(30.0)
-"""How long after its last request a node counts as having clients."""
+"""Seconds after its last request for which a node still counts as having clients."""
 
 _GATEWAY = ""
-"""In place of a pool: all requests, also those that reach no node."""
+"""The pseudo pool name under which all of the gateway's requests are counted, including those that reach no node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Activity:
-    """By pool: HAProxy's count of `requests`, and until when it is busy. `at` is the time of the last update.
-    `served` has each node's count of requests, and when it last had one."""
+    """The recent traffic of pools and nodes, which determines whether they are idle."""
 
     requests: Mapping[str, int] = field(default_factory=dict)
+    """HAProxy's cumulative request count, by pool name."""
     busy_until: Mapping[str, float] = field(default_factory=dict)
+    """The time at which each pool becomes idle unless it has further activity, by pool name."""
     served: Mapping[str, tuple[int, Instant]] = field(default_factory=dict)
-    at: Instant = Instant(0.0)  # noqa: RUF009 -- a float
+    """Each node's cumulative request count and the time when it last had traffic, by node id."""
+    at: Instant = Instant(0.0)  # noqa: RUF009 -- the default is an immutable float
+    """The time of the reconciliation that produced this state."""
 
     @property
     def with_clients(self) -> frozenset[str]:
+        """The ids of the nodes that have had traffic within `CLIENT_TTL`."""
         return frozenset(node for node, (_, at) in self.served.items() if self.at - at < CLIENT_TTL)
 
     @property
@@ -44,11 +51,14 @@ class Activity:
 
     @property
     def is_idle(self) -> bool:
-        """True if the whole gateway is."""
+        """True if every pool is idle, and the gateway has had no other recent requests either."""
         return bool(self.busy_until) and max(self.busy_until.values()) <= self.at
 
     def after(self, facts: ReconcileFacts, running: Running, unsettled: Collection[str]) -> Activity:
-        """The activity as of a reconciliation. The comparison of the `unsettled` pools has open questions."""
+        """Return the activity updated with one reconciliation's health and request counts.
+
+        - `unsettled`: the pools that stay busy because the comparison of their nodes' data needs another round.
+        """
         now = facts.now
         requests = Counter({_GATEWAY: running.requests})
         for (backend, _), traffic in running.traffic.items():
@@ -67,7 +77,8 @@ class Activity:
 
     def _served(self, running: Running, now: Instant) -> dict[str, tuple[int, Instant]]:
         counts = Counter[str]()
-        connected = set()  # a subscription is one long request
+        # An open connection counts as traffic too, because HAProxy counts a whole subscription as one request.
+        connected = set()
         for (_, node), traffic in running.traffic.items():
             if traffic.requests:
                 counts[node] += traffic.requests
@@ -81,7 +92,7 @@ class Activity:
 
 
 def _last_change(nodes: Sequence[Node], facts: ReconcileFacts) -> float:
-    """When any of the nodes last changed its status; now if one is about to."""
+    """Return the time of the nodes' latest status change, or the present if a status is unknown or about to change."""
     latest = -math.inf
     unknown = Status.UNKNOWN
     for node in nodes:
@@ -89,6 +100,6 @@ def _last_change(nodes: Sequence[Node], facts: ReconcileFacts) -> float:
             continue
         if health.streak or health.status is unknown:
             return facts.now
-        if health.since > latest:  # noqa: PLR1730 -- a call per node is slower
+        if health.since > latest:  # noqa: PLR1730 -- calling max() for each node is slower
             latest = health.since
     return min(facts.now, latest)

@@ -1,7 +1,7 @@
-"""What audits have found without proving a lie. See docs/concepts/trust.md.
+"""Tracks audit results that are suspicious, but do not prove that a node has lied. See docs/concepts/trust.md.
 
-An owner whose responses often cannot be verified is reported and deprioritised. A trusted node that most established
-owners contradict is only reported.
+An owner whose responses often cannot be verified is *evasive*: its nodes are reported and deprioritised. A trusted node
+that most established owners (those past their probation) contradict is *contested*, and is only reported.
 """
 
 from __future__ import annotations
@@ -17,32 +17,43 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 
 DECAY_SECONDS = 600.0
-"""After this long, an audit weighs 1/e in its owner's tally, and a trusted node is no longer reported."""
+"""Seconds in which an audit's weight in its owner's counts decays to 1/e. A trusted node that most owners have
+contradicted is reported for the same time."""
 
 MIN_UNVERIFIABLE = 5.5
+"""The minimum decayed count of unverifiable responses (about six recent ones) for deprioritising an owner."""
 MIN_SHARE = 0.05
+"""The minimum share of an owner's audits that must be unverifiable for deprioritising the owner."""
 MIN_FACTOR = 4
-"""An owner is evasive with about six recent unverifiable responses, if they are this share of its audits, and that is
-this multiple of the other owners' median share."""
+"""The minimum ratio of an owner's share of unverifiable audits to the other owners' median share, for deprioritising
+the owner."""
 
 MIN_WEIGHT = 1.0
-"""A deprioritised owner gets few audits. It stays evasive until its unverifiable ones weigh less than this, or their
-share has halved."""
+"""The decayed count of unverifiable responses below which an owner is no longer deprioritised.
+
+The threshold is low because a deprioritised owner gets few audits. An owner also recovers once its unverifiable share
+is below half of `MIN_SHARE`.
+"""
 
 FORGOTTEN_WEIGHT = 0.01
+"""The decayed count of all its audits at which an owner's record is dropped."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditDoubts:
-    """One pool `at` that time: the owners' `tallies`, and those of them that are `evasive`. `contested` has the trusted
-    nodes that most owners have contradicted: when, and how."""
+    """A pool's recent audit results, and the owners and nodes that they make suspicious."""
 
     at: float = 0.0
+    """The time of the last update, from which the audit counts decay."""
     tallies: Mapping[str, Tally] = field(default_factory=dict)
+    """The decayed counts of confirmed and unverifiable audits, by owner."""
     evasive: frozenset[str] = frozenset()
+    """The owners that are deprioritised because too many of their responses cannot be verified."""
     contested: Mapping[str, tuple[Instant, str]] = field(default_factory=dict)
+    """The trusted nodes that most owners have contradicted: the time and a description, by node id."""
 
     def after(self, counted: Mapping[str, Tally], contested: Mapping[str, str], now: Instant) -> AuditDoubts:
+        """Return the state with new audit counts (by owner) and newly contradicted trusted nodes (by id) added."""
         weight = self._weight(now)
         tallies = {
             owner: self.tallies.get(owner, Tally()).plus(counted.get(owner, Tally()), weight)
@@ -63,7 +74,10 @@ class AuditDoubts:
         )
 
     def apply(self, consensus: Consensus, trust: Trust, now: Instant) -> Consensus:
-        """Add these as doubts, which raise an alert. The nodes of evasive owners also count as outvoted."""
+        """Return `consensus` with a doubt, which raises an alert, for each node that the audits make suspicious.
+
+        The nodes of owners with too many unverifiable responses are also marked as outvoted, which deprioritises them.
+        """
         texts = {
             node: f"most established owners contradict it, so nobody is suspended; check your own nodes ({text})"
             for node, (_, text) in self._contested(now).items()

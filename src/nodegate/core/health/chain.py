@@ -1,7 +1,7 @@
-"""A pool's chain: the configured one, else the remembered one, else the one that its nodes elect.
+"""Determines a pool's chain: the configured one, else the remembered one, else the one that its nodes elect.
 
-The election happens once. No later majority changes the chain, because a transaction sent to another network cannot
-be undone. docs/concepts/health-checks.md has the rules for operators.
+The election happens once. No later majority changes the chain, because a transaction sent to another network cannot be
+undone. docs/concepts/health-checks.md has the rules for operators.
 """
 
 from __future__ import annotations
@@ -19,15 +19,22 @@ from nodegate.core.health.rules import CHAIN, Finding, down
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolChain:
-    """A pool's chain. Without a `name`, the election is `pending`, chains are `tied`, or no node reports a chain."""
+    """The chain that a pool's nodes must be on, or the reason why none has been chosen."""
 
     pool: str
     name: str | None = None
+    """The chain's identity; None if the election is pending or tied, or if no node reports a chain."""
     pending: bool = False
+    """True while the election of the chain waits for nodes' first probes, or for the other gateways."""
     tied: tuple[str, ...] = ()
+    """The chains between which the nodes' votes are evenly split; empty without a tie."""
 
     def mismatch(self, chain: str | None, names: Mapping[str, str]) -> Finding | None:
-        """The finding against a node on `chain`; None if it may serve in this pool. `names` are for display."""
+        """Return a finding that marks a node down for being on the wrong chain, or None if the node may serve.
+
+        - `chain`: the chain that the node reports.
+        - `names`: display names by chain identity.
+        """
         if chain is None or chain == self.name or (self.name is None and not self.tied):
             return None
         if self.name is None:

@@ -1,7 +1,8 @@
-"""Whose heights count in a pool with third parties.
+"""Chooses the nodes whose heights determine the height of a pool with third parties.
 
-The trusted nodes decide while they keep up with the chain. Owners must not be able to end that by claiming a greater
-height, so only a trusted node's own readings can show that it has stalled."""
+The trusted nodes decide while they keep up with the chain. Owners must not be able to take over by claiming a greater
+height, so only a trusted node's own readings can show that it has stalled.
+"""
 
 from __future__ import annotations
 
@@ -18,20 +19,29 @@ _HEIGHT = attrgetter("height")
 
 
 class Electors(NamedTuple):
-    """The `votes` that count, out of `total` possible ones, of which `unprobed` are still to come. `by_owners`: they
-    are those of third parties. `confirmed` is the height that a majority of the owners has reached, if any."""
+    """The nodes that vote on a pool's height."""
 
     votes: Mapping[str, Sample]
+    """The height samples that count as votes, by node id."""
     total: int
+    """The number of eligible voters, including those without a usable sample."""
     unprobed: int
+    """The number of eligible voters that still await their first probe."""
     by_owners: bool = False
+    """True if third parties vote, one node per owner, because no trusted node keeps up with the chain."""
     confirmed: int | None = None
+    """The height that a majority of the third parties' owners has reached; None if too few owners have voted."""
 
 
 def electors_of(
     view: PoolView, votes: Mapping[str, Sample], unprobed: Collection[str], spread: int, max_stall: Seconds
 ) -> Electors:
-    """Choose among the `votes` of a pool with third parties. Correct nodes may differ by `spread` heights."""
+    """Choose the votes that determine the height of a pool with third parties.
+
+    - `unprobed`: the ids of the nodes that await their first probe.
+    - `spread`: the number of blocks by which correct nodes may differ.
+    - `max_stall`: the seconds without progress after which a trusted node behind the owners loses its vote.
+    """
     trust = view.trust
     trusted = {name: vote for name, vote in votes.items() if trust.is_trusted(name)}
     delegates = trust.delegates(votes, _HEIGHT)
@@ -49,7 +59,8 @@ def electors_of(
         total = len(trust.by_owner(trust.voters))
         return Electors(delegates, total, len(waiting), by_owners=True, confirmed=confirmed)
     total = electors.total
-    if len(current) == 2:  # the median of three is still between their heights
+    # An owner may break the tie of two trusted nodes, because the median of the three stays between their heights.
+    if len(current) == 2:
         tie_breaker = next(vote for vote in delegates.values() if vote.height == confirmed)
         current[tie_breaker.node_id] = tie_breaker
         total += 1
@@ -57,11 +68,13 @@ def electors_of(
 
 
 def _keeps_up(vote: Sample, view: PoolView, max_stall: Seconds) -> bool:
-    """Whether a trusted node is at the chain's tip by its own account, although the owners claim more."""
+    """Whether a trusted node's own readings show it at the chain's tip, although third parties claim a greater
+    height."""
     if vote.tip is None or vote.tip - vote.height > (view.criteria.max_lag or 0):
         return False
     if vote.at - vote.since > max_stall:
         return False
-    if vote.head_time is None:  # once it has lost the lead, it may be catching up
+    # Without block timestamps, progress may be mere catching up, so it cannot win the vote back from the owners.
+    if vote.head_time is None:
         return not view.by_owners
     return vote.at - vote.head_time <= (max_stall if view.by_owners else max(max_stall, FRESH_HEAD_AGE))

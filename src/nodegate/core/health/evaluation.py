@@ -52,11 +52,15 @@ from nodegate.core.health.samples import sample_of
 from nodegate.core.health.slots import Network, network_of, without_network_faults
 
 DOWN_MAX_AGE_FACTOR = 2
-"""Multiplies `max_age` for down nodes: their probes back off, which must not turn down into unknown."""
+"""The multiple of `max_age` after which a down node's last probe result expires. Probes of down nodes back off, and the
+longer pauses must not change their status to unknown."""
 
 
 def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
-    """Recompute the health of all nodes and the pools' views. With the same observations, only expiry changes them."""
+    """Recompute each node's health and each pool's view from the latest probe results.
+
+    A repeated call with the same probe results changes nothing, except that old results expire.
+    """
     before = facts.health.nodes
     observations = facts.observations
     health_by_node: dict[str, NodeHealth] = {}
@@ -77,7 +81,7 @@ def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
         for node in nodes:
             old = before.get(node.id)
             if has_new_chain and old is not None and old.chain is not None:
-                # Evaluate it like a new node, without waiting for its next probe.
+                # The pool's chain has changed, so the node is evaluated like a new one, without waiting for a probe.
                 old = NodeHealth(node_id=node.id, status=Status.UNKNOWN, since=facts.now, chain=old.chain)
             health_by_node[node.id] = _evaluate_node(node.id, observations.get(node.id), old, context)
     return replace(facts, health=FleetHealth(nodes=health_by_node, pools=views))
@@ -85,19 +89,28 @@ def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
 
 @dataclass(frozen=True, slots=True)
 class _PoolContext:
+    """The inputs that the health evaluations of all nodes in one pool share."""
+
     quorum: Quorum
     now: Instant
     settings: HealthSettings
     ages: Mapping[str, Seconds]
+    """Seconds after which a probe result expires, by node id, for nodes that are probed less often than usual."""
     network: Network | None
     clock_error: float
+    """Seconds by which the daemon's clock is ahead of the system's time."""
     common_age: float | None
+    """The age in seconds of the pool's newest block; None unless all voters' latest blocks are about equally old."""
 
 
 class _Hysteresis(NamedTuple):
+    """A node's status, with the counters that delay its next change."""
+
     status: Status
     streak: int
+    """The number of consecutive probes that have contradicted the current status."""
     failures: int
+    """The number of consecutive probes that have indicated down. A conclusive failure raises it to the limit `fall`."""
 
 
 def _evaluate_node(
@@ -123,7 +136,8 @@ def _evaluate_node(
 
 
 def _while_electing(node_id: str, chain: str, old: NodeHealth | None, context: _PoolContext) -> NodeHealth:
-    """Health while the chain election is pending: a serving node continues, and no other node starts."""
+    """Return a node's health while its pool's chain is not yet elected: a serving node continues, and no other
+    starts."""
     if old is not None and old.chain == chain:
         return old
     reasons = ("waiting for the first probes of the other nodes to elect the pool's chain",)
@@ -131,7 +145,11 @@ def _while_electing(node_id: str, chain: str, old: NodeHealth | None, context: _
 
 
 def _is_first(old: NodeHealth | None, observation: Observation, quorum: Quorum) -> bool:
-    """True for a node's first observation, and for the first comparable one if it passed before there was a quorum."""
+    """Whether a probe result sets the node's status at once, without hysteresis.
+
+    A node's first result does. For a node that became healthy before its pool's height was known, so does the first
+    result that can be compared with the pool.
+    """
     if old is None or old.observed_at is None:
         return True
     if old.failures or old.lag is not None or old.height is None or quorum.view.height is None:
@@ -142,9 +160,10 @@ def _is_first(old: NodeHealth | None, observation: Observation, quorum: Quorum) 
 def _after_failure(
     old: NodeHealth | None, observation: Observation, failure: Failure, context: _PoolContext, *, first: bool
 ) -> NodeHealth:
-    """Health after a failed probe; the values of the last reading are kept."""
+    """Return a node's health after a failed probe, keeping the height and other values of its last successful one."""
     findings = [down(str(failure.kind), plain(failure.text) or str(failure.kind))]
-    # A failed probe does not clear a wrong chain: in panic mode the node would serve as soon as it is back.
+    # A node stays marked as on the wrong chain while its probes fail. Otherwise panic mode, which uses down nodes,
+    # would send it requests as soon as it is back.
     chain = reported_chain(observation, old)
     if (wrong_chain := context.quorum.chain.mismatch(chain, context.quorum.criteria.chain_names)) is not None:
         findings.append(wrong_chain)
@@ -239,7 +258,11 @@ def _indicated_status(findings: Sequence[Finding]) -> Status:
 
 
 def restore_since(fleet_health: FleetHealth, saved: Mapping[str, tuple[Status, Instant]]) -> FleetHealth:
-    """Restore `since` after a restart for nodes whose status is unchanged. `saved` is (status, since) by node id."""
+    """Restore the time of each node's last status change after a restart of the daemon, if its status is still the
+    same.
+
+    - `saved`: each node's status before the restart and the time when it began, by node id.
+    """
     health_by_node = dict(fleet_health.nodes)
     for name, (status, since) in saved.items():
         health = health_by_node.get(name)
@@ -249,13 +272,17 @@ def restore_since(fleet_health: FleetHealth, saved: Mapping[str, tuple[Status, I
 
 
 def with_latest_since(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> ReconcileFacts:
-    """Keep `since` from going back behind that of `before`, the previous reconciliation's result.
+    """Keep the time of each node's last status change (`since`) from moving backwards.
 
-    When an ejection or another rule's finding ends, the status from probes applies again, with its older `since`."""
+    The time would otherwise go back when an ejection or a stateful rule's finding ends, and the older status from
+    probes applies again.
+
+    - `before`: the nodes' health in the previous reconciliation.
+    """
     changed = {}
     for name, health in facts.health.nodes.items():
         last = before.get(name)
-        # An unknown status may give way to one that `restore_since` has dated back.
+        # Unknown nodes are exempt, because `restore_since` backdates their first known status after a restart.
         if last is not None and health.since < last.since and last.status is not Status.UNKNOWN:
             since = last.since if last.status is health.status else facts.now
             changed[name] = replace(health, since=since)
@@ -271,7 +298,12 @@ def _since(old: NodeHealth | None, status: Status, at: Instant) -> Instant:
 def _count(
     old: NodeHealth | None, target: Status, settings: HealthSettings, *, first: bool, immediate: bool
 ) -> _Hysteresis:
-    """Status, streak and failures after one more observation that indicates `target` (see the table above)."""
+    """Apply one probe result to a node's status and counters. The module's docstring lists the transitions.
+
+    - `target`: the status that the probe indicates.
+    - `first`: whether the result applies without hysteresis, as a new node's first one does.
+    - `immediate`: whether a single failure is enough to mark the node down.
+    """
     failures = 0
     if target is Status.DOWN:
         failures = old.failures + 1 if old else 1
@@ -289,13 +321,17 @@ def _count(
 
 
 def _proves_down(old: NodeHealth, *, first: bool) -> bool:
-    """True if one failure counts as `fall`: for a relapse during recovery, or the first comparison with the quorum."""
+    """Whether one failed probe is enough to mark the node down: during its recovery, or in its first comparison with
+    the pool's height."""
     relapse = old.status is Status.DOWN and old.failures == 0
     return relapse or (first and old.observed_at is not None)
 
 
 def _contradicted(old: NodeHealth, target: Status, failures: int, settings: HealthSettings) -> _Hysteresis:
-    """Count an observation that contradicts the status, before `fall` consecutive failures are reached."""
+    """Count a probe result that contradicts the node's status, and change the status once the streak is long enough.
+
+    The caller handles the change to down.
+    """
     if old.status is Status.UP:
         streak = old.streak + 1
         if streak >= settings.fall:

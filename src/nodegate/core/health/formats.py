@@ -10,11 +10,15 @@ _MAX_CHARS = 80
 _MAX_NUMBER = 10**18
 
 MAX_CHAIN_CHARS = 100
-"""Operators copy a chain's identity from a reason into the settings, and IRI's have 81 characters."""
+"""Characters of a chain's identity that are shown before it is truncated. Operators copy a chain's identity from a
+reason into the settings, and IRI's have 81 characters."""
 
 
 def format_number(value: int) -> str:
-    """`1204` → `1,204`; absurdly large numbers are not spelled out (Python refuses beyond 4,300 digits)."""
+    """Format an integer with thousands separators: `1204` → `1,204`.
+
+    Absurdly large numbers are not spelled out, because Python refuses to convert more than 4,300 digits.
+    """
     if value > _MAX_NUMBER:
         return "more than 10^18"
     if value < -_MAX_NUMBER:
@@ -23,21 +27,21 @@ def format_number(value: int) -> str:
 
 
 def format_heights(count: int, unit: str) -> str:
-    """A difference in height, in the kind's unit: `1 block`, `1,204 slots`."""
+    """Format a difference in height in the kind's unit: `1 block`, `1,204 slots`."""
     if count == 1:
         return f"1 {unit}"
     return f"{format_number(count)} {unit}s"
 
 
 def format_seconds(value: float) -> str:
-    """`0.25` → `0.25 s`, `95.2` → `95 s`."""
+    """Format a short duration: `0.25` → `0.25 s`, `95.2` → `95 s`."""
     if abs(value) >= 10:
         return f"{value:,.0f} s"
     return f"{value:.2f}".rstrip("0").rstrip(".") + " s"
 
 
 def format_age(seconds: float) -> str:
-    """A long duration: `25 min`, `7 h`, `40 days`."""
+    """Format a long duration: `25 min`, `7 h`, `40 days`."""
     if seconds < 7200:
         return f"{seconds / 60:.0f} min"
     if seconds < 172_800:
@@ -53,7 +57,7 @@ def quoted(text: str, *, max_chars: int = _MAX_CHARS) -> str:
 
 
 def format_chain(chain: str, names: Mapping[str, str] | None = None) -> str:
-    """A chain's identity, quoted so that it is valid in TOML, and its name if `names` has one: `'10' (OP Mainnet)`."""
+    """Quote a chain's identity as valid TOML, and append its display name if known: `'10' (OP Mainnet)`."""
     text = quoted(chain, max_chars=MAX_CHAIN_CHARS)
     if names and chain in names:
         return f"{text} ({names[chain]})"

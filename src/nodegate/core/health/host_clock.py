@@ -11,9 +11,11 @@ from nodegate.core.health.rules import FRESH_HEAD_AGE, MAX_CLOCK_SKEW, Finding
 from nodegate.core.health.samples import Sample
 
 MAX_PACE = 1.5
-"""Seconds of the chain per second. A faster node is catching up."""
+"""The fastest rate at which a synced node's block timestamps advance, in seconds per real second. A faster node is
+catching up."""
 PACE_TOLERANCE = 5.0
-"""Seconds, for blocks that arrive between two probes."""
+"""Extra seconds by which block timestamps may advance before a node counts as catching up. The margin is needed because
+a probe sees a block only some time after its arrival."""
 
 
 def keeps_pace(old: NodeHealth | None, reading: Reading, at: Instant) -> bool:
@@ -27,7 +29,7 @@ def keeps_pace(old: NodeHealth | None, reading: Reading, at: Instant) -> bool:
 
 
 def common_age(samples: Iterable[Sample]) -> float | None:
-    """The age of the newest block, if all latest blocks are about as old."""
+    """Return the age in seconds of the nodes' newest block, or None unless all their latest blocks are about as old."""
     ages = [sample.at - sample.head_time for sample in samples if sample.head_time is not None]
     if ages and max(ages) - min(ages) <= MAX_CLOCK_SKEW:
         return min(ages)
@@ -35,7 +37,11 @@ def common_age(samples: Iterable[Sample]) -> float | None:
 
 
 def with_clock_hint(findings: Sequence[Finding], age: float | None) -> Sequence[Finding]:
-    """The findings of a node that keeps pace, in a pool whose blocks have this common `age`."""
+    """Reword a node's "head age" findings to blame this host's clock, if all nodes' blocks seem equally late or early.
+
+    - `findings`: the findings of a node that advances at the chain's normal pace.
+    - `age`: the age in seconds that the latest blocks of the pool's nodes share; None if their ages differ.
+    """
     if age is None or abs(age) <= MAX_CLOCK_SKEW:
         return findings
     direction = "late" if age > 0 else "early"

@@ -1,4 +1,4 @@
-"""The lag limit of a pool whose kind states it in seconds (`Criteria.lag_seconds`).
+"""Converts a lag limit in seconds (`Criteria.lag_seconds`) to a limit in blocks.
 
 The limit is the number of blocks that the pool has added in that time. Dividing by an average block time would give the
 same on a steady chain, but would be far too high long after a burst of blocks. The blocks are counted at the quorum
@@ -15,14 +15,19 @@ from nodegate.common.model import Criteria, Instant, PoolView, Seconds
 from nodegate.core.health.samples import Sample
 
 MIN_LAG_HEIGHTS = 2
-"""The limit on a slow chain, unless the kind's is lower: a short reorg or one slow block must not eject a node."""
+"""The smallest lag limit in blocks on a slow chain, unless the kind's `max_lag` is lower. A short reorg or one slow
+block must not eject a node."""
 
 MAX_HEIGHTS_PER_SECOND = 20
-"""Above the pace of the fastest known chains. Faster progress is a burst, or nodes that are catching up."""
+"""The highest plausible block rate, above that of the fastest known chains. Faster progress is a burst, or nodes that
+are catching up."""
 
 
 def with_lag_limit(view: PoolView, criteria: Criteria, votes: Collection[Sample]) -> PoolView:
-    """Set the view's `criteria` to those in effect, and record its height for later limits."""
+    """Return the pool's view with its effective criteria, in which `max_lag` follows the chain's recent block rate.
+
+    The view also records the current height, from which later calls measure the rate.
+    """
     window = criteria.lag_seconds
     if window is None or criteria.max_lag is None or view.height is None or view.height_at is None:
         return replace(view, criteria=criteria, recent_heights=())
@@ -30,7 +35,8 @@ def with_lag_limit(view: PoolView, criteria: Criteria, votes: Collection[Sample]
     heights = _since(start, view.recent_heights, (view.height_at, view.height))
     first_at, first_height = heights[0]
     added = view.height - first_height
-    if first_at > start:  # the daemon has just started
+    # Just after the daemon's start, the recorded heights do not cover the window, so block timestamps fill in.
+    if first_at > start:
         added = max(added, _added_by_timestamps(view.height, votes, window))
     added = min(added, math.ceil(window * MAX_HEIGHTS_PER_SECOND))
     least = criteria.max_lag
@@ -42,7 +48,7 @@ def with_lag_limit(view: PoolView, criteria: Criteria, votes: Collection[Sample]
 def _since(
     start: float, heights: tuple[tuple[Instant, int], ...], latest: tuple[Instant, int]
 ) -> tuple[tuple[Instant, int], ...]:
-    """`heights` and `latest`, beginning with the one that the pool had at `start`."""
+    """Append the latest (time, height) pair to a pool's history, and drop the pairs superseded by the time `start`."""
     if latest not in heights[-1:]:
         heights = (*heights, latest)
     earlier = sum(at <= start for at, _ in heights)
@@ -50,7 +56,8 @@ def _since(
 
 
 def _added_by_timestamps(height: int, votes: Collection[Sample], window: Seconds) -> int:
-    """The largest lag that the timestamps of the nodes' latest blocks show to be within `window`."""
+    """Estimate how many blocks the chain added in the `window` seconds before block `height`, from the timestamps of
+    lagging nodes' latest blocks."""
     times = {vote.height: vote.head_time for vote in votes if vote.head_time is not None}
     if height not in times:
         return 0

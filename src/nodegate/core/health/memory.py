@@ -19,22 +19,31 @@ Memory = tuple[float, ...]
 
 
 class Seen(NamedTuple):
-    """A node in one reconciliation, with its pool's view (quorum height, block time).
+    """The input of a stateful health rule: one node and its pool in one reconciliation.
 
-    `health` is the probe-based health: `height` is None until a reading had one. After a failed probe it keeps the
-    last reading's height, and `latency` is None. Reconciliations are more frequent than probes, so a rule that counts
-    heights must compare `observed_at` (the last probe's time) with the one it remembers, and skip failed probes.
-    A height is also constant between two blocks and during a network halt. The node's last rose at `health.height_at`,
-    the pool's at `pool.height_at`; `pool.stall_after` is the stall limit."""
+    Reconciliations are more frequent than probes. A rule that counts probes must therefore compare `health.observed_at`
+    with the time that it remembers, and skip failed probes. An unchanged height alone is no fault: heights are also
+    constant between two blocks and during a network halt.
+    """
 
     node: Node
     pool: PoolView | None
+    """The view of the node's pool, with its height, the time of its last change (`height_at`), the block time and the
+    stall limit (`stall_after`)."""
     health: NodeHealth
+    """The node's health from probes alone.
+
+    `height` is None until a probe has returned one, and `height_at` is the time of its last change. A failed probe
+    keeps the previous height, and sets `latency` to None.
+    """
     now: Instant
 
 
 def with_memory_rules(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> ReconcileFacts:
-    """Add the findings of `RULES`, with their reasons first. `before` is this function's previous result."""
+    """Apply the stateful rules to the nodes' health, listing their reasons before those from probes.
+
+    - `before`: the nodes' health from the previous call, which holds the rules' state.
+    """
     changed = {}
     fleet_health = facts.health
     now = facts.now
@@ -56,7 +65,7 @@ def with_memory_rules(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -
 
 
 def _concerned_nodes(facts: ReconcileFacts) -> Sequence[Node]:
-    """The nodes for which any rule may return something."""
+    """Return the nodes for which a stateful rule may have a finding or state, so that all others can be skipped."""
     if not all(rule in _CONCERNED for rule in RULES):
         return facts.inventory.nodes
     names = {name for rule in RULES for name in _CONCERNED[rule](facts)}
@@ -80,20 +89,23 @@ def _with_findings(
         since=min(since, default=now),
         reasons=(*(finding.text for finding in findings), *health.reasons),
         rules=(*(finding.rule for finding in findings), *health.rules),
-        # These rules have no hysteresis, so this must not look like a new node's first failure.
+        # Stateful rules apply at once. With a small failure count, the planner would assume a new node's first failed
+        # probe, and keep the node in service.
         failures=0 if status is Status.DOWN else health.failures,
     )
 
 
 def _registry_check(seen: Seen, memory: Memory) -> tuple[Finding | None, Memory]:
-    """The registry's own checks, such as Consul's. The worse of that result and the probes' counts."""
+    """Mark a node down while it fails a health check of the registry, such as Consul's, even if it passes its
+    probes."""
     if not seen.node.failing:
         return None, memory
     return down("registry check", seen.node.failing), memory
 
 
 def _wrong_data(seen: Seen, memory: Memory) -> tuple[Finding | None, Memory]:
-    """The failed comparisons with other nodes (`consensus`). They only degrade a node that may be the right one."""
+    """Mark a node down if comparisons with other nodes show that its data is wrong. If no majority shows which side is
+    right, the node is only degraded."""
     if seen.pool is None:
         return None, memory
     mismatches = seen.pool.consensus.mismatches.get(seen.node.id, ())
@@ -110,7 +122,8 @@ def _wrong_data(seen: Seen, memory: Memory) -> tuple[Finding | None, Memory]:
 Rule = Callable[[Seen, Memory], tuple[Finding | None, Memory]]
 
 RULES: tuple[Rule, ...] = (_registry_check, _wrong_data)
-"""Each returns its finding (`down(RULE, TEXT)`, `degraded(RULE, TEXT)` or None) and its new state."""
+"""The stateful health rules. Each returns its finding (`down(RULE, TEXT)`, `degraded(RULE, TEXT)` or None) and its new
+state."""
 
 _CONCERNED: Mapping[Rule, Callable[[ReconcileFacts], Iterable[str]]] = {
     _registry_check: lambda facts: (node.id for node in facts.index.failing),
@@ -118,4 +131,5 @@ _CONCERNED: Mapping[Rule, Callable[[ReconcileFacts], Iterable[str]]] = {
         name for view in facts.health.pools.values() for name in view.consensus.mismatches
     ),
 }
-"""The ids of the nodes outside which a rule has neither findings nor state. A rule without an entry gets every node."""
+"""For each stateful rule, a function that lists the ids of the only nodes that the rule can affect. A rule without an
+entry gets every node."""

@@ -1,7 +1,8 @@
-"""Outlier ejection: errors and timeouts of clients' calls make a node a suspect, and an `Ejection` takes it out for a while.
+"""Outlier ejection: takes a node out of service for a while if too many calls to it fail or time out.
 
-Clients choose their calls, and could choose ones that only some nodes fail. So a suspect is ejected only if it also fails
-the daemon's own calls (`nodegate.gateway.daemon.outliers`). An ejected node is down, so the planner's safety checks apply.
+Clients choose their calls, and could choose ones that only some nodes fail. So a suspected node is ejected only if it
+also fails the daemon's own calls (`nodegate.gateway.daemon.outliers`). An ejected node is down, so the planner's safety
+checks apply.
 """
 
 from __future__ import annotations
@@ -17,26 +18,30 @@ from nodegate.core.facts import ReconcileFacts
 RULE = "errors"
 
 DECAY_SECONDS = 60.0
-"""After this long, a call weighs 1/e in the recent rates."""
+"""Seconds in which a call's weight in a node's recent error rates decays to 1/e."""
 
 MIN_DEFECTS = 2.5
+"""The minimum decayed count of a method's failed calls (three in short succession) at which the daemon tests a node.
+Failures that the node's configuration explains, such as pruned data, do not count."""
 MIN_DEFECT_RATE = 0.05
-"""The recent defects of one method that make a node a suspect: three in short succession, and this share of its calls."""
+"""The minimum share of a method's recent calls that a node must fail before the daemon tests it."""
 
 BASE_EJECTION = Seconds(10.0)
+"""Seconds until a node is tested again after its first ejection. The time doubles with each relapse."""
 MAX_EJECTION = Seconds(300.0)
-"""How long a node is out before it is tested again. The time doubles with each relapse."""
+"""The maximum seconds until an ejected node is tested again, however often it has relapsed."""
 
 RAMP = (0.1, 0.25, 0.5)
+"""The successive shares of its normal weight that a node gets when it returns from an ejection (slow start)."""
 RAMP_STEP = Seconds(10.0)
-"""The shares of its weight that a returning node has, each for this long."""
+"""Seconds that each step of the slow start lasts after a node returns from an ejection."""
 
 FORGET_AFTER = Seconds(600.0)
-"""An ejection this long after a node's return is no relapse."""
+"""Seconds after a node's return from which a new ejection starts at the base duration again, instead of doubling."""
 
 
 def with_counts(stats: CallStats, counts: Iterable[CallCount], now: Instant) -> CallStats:
-    """Add calls that have ended by `now`."""
+    """Return the statistics by node and method, updated with the counts of newly finished calls."""
     changed: dict[str, dict[str, MethodStats]] = {}
     for each in counts:
         if each.node_id not in changed:
@@ -65,7 +70,8 @@ def _added(stats: MethodStats, calls: CallCount, now: Instant) -> MethodStats:
 
 
 def suspects(stats: CallStats, counts: Iterable[CallCount]) -> dict[str, set[str]]:
-    """The nodes that have too many defects, including some among the latest `counts`, each with the failing methods."""
+    """Return the methods that fail too often, by node id. A method is included only if it has a new failure in
+    `counts`."""
     found: dict[str, set[str]] = {}
     for each in counts:
         method = stats[each.node_id][each.method]
@@ -76,7 +82,8 @@ def suspects(stats: CallStats, counts: Iterable[CallCount]) -> dict[str, set[str
 
 
 def symptoms(stats: Mapping[str, MethodStats], methods: Iterable[str]) -> tuple[set[str], set[str]]:
-    """Those of a suspect's `methods` that have returned errors, and those that have timed out."""
+    """Return two subsets of `methods`: the ones for which a node has returned errors, and the ones that have timed
+    out."""
     failing = set()
     hanging = set()
     for method in methods:
@@ -90,15 +97,20 @@ def symptoms(stats: Mapping[str, MethodStats], methods: Iterable[str]) -> tuple[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ejection:
-    """A node is out `since` then for failing `methods`, and is tested again at `until`, unless it has `returned_at` some
-    time. `duration` is the time between these tests."""
+    """A node's removal from service for failing calls. The record outlives the node's return, to recognise a
+    relapse."""
 
     methods: frozenset[str]
+    """The methods whose test got the node ejected."""
     reason: str
     since: Instant
+    """The time at which the node was ejected."""
     until: Instant
+    """The time at which the daemon next tests the ejected node."""
     duration: Seconds
+    """Seconds between two tests of the ejected node."""
     returned_at: Instant | None = None
+    """The time at which the node passed a test and returned to service; None while it is ejected."""
 
     @property
     def is_active(self) -> bool:
@@ -106,7 +118,11 @@ class Ejection:
 
 
 def after_test(last: Ejection | None, methods: Iterable[str], failure: str, now: Instant) -> Ejection | None:
-    """A node's ejection after a test of `methods`. `failure` describes how it failed, and is empty if it passed."""
+    """Start, extend or end a node's ejection after the daemon has tested it with its own calls.
+
+    - `last`: the node's current or most recent ejection, if any.
+    - `failure`: how the node failed the test; empty if it passed.
+    """
     if not failure:
         if last is not None and last.is_active:
             return replace(last, returned_at=now)
@@ -149,5 +165,6 @@ def _ejected(health: NodeHealth, ejection: Ejection) -> NodeHealth:
         since=since,
         reasons=(ejection.reason, *health.reasons),
         rules=(RULE, *health.rules),
-        failures=0,  # or the planner takes this for a new node's first failed probe
+        # With a small failure count, the planner would assume a new node's first failed probe, and keep it in service.
+        failures=0,
     )

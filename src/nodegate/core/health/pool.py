@@ -1,7 +1,7 @@
-"""Pool rules: compare a node with its pool's quorum.
+"""Pool rules: health checks that compare a node's height with the height that a majority of its pool has reached.
 
-A quorum of at least three can mark a node DOWN. A smaller one can only mark it DEGRADED, unless the age of the node's
-latest block proves that it is behind.
+A vote of at least three nodes can mark a node DOWN. A smaller one can only mark it DEGRADED, unless the age of the
+node's latest block proves that it is behind.
 """
 
 from __future__ import annotations
@@ -13,25 +13,28 @@ from nodegate.core.health.rules import Finding, degraded, down, lagging
 from nodegate.core.health.samples import Sample, is_outdated
 
 MAX_LEAD_HEIGHTS = 10
-"""Heights that a node may be ahead of the quorum's known tip, because the best-connected node sees new blocks first.
-A small lead is harmless: it changes neither the quorum nor any node's lag."""
+"""Extra blocks by which a node may be ahead of the tip known to its pool's majority, because the best-connected node
+sees new blocks first. A small lead is harmless: it changes neither the pool's height nor any node's lag."""
 
 MAX_REWIND_HEIGHTS = 64
-"""The lead that a rewind may explain, if the node was probed before the pool was seen to go back."""
+"""Blocks by which a node may be ahead of its pool if it was last probed before the pool's height fell back."""
 
 HALT_STEPS = 10
-"""Block times without progress in the whole pool that count as a halt. Twice the stall limit, since no node can
-confirm it: with exponentially distributed block times, one gap in 20,000 is this long."""
+"""The number of block times without progress on any node after which the chain counts as halted.
+
+This is twice the limit for a single stalled node, since no other node can confirm a halt. With exponentially
+distributed block times, one gap in 20,000 is this long.
+"""
 
 
 def pool_findings(sample: Sample | None, quorum: Quorum) -> tuple[Finding, ...]:
-    """Apply the pool rules to the height of one reading, in order."""
+    """Compare a node's height with its pool's, and return findings if the node is behind, ahead or stalled."""
     if sample is None or quorum.view.height is None:
         return ()
     has_vote = sample.node_id in quorum.votes
     pool_height = max(sample.height, quorum.view.height)
     ahead = (vote for vote in quorum.votes.values() if vote.height >= pool_height)
-    # Any quorum overrules a third party that is no part of it.
+    # A third party without a vote can be marked down by any number of voters, even a single one.
     is_overruled = bool(quorum.votes) and not has_vote and sample.node_id in quorum.view.trust.owners
     certain = (
         is_overruled or _is_full_quorum(len(quorum.votes), has_vote) or is_outdated(sample.head_time, ahead)
@@ -50,8 +53,11 @@ def pool_findings(sample: Sample | None, quorum: Quorum) -> tuple[Finding, ...]:
 
 
 def is_level_with_pool(sample: Sample, quorum: Quorum) -> bool:
-    """True if the node is level with the tip known to a majority. If it reports syncing there, it is fetching something
-    other than new blocks. This excuses a node, so no drift between readings is allowed until the block time is known."""
+    """Whether a node's height is within the lag limit of the tip known to its pool's majority.
+
+    A node that reports syncing at that height is fetching something other than new blocks, and may serve. To err on the
+    safe side, the time between probes widens the limit only once the block time is known.
+    """
     if quorum.ceiling is None or quorum.oldest is None:
         return False
     moved = 0 if quorum.step is None else quorum.drift(abs(sample.at - quorum.oldest))
@@ -64,7 +70,10 @@ def _is_full_quorum(voters: int, has_vote: bool) -> bool:
 
 
 def _behind(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
-    """Lag. A node probed before the quorum reached its height is allowed the chain's progress since then."""
+    """Return a finding if the node lags too far behind its pool, allowing for blocks added since the node's probe.
+
+    - `certain`: whether the evidence suffices to mark the node down instead of degraded.
+    """
     pool_height = quorum.view.height
     pool_height_at = quorum.view.height_at
     if quorum.criteria.max_lag is None or pool_height is None or pool_height_at is None:
@@ -77,7 +86,10 @@ def _behind(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
 
 
 def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
-    """A lead that a majority contradicts. While the pool is stalled, the majority may be the frozen side."""
+    """Return a finding if the node claims a height far above the tip known to its pool's majority.
+
+    While the pool is stalled, the node is only degraded, because the majority may be the frozen side.
+    """
     ceiling = quorum.ceiling
     at = sample.at
     if ceiling is None or quorum.oldest is None:
@@ -96,8 +108,10 @@ def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
 
 
 def _disagreement(sample: Sample, quorum: Quorum) -> Finding | None:
-    """Two voters differ and the one ahead is not trusted, so either may be wrong. Tips are compared, so a node that
-    reports its own lag does not disagree."""
+    """Degrade a node that is far from the pool's only other voter, when nothing shows which of the two is wrong.
+
+    The nodes' known tips are compared instead of their heights, so a node that reports its own lag does not disagree.
+    """
     mine = quorum.votes[sample.node_id]
     other = next(vote for vote in quorum.votes.values() if vote is not mine)
     if quorum.criteria.max_lag is None or mine.tip is None or other.tip is None:
@@ -110,7 +124,8 @@ def _disagreement(sample: Sample, quorum: Quorum) -> Finding | None:
 
 
 def _stalled(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
-    """Freshness: stalled while the pool advances, or halted together with it."""
+    """Return a finding if the node's height has not changed for too long, either alone or along with the whole
+    pool's."""
     pool_height = quorum.view.height
     duration = sample.at - sample.since
     if pool_height is None:

@@ -6,7 +6,7 @@ between the lowest and highest honest one. docs/concepts/health-checks.md explai
 
 Using the maximum would let one faulty node take out the whole pool, and using the mean would let it shift the height.
 Heights are not extrapolated to the present, because an extrapolated chain would continue when the real one halts.
-The vote of a rarely probed backup is, but only as far as another node has come.
+Only the height of a rarely probed backup is extrapolated, and never beyond a height that another node has reached.
 """
 
 from __future__ import annotations
@@ -30,86 +30,99 @@ from nodegate.core.health.rules import MAX_CLOCK_SKEW
 from nodegate.core.health.samples import BLOCK_TIMESTAMP_TOLERANCE, Sample, is_outdated, sample_of
 
 MAX_UNTIMED_STALL = Seconds(3600.0)
-"""How long the lagging node of two may have been stalled, if blocks have no timestamps."""
+"""The longest stall, in seconds, that may explain the gap between a pool's two nodes if blocks have no timestamps. A
+lead of more blocks than fit into this time is implausible."""
 
 DEFAULT_LEADER_STALL = Seconds(60.0)
-"""How much longer than the other node a leader may be stalled, until the block time is known."""
+"""The stall limit in seconds for the nodes that set a pool's height, while the block time is unknown. It applies to the
+higher of two voters, and to trusted nodes that third parties have overtaken."""
 
 
 DEFAULT_BLOCK_TIME = Seconds(0.1)
-"""Block time assumed until the pool's is learned: about that of the fastest known chains. A node that lags by more
-than this explains is still detected at its first probe."""
+"""Seconds per block assumed until the pool's block time is learned: about that of the fastest known chains. A node that
+lags by more than this explains is still detected at its first probe."""
 
 DRIFT_FACTOR = 2.0
-"""Between two readings a chain may advance this many times faster than usual: block times vary and are estimated."""
+"""The safety factor on the number of blocks expected between two probes, since block times vary and are estimated."""
 
 STALL_STEPS = 5
-"""Block times without progress, while the pool advances, after which a node is stalled."""
+"""The number of block times without progress after which a node counts as stalled, if its pool has advanced."""
 
 STALL_HEIGHTS = 2
-"""How far the pool must have advanced for a stall: one height may be a block that is still propagating."""
+"""Blocks that a node must be behind its pool to count as stalled. A single block may still be propagating."""
 
 MIN_TIMED_ADVANCES = 4
-"""Timed advances needed to trust the block time, plus two per height of allowed spread: a lying node can speed up the
-quorum over that range by siding first with the slowest node and then with the fastest."""
+"""The number of increases of a pool's height that must be observed before the estimated block time is used.
+
+Two more are required per block of allowed lag: a lying node can speed up the pool's height over that range by siding
+first with the slowest node and then with the fastest.
+"""
 
 DEFAULT_SPREAD_HEIGHTS = 5
-"""Heights by which honest nodes may differ if `max_lag` is not set."""
+"""Blocks by which honest nodes' heights may differ if `max_lag` is not set."""
 
 AVERAGED_ADVANCES = 10
-"""The block time is a moving average over about this many advances, so that it follows a changing chain."""
+"""The approximate number of measurements in the moving average of the block time, which follows a changing chain."""
 
 OUTLIER_FACTOR = 3.0
-"""A sample is clamped to within this factor of the block time, so that a halt does not distort it."""
+"""The factor around the estimated block time to which a new measurement is clamped, so that a halt does not distort the
+estimate."""
 
 CATCH_UP_HEIGHTS = 10
-"""Lag behind its own tip beyond which a node is catching up, rather than waiting for the latest block."""
+"""Blocks behind its own reported tip beyond which a node is catching up, rather than waiting for the latest block."""
 
 MIN_REWIND_HEIGHTS = 10
-"""A smaller fall of the pool's height may be a lying node's doing, and makes no other node seem ahead."""
+"""The fall of a pool's height, in blocks, above which the chain counts as rewound. A smaller fall of the pool's height
+may be a lying node's doing, and makes no other node seem ahead."""
 
 MIN_BLOCK_TIME = Seconds(0.001)
-"""Keeps arithmetic finite; no chain is faster."""
+"""The lower bound of the estimated block time in seconds, which keeps divisions finite. No chain is faster."""
 
 OLD_VOTE_PROBES = 2
-"""Probe intervals after which a vote is older than those of regularly probed nodes."""
+"""The age, in probe intervals, beyond which the height of a rarely probed backup provider is extrapolated."""
 
 FULL_QUORUM = 3
-"""With three voters a majority shows which node is wrong; two only show that one of them is."""
+"""The number of voters needed for a majority to show which node is wrong. Two only show that one of them is."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quorum:
-    """The current consensus of one pool's voters, and the `criteria` for its nodes.
-
-    `view.height` is None until enough nodes have reported once, and then stays known. `ceiling` is the largest height
-    that a majority does not contradict (None if unknown), `informed` the number of voters behind it, and `oldest` the
-    time of the oldest vote. `leader` is the one of two voters that is ahead and trusted.
-    """
+    """The result of a pool's vote on its height, against which each of its nodes is checked."""
 
     criteria: Criteria
     view: PoolView
+    """The pool's state after the vote. Its height is None until enough nodes have reported once, and then stays
+    known."""
     votes: Mapping[str, Sample]
+    """The height samples of the nodes that have a vote, by node id."""
     min_advances: int
+    """The number of increases of the pool's height that must be observed before the estimated block time is used."""
     chain: PoolChain
     ceiling: int | None = None
+    """The greatest height that a majority of the voters does not contradict with their known tips; None if unknown."""
     informed: int = 0
+    """The number of voters that know the chain's tip, which a syncing node may not."""
     oldest: Instant | None = None
+    """The probe time of the oldest vote."""
     leader: Sample | None = None
+    """The sample of the higher node, if there are exactly two voters and its lead is plausible."""
 
     @property
     def step(self) -> Seconds | None:
-        """The block time (seconds per height); None until it can be trusted."""
+        """The estimated block time in seconds; None until enough blocks have been timed."""
         if self.view.advances >= self.min_advances:
             return self.view.step
         return None
 
     def drift(self, span: float) -> int:
-        """Heights by which two readings taken `span` seconds apart may differ."""
+        """Return the number of blocks that the chain may plausibly add in `span` seconds."""
         return math.ceil(DRIFT_FACTOR * max(0.0, span) / (self.step or DEFAULT_BLOCK_TIME))
 
     def stall_limit(self, steps: int) -> Seconds | None:
-        """Seconds that a height may stay unchanged; None while unknown."""
+        """Return the seconds for which a height may stay unchanged, or None while the limit is unknown.
+
+        - `steps`: the limit in block times, which applies unless `max_stall` is set.
+        """
         if self.criteria.max_stall is not None:
             return Seconds(self.criteria.max_stall)
         if self.step is None:
@@ -118,8 +131,11 @@ class Quorum:
 
 
 def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum:
-    """The quorum of unexpired readings. Drained nodes have no vote, which lets an operator overrule a wrong majority.
-    Nor have nodes with suspended probes, as the others keep advancing."""
+    """Determine a pool's height and block time by a vote among its nodes' unexpired probe results.
+
+    Drained nodes have no vote, which lets an operator overrule a wrong majority. Nodes whose probes are suspended have
+    none either, because their last heights fall behind.
+    """
     criteria = facts.criteria.get(pool, Criteria())
     before = facts.health
     observations = facts.observations
@@ -127,11 +143,12 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     spread = DEFAULT_SPREAD_HEIGHTS if criteria.max_lag is None else criteria.max_lag
     chain = chain_of(pool, nodes, facts)
     view = before.pools.get(pool)
-    if view is None or view.chain not in {None, chain.name}:  # the heights of another chain mean nothing
+    # The view starts afresh when the pool's chain changes, because heights on different chains are not comparable.
+    if view is None or view.chain not in {None, chain.name}:
         view = PoolView(pool=pool)
     serving = facts.index.readers[pool]
     probed = [name for name in serving if ages.get(name) != math.inf] if ages else serving
-    # Once the pool's height is known, new nodes must not unsettle it.
+    # Only the first vote waits for unprobed nodes, so that adding nodes later does not hold up the pool's height.
     unprobed = [name for name in probed if name not in observations] if view.height is None else []
     samples = _recent_samples(probed, facts)
     quorum = Quorum(
@@ -174,7 +191,10 @@ def _recent_samples(node_ids: Sequence[str], facts: ReconcileFacts) -> list[Samp
 
 
 def _max_trusted_stall(quorum: Quorum) -> Seconds:
-    """How long the trusted nodes may stall before the owners take over. A rough block time suffices for that."""
+    """Return the seconds for which trusted nodes may stall before third parties determine the pool's height.
+
+    A rough block time suffices here, so fewer measurements are required than usual.
+    """
     return replace(quorum, min_advances=MIN_TIMED_ADVANCES).stall_limit(STALL_STEPS) or Seconds(
         max(DEFAULT_LEADER_STALL, quorum.criteria.min_stall)
     )
@@ -183,7 +203,8 @@ def _max_trusted_stall(quorum: Quorum) -> Seconds:
 def _with_electors(quorum: Quorum, electors: Electors) -> Quorum:
     view = replace(quorum.view, voters=len(electors.votes), by_owners=electors.by_owners)
     quorum = replace(quorum, votes=electors.votes, view=view)
-    if electors.by_owners:  # one owner's lead proves nothing
+    # A third party never sets the pool's height alone, because one owner's lead proves nothing.
+    if electors.by_owners:
         return quorum
     return replace(quorum, leader=_leader(quorum, electors.total))
 
@@ -191,8 +212,11 @@ def _with_electors(quorum: Quorum, electors: Electors) -> Quorum:
 def _with_backups_advanced(
     votes: Mapping[str, Sample], nodes: Sequence[Node], view: PoolView, facts: ReconcileFacts
 ) -> Mapping[str, Sample]:
-    """The old vote of a provider on standby would hold the pool's height back, and side with a lagging node. Instead it
-    supports the best of the operator's other nodes, as far as the block time explains that node's lead."""
+    """Return the votes with the outdated heights of rarely probed backup providers extrapolated by the block time.
+
+    An outdated vote would hold the pool's height back, and side with a lagging node. The extrapolation never exceeds
+    the height of the highest trusted node.
+    """
     if not facts.index.backups or view.step is None:
         return votes
     backups = {node.id for node in nodes if node.tier > 1 and node.is_provider} & votes.keys()
@@ -224,7 +248,12 @@ def _has_vote(sample: Sample, quorum: Quorum) -> bool:
 
 
 def _leader(quorum: Quorum, electors: int) -> Sample | None:
-    """The leader of two voters, if they are the whole pool or timestamps confirm it. None for an implausible lead."""
+    """Return the higher of exactly two voters if its lead is plausible, and otherwise None.
+
+    The two must be the only eligible voters, unless block timestamps prove that the lower one is outdated.
+
+    - `electors`: the number of eligible voters.
+    """
     votes = quorum.votes.values()
     if len(votes) != FULL_QUORUM - 1:
         return None
@@ -249,8 +278,11 @@ def _leader(quorum: Quorum, electors: int) -> Sample | None:
 
 
 def _stalled_at(view: PoolView, samples: Sequence[Sample]) -> Instant | None:
-    """When half of the nodes were last seen unmoved at or below the pool's height; the previous value if fewer are.
-    A rarely probed node may have advanced since its last probe."""
+    """Return the latest time at which probes showed that half of the nodes had not advanced since the pool last did.
+
+    If fewer have stood still, the previous result is kept. Probe times are used instead of the present, because a
+    rarely probed node may have advanced since its last probe.
+    """
     if view.height is None or view.height_at is None:
         return view.stood_at
     times = sorted(one.at for one in samples if one.height <= view.height and one.since <= view.height_at)
@@ -261,11 +293,15 @@ def _stalled_at(view: PoolView, samples: Sequence[Sample]) -> Instant | None:
 
 
 def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Quorum:
-    """Count the votes. Without a majority of voters, the last known height is kept.
+    """Return the quorum with the height that a majority of the votes supports. With too few votes, the height is kept.
 
-    Voters that are a minority of the pool may raise the height (the others may be gone for good) but not lower it:
-    the few nodes left cannot undo what a majority has reached. If two voters differ by more than `spread`, only the
-    leader counts; without a leader, and if they are the whole pool, the lower one does.
+    Voters that are a minority of the pool may raise the height (the others may be gone for good) but not lower it: the
+    few nodes left cannot undo what a majority has reached. Of two voters that are far apart, the higher one counts if
+    its lead is plausible. Otherwise the lower one does, provided that the two are the whole pool.
+
+    - `electors`: the number of eligible voters.
+    - `missing`: the number of voters that await their first probe.
+    - `spread`: the number of blocks by which correct nodes may differ.
     """
     view = quorum.view
     votes = quorum.votes

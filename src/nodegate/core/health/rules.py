@@ -27,29 +27,35 @@ from nodegate.core.health.formats import (
 )
 
 CHAIN = "chain"
-"""The rule that marks a node down immediately: wrong data is worse than no response."""
+"""The name of the rule against nodes on the wrong chain. It marks a node down immediately, because wrong data is worse
+than no response."""
 
 MAX_HEIGHT = 2**63 - 1
-"""Heights fit into 64 bits on every known chain; a larger one is a broken or hostile response."""
+"""The greatest valid block height. Heights fit into 64 bits on every known chain; a larger one is a broken or hostile
+response."""
 
 MAX_CLOCK_SKEW = Seconds(60.0)
-"""How far a head's timestamp may be ahead of this machine's clock before one of the clocks must be wrong."""
+"""Seconds by which a block's timestamp may be ahead of this machine's clock before one of the clocks must be wrong."""
 
 SYNCING = "syncing"
-"""The rule for a node's own syncing flag, which other evidence can override."""
+"""The name of the rule against nodes that report that they are syncing. Other evidence can override it."""
 
 FRESH_HEAD_AGE = Seconds(60.0)
-"""A latest block up to this age is at or next to the network's head, unless `max_head_age` is set."""
+"""The age in seconds up to which a node's latest block counts as current, unless `max_head_age` is set."""
 
 FRESH_GENESIS_AGE = Seconds(86_400.0)
-"""The same for a genesis block: a development chain may idle there for hours, while real networks began years ago."""
+"""The age in seconds up to which a genesis block counts as a current head. A development chain may idle there for
+hours, while real networks began years ago."""
 
 HALTED_HEAD_AGE = Seconds(240.0)
-"""From this age of its latest block, a node may report itself unhealthy for that reason alone. All HORNET nodes do
-so after five minutes without a milestone; one minute allows for clock skew."""
+"""The age in seconds of a node's latest block from which a network halt may explain why it reports itself unhealthy.
+
+All HORNET nodes report so after five minutes without a milestone; one minute less allows for clock skew.
+"""
 
 SYNCING_HEAD_AGE = Seconds(600.0)
-"""From this age, a latest block that is too old is reported as sync progress. IOTA Rebased has no other sign of it."""
+"""The age in seconds from which an outdated latest block is reported as "syncing". IOTA Rebased nodes give no other
+sign that they are syncing."""
 
 POW_FEATURE = "RemotePOW"
 """IRI's name for remote proof of work in `features` (API.java of IRI ≥ 1.5.6)."""
@@ -57,12 +63,14 @@ POW_FEATURE = "RemotePOW"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """A problem with a node. `severity` is DEGRADED or DOWN; `lag` is in heights, and 0 unless it reports a lag."""
+    """A problem that a health rule has found with a node."""
 
     severity: Status
+    """The status that the problem indicates: DEGRADED or DOWN."""
     text: str
     rule: str
     lag: int = 0
+    """The number of blocks that the node is behind; 0 unless the finding is about lag."""
 
 
 def down(rule: str, text: str) -> Finding:
@@ -74,13 +82,16 @@ def degraded(rule: str, text: str) -> Finding:
 
 
 def lagging(lag: int, criteria: Criteria, suffix: str = "", severity: Status = Status.DOWN) -> Finding:
-    """A lag finding. `suffix` names what the node is behind, unless that is its own tip."""
+    """Build the finding for a node that is `lag` blocks behind.
+
+    - `suffix`: the words after "behind", such as " the pool"; empty if the node is behind its own reported tip.
+    """
     text = f"{format_heights(lag, criteria.unit)} behind{suffix} (limit {criteria.max_lag})"
     return Finding(severity=severity, text=text, rule="lag", lag=lag)
 
 
 def format_reasons(findings: Sequence[Finding]) -> tuple[str, ...]:
-    """The findings as reasons, with syncing and the largest lag merged: `syncing, 40 blocks behind (limit 8)`."""
+    """Return the findings' texts, with syncing and the largest lag merged: `syncing, 40 blocks behind (limit 8)`."""
     lags = sorted((each for each in findings if each.lag), key=lambda each: (-each.lag, len(each.text)))
     merged = [*(each for each in findings if each.rule == SYNCING), *lags[:1]]
     merged_text = ", ".join(each.text for each in merged)
@@ -96,15 +107,19 @@ def format_reasons(findings: Sequence[Finding]) -> tuple[str, ...]:
 def assess(
     reading: Reading, criteria: Criteria, *, now: Instant, latency: Seconds | None, is_advancing: bool = False
 ) -> tuple[Finding, ...]:
-    """Apply `RULES` in order. `now` is the reading's time, `latency` the round-trip time of the first request.
-    `is_advancing`: the height has risen since the previous probe."""
+    """Apply the single-node health rules to one probe's reading, and return the findings, most severe first.
+
+    - `now`: the time of the reading.
+    - `latency`: the round-trip time of the probe's first request.
+    - `is_advancing`: whether the node's height has risen since the previous probe.
+    """
     facts = RuleInput(reading, criteria, now, latency, is_advancing)
     rules = (_latency,) if reading.transactions_only else RULES
     return tuple(finding for rule in rules if (finding := rule(facts)) is not None)
 
 
 def sync_progress(reading: Reading, criteria: Criteria, *, now: Instant) -> str:
-    """How far a node is behind by its own report; empty if it seems to be current."""
+    """Describe how far a node is behind by its own report. The text is empty if the node seems to be current."""
     if reading.height is None:
         return ""
     facts = RuleInput(reading, criteria, now, None, is_advancing=False)
@@ -113,7 +128,10 @@ def sync_progress(reading: Reading, criteria: Criteria, *, now: Instant) -> str:
 
 
 def criteria_of(defaults: Criteria, pool: PoolSettings) -> Criteria:
-    """The kind's default criteria, overridden field by field with the pool's settings. Its `max_lag` is fixed."""
+    """Return the kind's default health criteria, overridden field by field with the pool's settings.
+
+    A `max_lag` in the settings is a fixed number of blocks, so it turns off the kind's lag limit in seconds.
+    """
     overrides = {name: value for name in _SETTABLE if (value := getattr(pool, name)) is not None}
     if pool.max_lag is not None:
         overrides["lag_seconds"] = None
@@ -130,6 +148,8 @@ def plausible_height(height: int | None) -> int | None:
 
 
 class RuleInput(NamedTuple):
+    """The input of a single-node health rule: one probe's result, and the criteria that it must meet."""
+
     reading: Reading
     criteria: Criteria
     now: Instant
@@ -151,7 +171,8 @@ def _plausible(facts: RuleInput) -> Finding | None:
 
 
 def _syncing(facts: RuleInput) -> Finding | None:
-    """The node's syncing flag, unless its own data contradicts it: its tip is near, or its head is fresh."""
+    """Mark a node down if it reports that it is syncing. The criteria may exempt a node that is near its reported tip,
+    or whose latest block is fresh."""
     if not facts.reading.syncing:
         return None
     if facts.criteria.may_serve_while_syncing and (_is_near_its_tip(facts) or _is_fresh(facts)):
@@ -160,8 +181,11 @@ def _syncing(facts: RuleInput) -> Finding | None:
 
 
 def _healthy(facts: RuleInput) -> Finding | None:
-    """The node's own health flag. With an old latest block the whole network may be halted, and the pool rules show
-    whether only this node has stalled. Otherwise something else is wrong, such as having no peers."""
+    """Return a finding if the node reports itself unhealthy.
+
+    With an old latest block the node is only degraded: the whole network may be halted, and the pool rules show whether
+    it has stalled alone. Otherwise it is down, because something else is wrong, such as having no peers.
+    """
     if facts.reading.healthy is not False:
         return None
     head = facts.reading.head_time
@@ -268,7 +292,8 @@ def _head_age(facts: RuleInput) -> Finding | None:
         return down(
             "head age", f"{state} at {position}, {format_age(age)} behind (limit {format_seconds(limit)})"
         )
-    if not age <= limit:  # written so that NaN does not pass
+    # The comparison is negated so that an age of NaN fails the check.
+    if not age <= limit:
         return down("head age", f"latest block is {format_seconds(age)} old (limit {format_seconds(limit)})")
     if age < -MAX_CLOCK_SKEW:
         return degraded("head age", f"latest block is {format_seconds(-age)} in the future: clock skew")
@@ -276,7 +301,10 @@ def _head_age(facts: RuleInput) -> Finding | None:
 
 
 def _idle_head(facts: RuleInput) -> Finding | None:
-    """Without a better signal, an old latest block only degrades a node: its chain may be idle."""
+    """Degrade a node whose latest block is older than its software's usual idle time, in a pool without `max_head_age`.
+
+    The node is not marked down, because its chain may just be idle.
+    """
     limit = facts.reading.rested
     head = facts.reading.head_time
     if limit is None or head is None or facts.reading.height == 0 or facts.now - head <= limit:
@@ -309,8 +337,11 @@ def _latency(facts: RuleInput) -> Finding | None:
 
 
 def _exposed(facts: RuleInput) -> Finding | None:
-    """Only DEGRADED: the firewall blocks these commands for nodegate's clients, but anyone who finds the node's address
-    can stall or control it, so other nodes are preferred."""
+    """Degrade a node that exposes dangerous commands to the public.
+
+    The firewall blocks the commands for nodegate's clients, so the node may serve. But anyone who finds its address can
+    stall or control it, so other nodes are preferred.
+    """
     if not facts.reading.exposed:
         return None
     return degraded("exposed", f"commands exposed to the public: {listed(facts.reading.exposed)}")
@@ -335,4 +366,4 @@ RULES: tuple[Callable[[RuleInput], Finding | None], ...] = (
     _latency,
     _exposed,
 )
-"""All rules, most severe first: where only one reason fits, the first finding is shown."""
+"""All single-node health rules, most severe first: a display with room for one reason shows the first finding."""

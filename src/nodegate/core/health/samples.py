@@ -1,4 +1,4 @@
-"""A node's height as one probe has found it."""
+"""Height samples: the part of a probe's result that is compared between the nodes of a pool."""
 
 from __future__ import annotations
 
@@ -9,23 +9,25 @@ from nodegate.common.model import Failure, Instant, NodeHealth, Observation, Sec
 from nodegate.core.health.rules import MAX_CLOCK_SKEW, plausible_height
 
 BLOCK_TIMESTAMP_TOLERANCE = Seconds(300.0)
-"""Tolerance for block timestamps: clocks differ, and blocks arrive in bursts."""
+"""Seconds by which the timestamps of synced nodes' latest blocks may differ: clocks vary, and blocks come in bursts."""
 
 
 class Sample(NamedTuple):
-    """A reading with a height. `tip` is the highest height that the node knows of (None if it is syncing without
-    one), `at` the probe's time, `since` when it reached `height`, and `head_time` its latest block's timestamp,
-    all on the daemon's clock. The height may have been read up to `age` seconds before `at`, because the probe had
-    further calls."""
+    """A node's height according to one probe. All times are on the daemon's clock."""
 
     node_id: str
     height: int
     tip: int | None
+    """The greatest height that the node knows to exist; None if it is syncing and reports no target."""
     chain: str | None
     at: Instant
+    """The time of the probe."""
     since: Instant
+    """The time at which a probe first found the node at its current height."""
     head_time: Instant | None
+    """The timestamp of the node's latest block, if it reports one."""
     age: float = 0.0
+    """Seconds by which the height may predate the probe's time, because the probe made further calls afterwards."""
 
 
 def sample_of(observation: Observation, old: NodeHealth | None, clock_error: float) -> Sample | None:

@@ -1,6 +1,8 @@
-"""Rules for beacon nodes that depend on the pool. A beacon node counts its lag from the clock, and its finality from its
-head, so empty slots and a network that does not finalize make every node look faulty. Only a node that is worse than
-another one is."""
+"""Keeps network-wide problems from counting against individual beacon nodes.
+
+A beacon node measures its lag from the clock, and its finality from its head. So empty slots, or a network that does
+not finalize, make every node look faulty. A node counts as faulty only if it does worse than others in its pool.
+"""
 
 from __future__ import annotations
 
@@ -13,18 +15,24 @@ from nodegate.core.health.quorum import Quorum
 from nodegate.core.health.rules import Finding
 
 MAX_EMPTY_SLOTS = 32
-"""After a whole epoch without a block, nodes that agree are more likely cut off together. They become degraded."""
+"""Consecutive slots without a block (one epoch) after which beacon nodes are degraded even if they all agree. By then,
+they are more likely to be cut off from the network together."""
 
 
 class Network(NamedTuple):
-    """The latest head slot of a pool's nodes, and the latest epoch finalized by one whose finality is recent."""
+    """The progress of a beacon chain, as a pool's nodes report it."""
 
     head: int
+    """The latest head slot that a trusted node, or enough third parties, have reached."""
     finalized: int | None
+    """The latest finalized epoch confirmed by nodes whose finality is recent; None if there is none."""
 
 
 def network_of(quorum: Quorum, observations: Mapping[str, Observation]) -> Network | None:
-    """The network as the pool's voters see it, ignoring heads beyond the clock. None for kinds without slots."""
+    """Return the beacon chain's head and finalized epoch according to the pool's voters; None for kinds without slots.
+
+    Nodes that claim a head in a future slot are ignored.
+    """
     if quorum.criteria.unit != "slot":
         return None
     votes = [
@@ -44,7 +52,10 @@ def network_of(quorum: Quorum, observations: Mapping[str, Observation]) -> Netwo
 def without_network_faults(
     findings: Sequence[Finding], reading: Reading, network: Network, max_lag: int | None
 ) -> list[Finding]:
-    """A node's own findings, without those that the whole network shares."""
+    """Return a beacon node's findings without the lag and the missing finality that its whole pool shares.
+
+    A shared lag of more than `MAX_EMPTY_SLOTS` still degrades the node.
+    """
     is_level = network.head - (reading.height or 0) <= (max_lag or 0)
     others_finalize = network.finalized is not None and network.finalized > (reading.epoch or 0)
     kept = []

@@ -1,7 +1,8 @@
-"""Whether an EVM node honours the block parameter, from the balances of an account that collects fees.
+"""Detects whether an EVM node honours the block parameter, by reading the balances of an account that collects fees.
 
-A node that returns the account's latest balance for the chain's first block is a suspect. It ignores the parameter if the
-account had another balance recently, or if that result changes along with the latest balance."""
+A node that returns the account's latest balance for the chain's first block is a suspect. It ignores the parameter if
+the account had another balance recently, or if that result changes along with the latest balance.
+"""
 
 from __future__ import annotations
 
@@ -10,31 +11,39 @@ from dataclasses import dataclass
 from nodegate.common.model import Balances, BlockParameter
 
 RECENT_MARGIN_BLOCKS = 16
-"""Keeps the recent block within the state that all nodes have, while the chain advances."""
+"""The safety margin in blocks above the oldest state that all nodes keep, so that the block under test is not pruned
+while the chain advances."""
 
 
 def recent_block(head: int, recent_state: int) -> int:
-    """About the oldest block whose state reads may go to any node."""
+    """Return a height near the oldest one whose state every node should still have.
+
+    - `recent_state`: the number of blocks below the head for which state reads may go to any node.
+    """
     return max(1, head - max(1, recent_state - RECENT_MARGIN_BLOCKS))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParameterProbe:
-    """One node's `result`, None until it is known. `suspect` has the last balances while they are ambiguous."""
+    """The state of the test of whether one node honours the block parameter of state reads."""
 
     result: BlockParameter | None = None
+    """How the node treats the block parameter; None until a probe has shown it."""
     suspect: Balances | None = None
+    """The last probe's balances, kept for comparison if the node returned its latest balance for the first block."""
 
     @property
     def account(self) -> str | None:
-        """The account to read next; None for the latest block's fee recipient."""
+        """The account whose balances the next probe reads; None for the latest block's fee recipient."""
         return None if self.suspect is None else self.suspect.account
 
     def after(self, balances: Balances | None) -> ParameterProbe:
-        """The state after a probe; `balances` is None if that has failed."""
+        """Return the test's state updated with the balances that a probe has read. A failed probe (None) changes
+        nothing."""
         if balances is None:
             return self
-        if balances.latest <= {0}:  # an account without funds shows nothing
+        # An empty account proves nothing, because its balance at the first block is usually zero too.
+        if balances.latest <= {0}:
             return ParameterProbe(result=self.result or BlockParameter.HONOURED)
         if balances.first not in balances.latest:
             return ParameterProbe(result=BlockParameter.HONOURED)

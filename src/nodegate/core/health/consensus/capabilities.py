@@ -1,4 +1,7 @@
-"""What the EVM nodes of a pool can serve, although they do not report it, and when to probe for that."""
+"""Schedules the capability probes of a pool's EVM nodes, and keeps their results.
+
+These probes find what nodes do not report: how far back they have logs, and whether they honour the block parameter.
+"""
 
 from __future__ import annotations
 
@@ -19,25 +22,31 @@ from nodegate.core.health.consensus.schedule import (
 )
 
 PROBE_INTERVAL = Seconds(8.0)
-"""Seconds between the probes of a node. Like rounds, they reach at most `MAX_ROUND_NODES` nodes in that time."""
+"""Seconds between two capability probes of a node. The interval grows in proportion in pools with more than
+`MAX_ROUND_NODES` nodes."""
 
 IDLE_DELAY = Seconds(300.0)
-"""Seconds by which an idle pool postpones them."""
+"""Seconds by which the daemon postpones capability probes in an idle pool."""
 
 SEARCH_INTERVAL = Seconds(600.0)
-"""Seconds until a search that has found no logs at all is repeated, unless the chain has doubled its length before."""
+"""Seconds until the search for a node's oldest logs is repeated if it found none. It is repeated sooner if the chain
+has doubled its length."""
 
 MAX_STEPS = 100
+"""The most blocks that one probe queries in search of a node's oldest logs. The next probe continues the search."""
 MAX_METERED_STEPS = 4
-"""Blocks that one probe looks at. A longer search continues in the next probe."""
+"""The most blocks that one probe queries for logs on a node whose provider counts calls."""
 
 BALANCE_CALLS = 5
+"""The estimated number of calls in one test of whether a node honours the block parameter."""
 CALLS_PER_STEP = 3
+"""The estimated number of calls for each block in the search for a node's oldest logs."""
 METERED_SLOWDOWN = 2
-"""A provider's probes are spaced so that they take half as much of its quota as rounds do."""
+"""The factor that spaces out a provider's capability probes, so that they use half as much of its quota as the
+comparisons with other nodes do."""
 
 DECLARED_LIMIT = "first_receipt"
-"""The node option that replaces the search."""
+"""The node option with which an operator declares the node's oldest block with logs, so that no search is needed."""
 
 
 def max_steps(node: Node) -> int:
@@ -48,16 +57,19 @@ def max_steps(node: Node) -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeCapabilities:
-    """One node's probes. The next one is `due_at` this time; the last search for logs ended at `searched_at`."""
+    """The progress and results of one node's capability probes: its log retention, and its use of the block
+    parameter."""
 
     logs: LogSearch = field(default_factory=LogSearch)
     parameter: ParameterProbe = field(default_factory=ParameterProbe)
     due_at: float = -inf
+    """The time at which the node's next capability probe is due."""
     searched_at: float = -inf
+    """The time at which a search for the node's oldest logs last ended, updated at most once per `SEARCH_INTERVAL`."""
 
     @classmethod
     def of(cls, limit: LogLimit | None, block_parameter: BlockParameter | None) -> NodeCapabilities:
-        """A node with the results of earlier probes."""
+        """Build a state that keeps a node's earlier results, and makes its next probe due at once."""
         return cls(logs=LogSearch(limit=limit), parameter=ParameterProbe(result=block_parameter))
 
     @property
@@ -67,28 +79,31 @@ class NodeCapabilities:
 
 
 _UNPROBED = NodeCapabilities()
-"""Shared, because each probe looks at all nodes of its pool, which may be thousands."""
+"""The state of a node before its first capability probe. One instance is shared, because planning a probe looks up
+every node of the pool, and there may be thousands."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Capabilities:
-    """The probes of a pool's `nodes`, by id."""
+    """The progress and results of the capability probes of a pool's EVM nodes, by node id."""
 
     nodes: Mapping[str, NodeCapabilities] = field(default_factory=dict)
 
     def first_logs(self, head: int | None) -> dict[str, int]:
-        """`Consensus.first_logs` while the pool is at `head`."""
+        """Return the block from which each probed node has logs when the chain is at `head`; 0 means no gap was
+        found."""
         limits = {name: each.logs.limit for name, each in self.nodes.items()}
         return {name: limit.at(head or 0) for name, limit in limits.items() if limit is not None}
 
     @property
     def block_parameter(self) -> dict[str, BlockParameter]:
-        """`Consensus.block_parameter`."""
+        """How each node treats the block parameter of state reads, by node id. Nodes without a result are absent."""
         results = {name: each.parameter.result for name, each in self.nodes.items()}
         return {name: result for name, result in results.items() if result is not None}
 
     def after_reset(self) -> Capabilities:
-        """After the chain was reset or rewound, all nodes are probed anew. Their results apply until then."""
+        """Restart all nodes' probes after the chain was reset or rewound. The old results apply until new ones
+        exist."""
         return Capabilities(
             nodes={
                 name: NodeCapabilities.of(each.logs.limit, each.parameter.result)
@@ -100,7 +115,7 @@ class Capabilities:
         return Capabilities(nodes={name: each for name, each in self.nodes.items() if name not in node_ids})
 
     def in_service(self, node: Node) -> Capabilities:
-        """After `node` has left standby, it is due at once unless its calls are still metered."""
+        """Make a node's probe due at once because it has left standby, unless its provider still counts its calls."""
         if node.id not in self.nodes or metered_interval(node) is not None:
             return self
         return Capabilities(nodes={**self.nodes, node.id: replace(self.nodes[node.id], due_at=-inf)})
@@ -108,7 +123,10 @@ class Capabilities:
     def due(
         self, candidates: Sequence[Candidate], in_flight: Collection[str], now: Instant
     ) -> list[Candidate]:
-        """The nodes to probe now. The pool's first node searches alone, which usually saves the others their search."""
+        """Return the nodes whose capability probes should start now.
+
+        In a new pool only one node is probed at first, because the logs that it finds usually save the others a search.
+        """
         members = [each for each in candidates if each.node.kind == "evm" and _can_afford(each.node)]
         idle = [each for each in members if each.node.id not in in_flight]
         due = [each for each in idle if self.for_node(each.node).due_at <= now]
@@ -119,7 +137,7 @@ class Capabilities:
     def resume_search(
         self, member: Candidate, candidates: Sequence[Candidate], ejected: Collection[str], now: Instant
     ) -> LogSearch:
-        """The search for logs that the node's next probe runs."""
+        """Return the log search for a node's next probe: an unfinished one, a check of a known result, or a new one."""
         own = self.for_node(member.node)
         search = own.logs
         floor = max(1, member.reading.first_block or 0, member.reading.first_receipt or 0)
@@ -129,7 +147,8 @@ class Capabilities:
             return search
         if search.missing is not None:
             return search.watching(search.missing, search.witness, floor, member.height)
-        # A node without a gap must have the oldest logs that any node has. Third parties could invent those.
+        # A node with complete logs must have the oldest logs that any node has returned. Only trusted nodes' logs
+        # count, because a third party could invent some.
         trusted = [
             each.node for each in candidates if not each.node.is_third_party and each.node.id not in ejected
         ]
@@ -149,7 +168,10 @@ class Capabilities:
     def after(
         self, node: Node, logs: LogSearch, parameter: ParameterProbe, steps: int, now: Instant
     ) -> Capabilities:
-        """The state after a probe of `node` that has looked at `steps` blocks."""
+        """Record the results of a node's capability probe, and schedule its next one.
+
+        - `steps`: the number of blocks that the probe queried for logs, which count against a provider's quota.
+        """
         old = self.for_node(node)
         if (interval := metered_interval(node)) is not None:
             calls = BALANCE_CALLS + CALLS_PER_STEP * steps
@@ -168,7 +190,7 @@ class Capabilities:
 
 
 def _can_afford(node: Node) -> bool:
-    """A provider with a tiny quota is not probed at all."""
+    """Whether a node's quota, if it has one, is large enough for capability probes."""
     return (metered_interval(node) or 0.0) * METERED_SLOWDOWN <= MAX_BUDGET_ADVANCE
 
 

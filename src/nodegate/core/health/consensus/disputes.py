@@ -1,4 +1,5 @@
-"""Hysteresis for failed checks: a difference counts only once it has outlasted an ordinary reorg or a slow index."""
+"""Hysteresis for comparisons between nodes: a difference counts only once it outlasts an ordinary reorg or a slow
+index."""
 
 from __future__ import annotations
 
@@ -12,57 +13,70 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.votes import Result
 
 RECHECK_DELAY = Seconds(3.0)
-"""Seconds until a failed check is repeated, and the least that it must last: blocks take time to reach all nodes."""
+"""Seconds until a comparison that a node has failed is repeated. It is also the default grace period before the failure
+counts, because blocks take time to reach all nodes."""
 
 REPEATED_RECHECK_DELAY = Seconds(1.0)
-"""The same for a node that has failed the spot check of the previous block too. Otherwise each reorg of the checked
-block would give it the whole delay again."""
+"""The shortened grace period in seconds for a node that has failed the spot check of the previous block too. Otherwise
+each reorg of the checked block would give the node the full grace period again."""
 
 INDEX_GRACE = Seconds(15.0)
 """Seconds that a node may take to index a new block's logs and receipts."""
 
 FORK_DEPTH = 3
-"""A node is out by the time its fork has this many blocks. Shallower forks are ordinary reorgs."""
+"""The length in blocks of a minority fork by which a node on it should be ejected. Shorter forks are ordinary
+reorgs."""
 
 DEFAULT_FORK_GRACE = Seconds(6.0)
-"""Seconds that a shallower fork may last while the block time is unknown."""
+"""Seconds for which a node may stay on a fork shorter than `FORK_DEPTH` while the block time is unknown."""
 
 MAX_PROPAGATION = Seconds(6.0)
-"""Seconds in which a reorg reaches all nodes of equal height. Heights cannot show a delay of less than a block time."""
+"""The most seconds that a reorg is assumed to take to reach all nodes of equal height. The allowance is needed because
+a delay of less than one block time does not show as lag."""
 
 MAX_LEAD_GRACE = Seconds(6.0)
-"""Further seconds for a node that is ahead of the majority. Limited, since a fork may also grow faster."""
+"""The most extra seconds of grace for a forked node that is ahead of the majority, and so may have seen a reorg first.
+The time is capped because a wrong fork may also grow faster."""
 
 MIN_EJECTION = Seconds(5.0)
+"""Seconds without a failure after which a node ejected for wrong data returns, provided that it passes the check. The
+time doubles with each relapse."""
 MAX_EJECTION = Seconds(600.0)
-"""A node returns once it passes the check and has not failed it for a time, which doubles with each relapse. After the
-longest time without a failure its record is forgotten."""
+"""The most seconds that a responding node stays ejected after its last failed check. Its earlier ejections are
+forgotten the same time after its return."""
 
 MAX_UNCONFIRMED_AGE = Seconds(30.0)
-"""Seconds after which a failure that could not be checked again is dropped."""
+"""Seconds after which a failed check that has not ejected its node is forgotten, if it could not be repeated."""
 
 Key = tuple[str, Check]
-"""(node id, check)"""
+"""A node's id and a type of check, which together identify a series of comparison results."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dispute:
-    """A check that a node has failed at `height` without interruption from `since` to `failed_at`.
-    See `Result` for `expected`, `actual` and `may_be_late`. `head` was the node's head at the first failure.
-    `is_repeated`: it has replaced a dispute about another block. It is confirmed if it still fails at `due_at`, as far as
-    that is known now."""
+    """One node's uninterrupted series of failures of one comparison with other nodes."""
 
     mismatch: Mismatch
     height: int
+    """The height of the block at which the node's data differs."""
     since: Instant
+    """The time of the first failure, at which the grace period starts."""
     failed_at: Instant
+    """The time of the latest failure."""
     expected: str | None = None
+    """The value that the node was checked against, usually the other nodes' block hash. A change suggests a reorg."""
     actual: str | None = None
+    """The block hash that the node returned; set only by fork checks."""
     head: int = 0
+    """The height of the node's latest block at the first failure."""
     may_be_late: bool = False
+    """True if slow indexing on the node can explain the failure, which lengthens the grace period."""
     is_repeated: bool = False
+    """True if the node failed the same check for another block just before, which can shorten the grace period."""
     due_at: float = inf
+    """The time at which the grace period ends, as estimated at the latest failure."""
     confirmed: bool = False
+    """True once the failures have outlasted the grace period, and so affect the node's health."""
 
     @property
     def ejects(self) -> bool:
@@ -71,23 +85,26 @@ class Dispute:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """The chain in one round: each node's head, the pool's `finalized` height, the block time, and when the pool's
-    height last changed."""
+    """The chain's state in one comparison round, which determines how long nodes may differ."""
 
     heads: Mapping[str, int]
+    """The height that each responding node has reached, by node id."""
     finalized: int | None = None
+    """The pool's finalized height, if known."""
     block_time: Seconds | None = None
     trust: Trust = field(default_factory=Trust)
     advanced_at: float = inf
+    """The time at which the pool's height last changed; infinity if unknown."""
     is_conclusive: bool = False
-    """As in `BlockReport`."""
+    """True if all compared blocks are final and were read by height, so that no reorg can explain a different hash."""
 
     def grace(self, node_id: str, dispute: Dispute) -> float:
-        """Seconds after which the dispute has lasted too long to be harmless."""
+        """Return the seconds for which a node may keep failing a check before the failure affects its health."""
         if dispute.mismatch.check is Check.FORK:
             return self._fork_grace(node_id, dispute)
         if dispute.mismatch.check is Check.FINALITY and self.heads[node_id] <= dispute.head:
-            return inf  # on an idle chain, finality reaches the head
+            # The node has not advanced, and on an idle chain the head may really be finalized.
+            return inf
         if dispute.may_be_late:
             return INDEX_GRACE
         if dispute.is_repeated:
@@ -99,25 +116,28 @@ class Progress:
         own = self.heads[node_id]
         may_have_stalled = own > head and self.advanced_at < dispute.since + RECHECK_DELAY
         if may_have_stalled and not self.trust.is_trusted(node_id) and not self._is_finalized(dispute.height):
-            return inf  # the few trusted nodes may be stuck on an orphan
+            # A third party ahead of a stalled pool may be right: the trusted nodes may be stuck on an orphaned block.
+            return inf
         if dispute.mismatch.decided and self.is_conclusive:
             return 0.0
         grace = self._depth_grace(dispute.height, head)
-        # A lagging node learns of a reorg after the majority, and a leading one before it. A tie may last until a
-        # lagging node has the block.
+        # The grace period grows with a node's lag or lead, because it sees a reorg that much after or before the
+        # majority. A tied vote may last until the slowest node has the block.
         block_time = self.block_time or RECHECK_DELAY
         if dispute.mismatch.decided:
             lag = head - own
         else:
             lag = max(self.heads.values()) - min(self.heads.values())
-        lead = 0 if self._is_finalized(dispute.height) else own - head  # no reorg replaces such a block
+        # Being ahead does not excuse a different finalized block, because no reorg replaces one.
+        lead = 0 if self._is_finalized(dispute.height) else own - head
         return grace + max(0, lag) * block_time + min(max(0, lead) * block_time, MAX_LEAD_GRACE)
 
     def _is_finalized(self, height: int) -> bool:
         return self.finalized is not None and height <= self.finalized
 
     def _depth_grace(self, height: int, head: int) -> float:
-        """Seconds for which nodes with the same `head` may differ at `height`."""
+        """Return the seconds for which nodes may disagree on the block at `height`, given its depth below their
+        head."""
         if self._is_finalized(height):
             return RECHECK_DELAY
         is_shallow = head - height < FORK_DEPTH - 1
@@ -125,22 +145,24 @@ class Progress:
             return DEFAULT_FORK_GRACE if is_shallow else RECHECK_DELAY
         grace = max(RECHECK_DELAY, min(self.block_time, MAX_PROPAGATION))
         if is_shallow:
-            # Two seconds less, which a probe takes to notice the fork.
+            # Two seconds are subtracted for the time that a probe takes to notice the fork.
             return max(grace, (FORK_DEPTH - 1) * self.block_time - 2)
         return grace
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disputes:
-    """A pool's `open` disputes, and for nodes that have returned the number and time of their `ejections`.
+    """The comparisons that a pool's nodes are failing, and the nodes' recent ejections.
 
-    A dispute is about one node and one check. It opens with a failure, and is confirmed once failures have continued for
-    its grace period; until then it does not affect the node's health. A round without a failure need not close it: see
-    `_hold`. In particular, an ejected node cannot return by not responding, and each relapse doubles its ejection.
+    A dispute is about one node and one check. It opens with a failure, and is confirmed once failures have continued
+    for its grace period; until then it does not affect the node's health. A round without a failure need not close it:
+    see `_hold`. In particular, an ejected node cannot return by not responding, and each relapse doubles its ejection.
     """
 
     open: Mapping[Key, Dispute] = field(default_factory=dict)
     ejections: Mapping[str, tuple[int, Instant]] = field(default_factory=dict)
+    """For each node that has recently returned from an ejection: its number of ejections, and the time of its
+    return."""
 
     @property
     def ejected(self) -> frozenset[str]:
@@ -148,6 +170,7 @@ class Disputes:
 
     @property
     def pending(self) -> dict[Key, Dispute]:
+        """The failed checks that are still within their grace period."""
         return {key: dispute for key, dispute in self.open.items() if not dispute.confirmed}
 
     def without(self, node_ids: Collection[str]) -> Disputes:
@@ -159,7 +182,10 @@ class Disputes:
     def after(
         self, results: Iterable[Result], responded: Collection[str], progress: Progress, now: Instant
     ) -> Disputes:
-        """The disputes after a round in which the nodes `responded` and the checks had these `results`."""
+        """Open, confirm and close disputes according to the results of one comparison round.
+
+        - `responded`: the ids of the nodes that returned blocks in the round.
+        """
         by_key: dict[Key, list[Result]] = {}
         for result in results:
             by_key.setdefault((result.node_id, result.check), []).append(result)
@@ -180,7 +206,11 @@ class Disputes:
         return Disputes(open=disputes, ejections=ejections)
 
     def _hold(self, name: str, dispute: Dispute, passed: bool, responded: bool) -> float:
-        """Seconds after its last failure for which a dispute stays open."""
+        """Return the seconds after its last failure for which a dispute stays open.
+
+        - `passed`: whether the node passed the disputed check in the latest round.
+        - `responded`: whether the node responded at all in the latest round.
+        """
         if not dispute.ejects:
             if passed:
                 return 0.0
@@ -204,7 +234,7 @@ def _confirmed_if_due(name: str, dispute: Dispute, progress: Progress) -> Disput
 
 
 def _continued(old: Dispute | None, results: Collection[Result], head: int, now: Instant) -> Dispute | None:
-    """The dispute after one round's results for a node and check; None if none of them failed."""
+    """Start or extend a node's dispute with one round's results of one check. Return None if no result is a failure."""
     failures = {each.height: each.mismatch for each in results if each.mismatch is not None}
     if not failures:
         return None
@@ -226,12 +256,14 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
     )
     if old is None:
         return fresh
-    if old.ejects:  # keeps its reason, which an alert has quoted
+    # An ejected node keeps its original reason, because an alert has already quoted the text.
+    if old.ejects:
         return replace(old, failed_at=now)
     if old.confirmed and not (fresh.may_be_late and fresh.mismatch.decided):
         return replace(fresh, since=old.since, confirmed=True)
     if fresh.mismatch.decided and not old.mismatch.decided:
-        # The grace is measured from the majority, which a reorg or an index has reached only now.
+        # The grace period restarts when a majority first forms, because most nodes have only just seen the reorg or
+        # indexed the block.
         return fresh
     if not _persists(old, by_height):
         return replace(fresh, is_repeated=True)
@@ -239,14 +271,18 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
 
 
 def _persists(old: Dispute, results: Mapping[int, Result]) -> bool:
-    """Whether a round's `results` by height, of which some have failed, show the same difference again."""
+    """Whether a node's new failures continue the difference recorded in `old`, rather than show an unrelated one.
+
+    - `results`: the node's results in the latest round, by height.
+    """
     result = results.get(old.height)
     if result is None:
-        # Some kinds show a fork at a greater height each time. But a reorg or a rewind may have removed the height.
+        # The disputed height has no new result: some kinds report a greater height each time, or a reorg or a rewind
+        # has removed the block. A fork persists only if all higher blocks differ too.
         higher = [each for height, each in results.items() if height > old.height]
         return old.mismatch.check is Check.FORK and bool(higher) and all(each.mismatch for each in higher)
     if result.mismatch is None:
         return False
-    # Further reorgs of the others excuse only a node that follows them.
+    # A new reorg on the other nodes restarts the grace period only if this node's hash has changed too.
     has_stayed = result.actual is not None and result.actual == old.actual
     return has_stayed or result.expected == old.expected

@@ -1,4 +1,7 @@
-"""Differences between nodes that prove nothing. If one lasts, it raises an alert, and calls avoid the outvoted node."""
+"""Tracks doubts: differences between nodes' data that do not prove any node wrong.
+
+A lasting doubt raises an alert, and deprioritises the node if a majority disagrees with it.
+"""
 
 from __future__ import annotations
 
@@ -10,23 +13,29 @@ from nodegate.core.health.consensus.disputes import INDEX_GRACE, Key
 from nodegate.core.health.consensus.votes import Result, Side
 
 FINALITY_GRACE = Seconds(900.0)
-"""Seconds for a jump of finality to reach all nodes."""
+"""Seconds for which nodes' safe or finalized blocks may be far apart before an alert is raised. Finality advances in
+jumps, which nodes see minutes apart."""
 
 BEHIND_GRACE = Seconds(5.0)
-"""Seconds until calls avoid a node whose finality is behind. Its results are outdated even if it is only late for a jump."""
+"""Seconds until a node whose safe or finalized block is far behind its pool's is deprioritised. The time is short
+because the node's results are outdated even if it is about to catch up."""
 
 MAX_DOUBT_AGE = Seconds(600.0)
-"""Seconds for which a doubt is kept after it was last seen. Few blocks have system logs, and the alert must not flap."""
+"""Seconds for which an alert about differing data stays raised after the difference was last seen. Some differences,
+such as system logs, show in few blocks, and the alert must not flap."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Doubt:
-    """A difference that was first seen at `since`, and last at `seen_at`."""
+    """A difference between one node's data and its pool's that does not prove the node wrong."""
 
     text: str
     since: Instant
+    """The time at which the difference was first seen."""
     seen_at: Instant
+    """The time at which the difference was last seen."""
     is_raised: bool
+    """True once the difference has outlasted its grace period, and so raises an alert."""
     side: Side
 
     @property
@@ -38,7 +47,7 @@ class Doubt:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Doubts:
-    """A pool's `open` doubts, by node and check."""
+    """The current differences in a pool that prove no node wrong, by node id and check."""
 
     open: Mapping[Key, Doubt] = field(default_factory=dict)
 
@@ -48,7 +57,7 @@ class Doubts:
 
     @property
     def raised(self) -> dict[str, tuple[str, ...]]:
-        """`Consensus.doubts`."""
+        """The descriptions of the differences that have lasted long enough for an alert, by node id."""
         texts: dict[str, tuple[str, ...]] = {}
         for (name, _), doubt in sorted(self.open.items()):
             if doubt.is_raised:
@@ -57,14 +66,14 @@ class Doubts:
 
     @property
     def outvoted(self) -> dict[str, str]:
-        """`Consensus.outvoted`."""
+        """The reason for deprioritising each node whose data keeps differing from the majority's, by node id."""
         return {name: doubt.text for (name, _), doubt in self.open.items() if doubt.is_outvoted}
 
     def without(self, node_ids: Collection[str]) -> Doubts:
         return Doubts(open={key: each for key, each in self.open.items() if key[0] not in node_ids})
 
     def after(self, results: Iterable[Result], now: Instant) -> Doubts:
-        """The doubts after a round with these results."""
+        """Add, renew and expire doubts according to the results of one comparison round."""
         doubts = {
             key: doubt for key, doubt in self.open.items() if now - doubt.seen_at < _lifetime(doubt, key[1])
         }
@@ -87,7 +96,7 @@ def _grace(check: Check) -> Seconds:
 
 
 def _lifetime(doubt: Doubt, check: Check) -> float:
-    """Seconds for which a doubt stays open after it was last seen."""
+    """Return the seconds for which a difference between nodes is remembered after it was last seen."""
     if doubt.is_raised:
         return MAX_DOUBT_AGE
     return _grace(check)

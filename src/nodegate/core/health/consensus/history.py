@@ -14,36 +14,45 @@ from dataclasses import dataclass, replace
 from nodegate.common.model import BlockRef
 
 ORIGIN_HEIGHTS = (0, 1)
-"""The blocks that distinguish chains with one chain id. Development chains often share their genesis block."""
+"""The heights of the blocks whose hashes distinguish chains with the same chain id. Development chains often share
+their genesis block."""
 
 MAX_SUSPENSIONS = 3
-"""Rounds in which the nodes may be below the finalized block before that counts as a reset."""
+"""Consecutive comparison rounds in which a pool's head may be below its known finalized block before the chain counts
+as reset."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class History:
-    """The `identity` belongs to the chain that has the `origin` hashes and the `finalized` block. `is_current` is False
-    until the nodes have confirmed that, as after a restart. While it `is_doubted`, rounds query the origin.
-    `suspensions` counts the consecutive rounds in which the nodes were below `finalized`."""
+    """A pool's finalized chain, with the identity under which the persistent cache stores its data."""
 
     identity: str | None = None
+    """A digest that names the finalized chain, and changes when a finalized block is replaced; None until known."""
     origin: tuple[BlockRef, ...] = ()
+    """The chain's first blocks, whose hashes reveal a reset."""
     finalized: BlockRef | None = None
     safe: BlockRef | None = None
     is_current: bool = False
+    """True while the nodes confirm that they are on the recorded chain. It is False after the daemon restarts."""
     is_doubted: bool = True
+    """True if the chain may have been reset, so that the next comparison round must query its first blocks."""
     suspensions: int = 0
+    """The number of consecutive comparison rounds in which the pool's head was below the recorded finalized block."""
 
     @property
     def heights(self) -> tuple[int, ...]:
-        """The heights that the next round must query."""
+        """The heights that the next comparison round must query to confirm that the finalized chain is unchanged."""
         origin = ORIGIN_HEIGHTS if self.is_doubted else ()
         if self.finalized is None:
             return origin
         return (*origin, self.finalized.height)
 
     def checked(self, chain: str, agreed: Mapping[int, str], head: BlockRef) -> History:
-        """The history after a round that queried `heights`, and in which the nodes of `chain` `agreed` on these hashes."""
+        """Check the recorded blocks against the nodes' hashes, and return the history confirmed, suspended or replaced.
+
+        - `chain`: the pool's chain id, from which the first identity is derived.
+        - `agreed`: the majority's hash by height, from a round that has queried `self.heights`.
+        """
         origin = tuple(
             BlockRef(height=height, hash=agreed[height]) for height in ORIGIN_HEIGHTS if height in agreed
         )
@@ -55,21 +64,25 @@ class History:
         final = self.finalized
         if final is None or agreed.get(final.height) == final.hash:
             return replace(self, is_current=True, is_doubted=False, suspensions=0)
-        if head.height < final.height:  # the nodes lag, or were reset to an earlier block
+        # A head below the finalized block means that the nodes lag, or were reset to an earlier block.
+        if head.height < final.height:
             if self.suspensions < MAX_SUSPENSIONS:
                 return self._suspended()
             return _new(origin, self.identity, head.hash)
-        if not self.is_doubted:  # look at the first blocks before deciding
+        # The finalized block is missing or differs. The decision waits until a round has queried the first blocks too.
+        if not self.is_doubted:
             return replace(self, is_doubted=True, is_current=self.is_current and final.height not in agreed)
         if final.height in agreed:
             return _new(origin, self.identity, head.hash)
-        return replace(self, is_current=True, is_doubted=False, suspensions=0)  # the nodes have pruned it
+        # No hash contradicts the history, so the nodes have merely pruned the finalized block.
+        return replace(self, is_current=True, is_doubted=False, suspensions=0)
 
     def _suspended(self) -> History:
         return replace(self, is_current=False, is_doubted=True, suspensions=self.suspensions + 1)
 
     def advanced(self, safe: BlockRef | None, finalized: BlockRef | None) -> History:
-        """The history with the pool's latest tagged blocks, which never go back."""
+        """Return the history with newer safe and finalized blocks. Neither moves backwards, or while a reset is
+        suspected."""
         if not self.is_current or self.is_doubted:
             return self
         return replace(self, safe=_later(self.safe, safe), finalized=_later(self.finalized, finalized))
@@ -82,7 +95,8 @@ def _later(old: BlockRef | None, new: BlockRef | None) -> BlockRef | None:
 
 
 def _new(origin: tuple[BlockRef, ...], *parts: str) -> History:
-    """A history whose identity is the same on all gateways that have seen the same."""
+    """Start a history with a new identity. The identity is a hash of the arguments, so that gateways which have seen
+    the same blocks agree on it."""
     text = "\0".join((*parts, *(block.hash for block in origin)))
     identity = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
     return History(identity=identity, origin=origin, is_current=True, is_doubted=False)

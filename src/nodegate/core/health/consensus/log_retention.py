@@ -1,7 +1,8 @@
-"""The search for the oldest block whose logs an EVM node returns. Some nodes return `[]` before their retention limit.
+"""Searches for the oldest block whose logs an EVM node returns. Some nodes return `[]` before their retention limit.
 
-The search bisects the chain. It reports a limit only with proof that the node omits the logs of some block, since the early
-blocks of most chains have none. Afterwards two blocks are watched: the oldest with logs, and the newest without."""
+The search bisects the chain. It reports a limit only with proof that the node omits the logs of some block, since the
+early blocks of most chains have none. Afterwards two blocks are watched: the oldest with logs, and the newest without.
+"""
 
 from __future__ import annotations
 
@@ -10,27 +11,30 @@ from dataclasses import dataclass, replace
 from nodegate.common.model import LogAbsence, LogWitness
 
 MOVING_MARGIN_BLOCKS = 32
-"""Added to a limit that may move: the node prunes between two probes, and its head is ahead of the known one."""
+"""The safety margin in blocks above the oldest logs of a node that keeps pruning. The node prunes between two probes,
+and its real head is ahead of the known one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogLimit:
-    """A node had logs from block `first` on (0: no gap was found) while its head was `head`. If the limit `moves`, it is
-    assumed to keep its distance from the head."""
+    """A node's retention limit for logs: the oldest block for which it returns them."""
 
     first: int = 0
+    """The height from which the node had logs when it was probed; 0 if no logs were found missing."""
     head: int = 0
+    """The node's height when the limit was measured; set only for a limit that moves."""
     moves: bool = False
+    """True if the node is assumed to prune continuously, so that the limit keeps its distance from the head."""
 
     @classmethod
     def at_floor(cls, floor: int) -> LogLimit:
-        """The limit of a node without a gap above `floor`, its first block with receipts."""
+        """Return the limit of a node that has all logs from `floor` on, the first block for which it has receipts."""
         if floor <= 1:
             return cls()
         return cls(first=floor)
 
     def at(self, head: int) -> int:
-        """The block from which the node can be relied on for logs at this `head`."""
+        """Return the oldest block for which the node can be relied on for logs when the chain's height is `head`."""
         if not self.moves:
             return self.first
         margin = min(MOVING_MARGIN_BLOCKS, max(0, self.head - self.first) // 2)
@@ -39,27 +43,33 @@ class LogLimit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogSearch:
-    """One node's search, and the `limit` that it last found.
-
-    `witness` is the oldest block for which the node has returned logs, and `missing` the newest whose logs it omits.
-    `checks` are blocks to look at first. Then the blocks from `low` to before `high` remain to be searched, at most
-    `stride` blocks above `low`. `floor` is the first block that the node claims to have, and `head` its head.
-    `has_moved`: the node has lost logs that it had."""
+    """The state of the binary search for the oldest block whose logs one node returns."""
 
     limit: LogLimit | None = None
+    """The retention limit that the last finished search has found; None until a search finishes."""
     witness: LogWitness | None = None
+    """The oldest block for which the node has returned logs."""
     missing: int | None = None
+    """The height of the newest block whose logs the node provably omits."""
     checks: tuple[LogWitness | int, ...] = ()
+    """Blocks to query before any bisection: a plain height should return no logs, and a `LogWitness` should return
+    some."""
     low: int = 0
+    """The first height of the range that remains to be searched."""
     high: int = 0
+    """The exclusive end of the range of heights that remains to be searched."""
     stride: int = 0
+    """The maximum distance in blocks of the next query from the start of the remaining range."""
     floor: int = 1
+    """The height of the oldest block that the node claims to have."""
     head: int = 0
+    """The node's height when the current search or check began."""
     has_moved: bool = False
+    """True if the node has lost logs that it returned earlier, which shows that it keeps pruning."""
 
     @property
     def target(self) -> LogWitness | int | None:
-        """The block to look at next, or its height; None if the search is finished."""
+        """The block whose logs to query next, or its height; None if the search is finished."""
         if self.checks:
             return self.checks[0]
         if self.low >= self.high:
@@ -67,16 +77,21 @@ class LogSearch:
         return min(self.low + self.stride, (self.low + self.high) // 2)
 
     def restarted(self, floor: int, head: int) -> LogSearch:
-        """A search of the whole chain. The old limit applies meanwhile."""
+        """Start a new search of all blocks from `floor` to `head`. The old retention limit applies until it
+        finishes."""
         return LogSearch(limit=self.limit, low=floor, high=head, floor=floor, head=head)._concluded()
 
     def watching(self, empty: int | None, witness: LogWitness | None, floor: int, head: int) -> LogSearch:
-        """Check the result of a search: the node should have the logs of `witness`, but none from `empty` up to there."""
+        """Start a check that a known retention limit still holds, which is cheaper than a full search.
+
+        - `empty`: a height below the limit, where the node should return no logs.
+        - `witness`: the oldest block known to have logs, which the node should return.
+        """
         checks = tuple(each for each in (empty, witness) if each is not None)
         return replace(self, checks=checks, low=0, high=0, floor=floor, head=head)
 
     def after(self, found: LogWitness | LogAbsence) -> LogSearch:
-        """The search after a look at `target`."""
+        """Advance the search with the result of querying the logs of the block that `target` named."""
         target = self.target
         assert target is not None
         if isinstance(target, LogWitness):
@@ -99,7 +114,7 @@ class LogSearch:
             return replace(self, checks=(), witness=found)
         height = witness.block.height
         if found is LogAbsence.MISSING:
-            # A limit that moves is still near, so the search begins with small steps.
+            # A node that keeps pruning has its new limit near the old one, so its search begins with small steps.
             has_moved = self.witness == witness
             return replace(
                 self,
@@ -111,9 +126,11 @@ class LogSearch:
                 stride=1 if has_moved else self.head,
                 has_moved=has_moved,
             )
-        if self.witness is not None and self.witness != witness:  # another node's block, which this one lacks
+        # The block came from another node and proves nothing here, so this node's own oldest logs are checked instead.
+        if self.witness is not None and self.witness != witness:
             return replace(self, checks=(self.witness,))
-        if self.witness is None and self.limit is not None:  # it has been searched in vain
+        # An earlier search found no logs on this node, so it is not repeated.
+        if self.witness is None and self.limit is not None:
             return replace(self, checks=())
         return self.restarted(self.floor, self.head)
 
@@ -124,7 +141,7 @@ class LogSearch:
         return replace(self, missing=missing, low=height + 1, stride=2 * self.stride or self.head)
 
     def _concluded(self) -> LogSearch:
-        """With the new limit, if the search is finished."""
+        """Return the search with its resulting retention limit set, or unchanged if blocks remain to be queried."""
         if self.target is not None:
             return self
         if self.missing is None:

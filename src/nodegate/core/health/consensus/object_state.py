@@ -1,8 +1,9 @@
-"""Spot checks of IOTA Rebased's state, which cannot be read at a checkpoint.
+"""Spot checks of the objects on IOTA Rebased nodes, which return only their latest state.
 
-Versions take the place of heights. If a transaction has left a coin at version 7, every node that has its checkpoint must
-return that version or a later one, and all nodes with one version must agree on its content. An object that a node does not
-find proves nothing, because it may have been deleted since."""
+Versions take the place of heights. If a transaction has left a coin at version 7, every node that has its checkpoint
+must return that version or a later one, and all nodes with one version must agree on its content. An object that a node
+does not find proves nothing, because it may have been deleted since.
+"""
 
 from __future__ import annotations
 
@@ -26,22 +27,26 @@ from nodegate.core.health.consensus.votes import Electorate, Result, short_hash
 from nodegate.core.health.formats import format_number
 
 MIN_DEPTH = 50
-"""A sample is this many checkpoints below every node's head, or `max_lag` if that is more. One URL may lead to several
-servers, so its state may lag behind the height that it has reported as much as any node may."""
+"""The minimum number of checkpoints between the sampled one and every node's head; a larger `max_lag` replaces it. One
+URL may lead to several servers, so its state may lag behind the height that it has reported as much as any node may."""
 
 MAX_SAMPLE_AGE = Seconds(2 * INDEX_GRACE)
-"""Seconds for which disputes can keep a sample in use. Meanwhile it cannot show that another node has become stale."""
+"""The most seconds for which a sampled checkpoint is reused to recheck a failing node. The time is limited because an
+old sample cannot show that another node has become stale."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sampling:
-    """A pool's current `sample`, and when it was taken."""
+    """The sample of recently written objects against which a pool's nodes are checked, and when it was taken."""
 
     sample: StateSample | None = None
     taken_at: float = -inf
 
     def next_height(self, low: int, max_lag: int, disputes: Disputes, now: Instant) -> int | None:
-        """The checkpoint of a new sample, if all nodes have reached `low`; None if the current one stays."""
+        """Return the checkpoint from which to take a new sample of objects, or None to keep the current sample.
+
+        - `low`: the height that all compared nodes have reached.
+        """
         height = low - max(MIN_DEPTH, max_lag)
         if self.sample is not None:
             disputed = {each.height for (_, check), each in disputes.pending.items() if check is Check.STATE}
@@ -53,8 +58,10 @@ class Sampling:
     def after(
         self, samples: Mapping[str, StateSample], asked: Sequence[str], trust: Trust, now: Instant
     ) -> Sampling:
-        """The sampling with the sample that most of the `asked` witnesses have returned. The last coin stays in it
-        while nobody pays for gas."""
+        """Adopt the sample that most of the queried nodes have returned, or keep the current one without a majority.
+
+        If nobody has paid for gas in the new sample, it inherits the previous sample's coin.
+        """
         new = trust.elect(samples, asked)
         if new is None or 2 * sum(each == new for each in samples.values()) <= len(asked):
             return self
@@ -65,21 +72,25 @@ class Sampling:
 
 
 class _Fault(NamedTuple):
-    """What is wrong with one read. If it `may_be_late`, it compares reads of two moments, which a transaction between
-    them can explain. So it counts only if its text stays the same for longer."""
+    """An error in a node's response to one state read."""
 
     text: str
     may_be_late: bool = False
+    """True if the error is an inconsistency between two reads, which a transaction between them can explain. It counts
+    only if its text stays the same for a longer grace period."""
 
 
 _Findings = dict[str, _Fault | None]
-"""By the name of a read: its fault, or None if it is right. An inconclusive read is absent."""
+"""One node's results by the name of each state read: an error, or None if correct. Inconclusive reads are absent."""
 
 
 def compare(
     sample: StateSample, reports: Mapping[str, StateReport], electorate: Electorate
 ) -> Iterator[Result]:
-    """The results of a spot check. A node fails a read only if others pass it, and a trusted node only if a trusted one does."""
+    """Check the objects that each node has returned against the sampled writes, and yield the conclusive results.
+
+    A node fails a read only if other nodes pass it, and a trusted node only if another trusted node does.
+    """
     trust = electorate.trust
     amounts = _agreed_amounts(reports, electorate)
     findings = {name: _findings(sample, report, amounts) for name, report in reports.items()}
@@ -110,7 +121,8 @@ def _coins_of(report: StateReport) -> list[ObjectVersion]:
 
 
 def _agreed_amounts(reports: Mapping[str, StateReport], electorate: Electorate) -> dict[tuple[str, int], int]:
-    """The majority's amount by a coin's id and version, where there is one."""
+    """Return the amount that a majority of the nodes reports for each (coin id, version), omitting coins without
+    one."""
     claims: dict[tuple[str, int], dict[str, str]] = {}
     for name, report in reports.items():
         for coin in _coins_of(report):
@@ -129,7 +141,7 @@ def _findings(sample: StateSample, report: StateReport, amounts: Mapping[tuple[s
         if (agreed := amounts.get((coin.id, coin.version))) is not None:
             found["amounts"] = found.get("amounts") or _amount_fault(coin, agreed)
     owner = short_hash(sample.coin.object.owner or "")
-    # A restored node's indexes lack older writes, or have the versions of the genesis in their place.
+    # A node restored from a snapshot does not index earlier writes, or lists their genesis versions instead.
     is_indexed = report.indexed_by is not None and report.indexed_by + INDEX_MARGIN < sample.coin.checkpoint
     for read, listing in (("coins", report.coins), ("objects", report.owned)):
         if listing is not None and (is_indexed or listing.has(sample.coin.object)):

@@ -1,7 +1,8 @@
-"""Whether IOTA Rebased nodes list objects that are older than their indexes: when to test which node, and the results.
+"""Schedules and records the tests of whether IOTA Rebased nodes can list old objects by owner.
 
-A node that was restored from a snapshot has all objects, but may find by owner only those that have changed since. Other
-nodes, the witnesses, name old objects for it to list. A node that fails is not faulty, and stays up."""
+A node that was restored from a snapshot has all objects, but may find by owner only those that have changed since.
+Other nodes, the witnesses, name old objects for it to list. A node that fails is not faulty, and stays up.
+"""
 
 from __future__ import annotations
 
@@ -16,60 +17,73 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.schedule import Candidate, metered_interval, witnesses
 
 FIRST_DELAY = Seconds(2.0)
+"""Seconds until a node's owner index is tested again after a new result. The delay doubles while the result stays."""
 MAX_DELAY = Seconds(600.0)
-"""Seconds until a node is tested again. The delay doubles for as long as the result stays the same."""
+"""The cap in seconds on the doubling delay between two tests of a node's owner index."""
 
 MAX_TESTS = 4
-"""Nodes of a pool that are tested at once, because they share their witnesses."""
+"""The most nodes of a pool that are tested at once, because all tests query the same few reference nodes."""
 
 ROUNDS_PER_TEST = 2
-"""A test sends a witness about as many calls as this many rounds."""
+"""The approximate cost of one owner index test to a provider's quota, measured in ordinary comparison rounds."""
 
 MAX_METERED_INTERVAL = Seconds(3600.0)
-"""A provider whose quota pays for fewer rounds takes no part."""
+"""The longest interval in seconds between a provider's comparison rounds at which it still takes part in owner index
+tests. A longer interval means that its quota is too small."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnerIndex:
-    """Whether one node `passes`; None until a test is conclusive. Its indexes then began at `first_indexed`. `repeats` counts
-    the tests since the result has changed, and `misses` all that were inconclusive."""
+    """The test results for one node's index of objects by owner."""
 
     passes: bool | None = None
+    """Whether the node lists objects that are older than its indexes; None until a test is conclusive."""
     first_indexed: int | None = None
+    """The checkpoint at which the node's indexes began when it was tested."""
     repeats: int = 0
+    """The number of tests since the result last changed. Each doubles the delay until the next test."""
     misses: int = 0
+    """The total number of inconclusive tests, which is used to vary the next test."""
     due_at: float = -inf
 
     def holds_for(self, reading: Reading) -> bool:
-        """False if the node has new indexes. Their start becomes unknown when the node prunes that checkpoint."""
+        """Whether the test result still applies, because the node's indexes begin at the same checkpoint as before.
+
+        An unknown start counts as unchanged: it becomes unknown when the node prunes that checkpoint.
+        """
         return reading.first_indexed in {None, self.first_indexed}
 
 
 class IndexTest(NamedTuple):
-    """A planned test of `member`. Providers' quotas allow the next one after `min_delay` seconds."""
+    """A planned test of whether one node lists old objects by owner."""
 
     member: Candidate
+    """The node under test."""
     witnesses: Sequence[Candidate]
+    """The reference nodes, which name old objects that the tested node should list."""
     misses: int
+    """The number of the node's earlier tests that were inconclusive."""
     min_delay: float
+    """Seconds until the quotas of the providers involved allow the node's next test."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnerIndexes:
-    """What is known of a pool's `nodes`, by id."""
+    """The results of the owner index tests of a pool's nodes, by node id."""
 
     nodes: Mapping[str, OwnerIndex] = field(default_factory=dict)
 
     @property
     def results(self) -> dict[str, bool]:
-        """`Consensus.state_indexes`."""
+        """Whether each node lists objects older than its indexes, by node id. Nodes without a conclusive test are
+        absent."""
         return {name: each.passes for name, each in self.nodes.items() if each.passes is not None}
 
     def without(self, node_ids: Collection[str]) -> OwnerIndexes:
         return OwnerIndexes(nodes={name: each for name, each in self.nodes.items() if name not in node_ids})
 
     def current(self, candidates: Sequence[Candidate]) -> OwnerIndexes:
-        """Without the results of the nodes that have new indexes."""
+        """Drop the test results of nodes whose indexes have been rebuilt since their test."""
         if not self.nodes:
             return self
         return self.without(
@@ -77,7 +91,7 @@ class OwnerIndexes:
         )
 
     def due(self, candidates: Sequence[Candidate], trust: Trust, now: Instant) -> Iterator[IndexTest]:
-        """The tests to run now among these nodes, none of which may be ejected."""
+        """Yield the owner index tests to run now. The caller must leave ejected nodes out of `candidates`."""
         able = list(filter(_takes_part, candidates))
         tested = [each for each in able if not _begins_at_genesis(each.reading)]
         waiting = sorted(
@@ -102,13 +116,17 @@ class OwnerIndexes:
                 return
 
     def after(self, test: IndexTest, listed: Mapping[OldObject, bool], now: Instant) -> OwnerIndexes:
-        """The state after a test in which the node has `listed` these objects, or omitted them."""
+        """Record the result of a node's owner index test, and schedule its next one.
+
+        - `listed`: for each old object, whether the node has listed it among its owner's objects.
+        """
         old = self._of(test.member)
         has_proof = any(each.is_proof and is_listed for each, is_listed in listed.items())
         has_gap = not all(listed.values())
         is_conclusive = has_proof != has_gap
         passes = has_proof if is_conclusive else old.passes
-        # The test may become conclusive once the probes have found where a witness's history begins.
+        # An inconclusive test is repeated without backoff while probes are still finding out how far back a reference
+        # node's history goes.
         is_early = passes is None and any(each.reading.may_have_more for each in test.witnesses)
         repeats = old.repeats + 1 if passes == old.passes and old.due_at > -inf and not is_early else 0
         new = OwnerIndex(
@@ -127,7 +145,7 @@ class OwnerIndexes:
         return _begins_at_genesis(member.reading) or bool(self._of(member).passes)
 
     def _rank(self, member: Candidate) -> tuple[int, int]:
-        """Sort key of witnesses: the longest indexes, then the longest history."""
+        """The sort key for choosing reference nodes: the oldest indexes come first, then the oldest blocks."""
         first_block = member.reading.first_block or 0
         first_indexed = 0 if self._is_complete(member) else member.reading.first_indexed or first_block
         return first_indexed, first_block
@@ -137,7 +155,10 @@ _UNTESTED = OwnerIndex()
 
 
 def confirmed(named: Mapping[str, Collection[OldObject]], trust: Trust) -> set[OldObject]:
-    """The objects that a trusted witness or enough owners have `named`."""
+    """Return the objects that a trusted node, or the nodes of enough independent owners, have reported.
+
+    - `named`: the old objects that each reference node has reported, by node id.
+    """
     return {
         each
         for objects in named.values()
@@ -149,7 +170,10 @@ def confirmed(named: Mapping[str, Collection[OldObject]], trust: Trust) -> set[O
 def _witnesses_for(
     member: Candidate, ranked: Sequence[Candidate], misses: int, trust: Trust
 ) -> list[Candidate]:
-    """One trusted node, or those of several owners. They take turns to lead, so that a silent one blocks no test."""
+    """Choose the reference nodes for a test of `member`: one trusted node, or the nodes of several owners.
+
+    The first choice rotates with each inconclusive test, so that an unresponsive node cannot block the tests.
+    """
     chosen = witnesses([each for each in ranked if each is not member], trust)
     if not chosen:
         return []

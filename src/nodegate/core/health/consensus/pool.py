@@ -1,4 +1,4 @@
-"""One pool's consensus from round to round: plans a round, and applies its responses."""
+"""Plans the rounds in which the daemon compares a pool's nodes, and updates the pool's state with their responses."""
 
 from __future__ import annotations
 
@@ -49,20 +49,25 @@ from nodegate.core.health.consensus.schedule import (
 )
 
 MAX_DISPUTED_HEIGHTS = 3
-"""Heights that a round queries again because nodes differed there."""
+"""The most heights that one comparison round queries again because nodes' hashes differed there."""
 
 SLOW_ROUND_DURATION = Seconds(2.0)
-"""Seconds that a round takes at 300 ms. None starts so shortly before an ejection is due, which would have to wait for it."""
+"""Seconds that a comparison round takes with nodes 300 ms away. No routine round starts within this time before an
+ejection is due, because it would delay the round that confirms the ejection."""
 
 MAX_SPOT_INTERVAL = Seconds(12.0)
-"""Slow chains get one spot check per block, but at least one in this many seconds."""
+"""The most seconds after a spot check until the next is due. Chains with a shorter block time get up to one per
+block."""
 
 
 def candidates_of(
     nodes: Sequence[Node], facts: ReconcileFacts, with_clients: Container[str] = ()
 ) -> list[Candidate]:
-    """The nodes that can be compared. `facts` has the health from probes alone, so ejected nodes are among them.
-    Drained nodes are not, which lets an operator overrule a wrong majority. Nor are trusted nodes that have stalled."""
+    """Return the nodes whose data can be compared, each with its latest probe result.
+
+    Drained nodes are left out, which lets an operator overrule a wrong majority. So are trusted nodes that have
+    stalled. Ejected nodes are included, because `facts` has the health from probes alone.
+    """
     found = []
     for node in nodes:
         health = facts.health.nodes[node.id]
@@ -79,33 +84,34 @@ def candidates_of(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Round:
-    """A planned round. `head` is the height that a majority of its nodes has, `low` the one that all have. `depth` is
-    the height that counts as finalized if no node has that tag."""
+    """The plan for one comparison round: which nodes the daemon queries for which blocks."""
 
     at: Instant
     view: PoolView
     unit: str
+    """The kind's word for a height in messages, such as "block" or "slot"."""
     members: tuple[Candidate, ...]
     heights: tuple[int, ...]
+    """The heights whose blocks the daemon requests from each node."""
     head: int
+    """The height that a majority of the round's voting nodes has reached."""
     low: int
+    """The height that all of the round's nodes have reached."""
     depth: int
+    """The height that counts as finalized if no node supports the `finalized` tag."""
     conflicts: frozenset[tuple[int, str]]
+    """The (height, hash) pairs on which the nodes' latest probes disagree."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolState:
-    """All that is remembered between rounds. `passed` are the nodes that have been on the majority's chain, and
-    `conflicts` the (height, hash) pairs from probes that the last round has looked into. `indexed` has the last blocks
-    with logs or a receipt on which the nodes agreed, newest first. The chain `has_stray_blooms` if no node has
-    returned logs for a block whose bloom shows some.
+    """The state of a pool's fork detection and spot checks, which is carried from one comparison round to the next.
 
     A round has three steps, between which the daemon queries the nodes: `next_round`, `spot_check` and `after`. These
     invariants hold after each round:
 
-    - The head and the tagged blocks come only from nodes that are neither forked in that round nor ejected.
-    - A node with an open dispute is not verified, even before the dispute is confirmed. Trust is withdrawn at once,
-      whereas an ejection waits for the grace period.
+    - The head, safe and finalized blocks come only from nodes that are neither forked in that round nor ejected.
+    - A node that fails a check stops being a source for caches at once, whereas its ejection waits for a grace period.
     - An ejected node is still compared, because that is how it returns.
     """
 
@@ -115,17 +121,27 @@ class PoolState:
     schedule: Schedule = field(default_factory=Schedule)
     head: BlockRef | None = None
     passed: frozenset[str] = frozenset()
+    """The ids of the nodes whose block hashes have been compared at least once. `disputes` records any failures."""
     has_finality: bool = False
+    """True once the nodes have reported a `finalized` block, so that finality need not be assumed from depth."""
     conflicts: frozenset[tuple[int, str]] = frozenset()
+    """The conflicting (height, hash) pairs from probes that the last round knew of. Only new ones start a round
+    early."""
     spot: SpotCheck | None = None
+    """The blocks that the latest spot check has used."""
     indexed: tuple[samples.IndexedBlock, ...] = ()
+    """The latest blocks on whose logs or receipt the nodes agreed, newest first."""
     has_stray_blooms: bool = False
+    """True if the chain's logs blooms are unreliable: no node has returned logs for a block whose bloom shows some."""
     has_just_ejected: bool = False
     round_at: float = -inf
     spot_at: float = -inf
 
     def consensus(self, candidates: Sequence[Candidate]) -> Consensus:
-        """The result for the rest of the gateway. Rarely checked providers are trusted until they fail a check."""
+        """Return the pool's agreed blocks and each node's check results, for use by the rest of the gateway.
+
+        Providers that count calls are rarely checked, so they count as verified until they fail a check.
+        """
         mismatches: dict[str, tuple[Mismatch, ...]] = {}
         for (name, _), dispute in sorted(self.disputes.open.items()):
             if dispute.confirmed:
@@ -147,7 +163,7 @@ class PoolState:
 
     @property
     def is_settled(self) -> bool:
-        """False while a further round may decide something."""
+        """True if the finalized chain is confirmed, and no difference between nodes awaits another comparison."""
         return self.history.is_current and not self.disputes.open and not self.doubts.pending
 
     def without(self, node_ids: Collection[str]) -> PoolState:
@@ -169,7 +185,7 @@ class PoolState:
         now: Instant,
         is_idle: bool = False,
     ) -> Round | None:
-        """The round to run now; None if none is due."""
+        """Plan the comparison round to run now, or return None if none is due."""
         if now - self.round_at < MIN_ROUND_INTERVAL:
             return None
         disputed = {name for name, _ in self.disputes.open}
@@ -177,9 +193,10 @@ class PoolState:
         heads = conflicting_heads([each for each in candidates if each.node.id not in disputed])
         conflicts = frozenset((height, each) for height, hashes in heads.items() for each in hashes.values())
         if pending:
-            # Rechecks keep their distance, since a round without a tie-breaker decides nothing. Only an ejection is urgent.
+            # Rechecks are spaced out, because a round decides nothing unless a node that can break the tie takes part.
+            # Only the end of a grace period before an ejection starts a round early.
             deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
-            # The round at a deadline is repeated once, because a reorg may have spoilt it.
+            # The round at the end of a grace period is repeated once, because a reorg may have made it inconclusive.
             is_urgent = any(self.round_at - MIN_ROUND_INTERVAL < deadline <= now for deadline in deadlines)
             is_imminent = any(now < deadline <= now + SLOW_ROUND_DURATION for deadline in deadlines)
             is_due = is_urgent or (now - self.round_at >= RECHECK_DELAY and not is_imminent)
@@ -205,7 +222,8 @@ class PoolState:
         again = list(dict.fromkeys((*(each.height for each in forks), *sorted(heads))))[:MAX_DISPUTED_HEIGHTS]
         heights = {head, low, *again, *self.history.heights, *self._spot_heights(low)}
         if not self.has_finality and (view.step or 0.0) > MAX_PROPAGATION:
-            # With slow blocks, a fork that is already deep must not wait for further ones.
+            # On a slow chain, the preceding blocks are compared too, so that a fork which is already deep is recognised
+            # without waiting for new blocks.
             heights.update(range(max(0, low - FORK_DEPTH + 1), low))
         if not self.has_finality:
             heights.add(depth)
@@ -222,7 +240,8 @@ class PoolState:
         )
 
     def _spot_heights(self, low: int) -> set[int]:
-        """The heights of earlier samples that may be checked again, to see that no reorg has removed them."""
+        """Return the heights of earlier spot checks' blocks that may be reused. The round queries them to confirm that
+        no reorg has replaced them."""
         if self.spot is None:
             return set()
         earlier = []
@@ -241,7 +260,8 @@ class PoolState:
 
     @property
     def _indexed_to_recheck(self) -> list[BlockSample]:
-        """Earlier blocks tell a late index from a lost one. That takes round trips, which a dispute about state is spared."""
+        """The earlier blocks to query again while nodes differ on logs or receipts, to distinguish a slow index from a
+        lost one. The list is empty for other differences, which saves round trips."""
         pending = {check for _, check in (*self.disputes.pending, *self.doubts.pending)}
         return [each.sample for each in self.indexed] if pending & {Check.LOGS, Check.RECEIPT} else []
 
@@ -251,9 +271,11 @@ class PoolState:
         )
 
     def ejects_by_blocks(self, planned: Round, reports: Mapping[str, BlockReport]) -> bool:
-        """Whether the block `reports` alone eject a node. The round then ends without its other checks, to save their time.
+        """Whether the block hashes alone eject a node, in which case the daemon skips the spot check to eject it
+        sooner.
 
-        False right after an ejection, or an owner with many nodes could put those checks off."""
+        Always False right after an ejection, or an owner with many nodes could keep postponing the spot checks.
+        """
         blocks = {block for report in reports.values() for block in report.hashes.items()}
         all_agree = len(blocks) == len(dict(blocks))
         if all_agree or self.has_just_ejected:
@@ -267,13 +289,15 @@ class PoolState:
     def spot_check(
         self, planned: Round, reports: Mapping[str, BlockReport]
     ) -> tuple[SpotCheck, list[Candidate]] | None:
-        """The spot check that follows a round's block `reports`, and the nodes that have its blocks; None if none is
-        due."""
+        """Choose the blocks for a round's spot check, and the nodes that have reported them.
+
+        Return None if no spot check is due, or if the nodes agree on no recent block.
+        """
         if not self.is_spot_check_due(planned.view, planned.at):
             return None
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
         canonical = samples.canonical_samples(reports, agreed, planned.low, planned.view.trust)
-        # The height `low` itself may have no block, or be in the middle of a reorg.
+        # A slightly older block is accepted, because the nodes' common height may have no block, or be in a reorg.
         if not canonical or planned.low - canonical[0].block.height > samples.MAX_STATE_DEPTH:
             return None
         heads = {name: report.head for name, report in reports.items() if report.head is not None}
@@ -284,8 +308,11 @@ class PoolState:
         return spot, [each for each in members if _has_blocks(reports[each.node.id].hashes, spot)]
 
     def _recheck(self, last: SpotCheck, new: SpotCheck, agreed: Mapping[int, str]) -> SpotCheck:
-        """The `new` check, with those blocks of the `last` one on which nodes have differed. Their indexes thereby get
-        time to catch up. Other blocks are not kept: an empty one would hide a node's fault for as long."""
+        """Return the new spot check, changed to reuse the blocks on which nodes differed in the last one.
+
+        Reusing a block gives slow indexes time to catch up. Undisputed blocks are not reused, because an empty one
+        would hide a node's fault for as long as it is kept.
+        """
         disputed = {
             check
             for (_, check), dispute in self.disputes.pending.items()
@@ -313,8 +340,13 @@ class PoolState:
         responses: Mapping[str, Mapping[Check, Evidence]],
         object_results: Sequence[votes.Result] = (),
     ) -> PoolState:
-        """The state after a round in the pool with these `nodes`, given the block `reports` and spot check `responses`.
-        `object_results` are those of `object_state.compare`."""
+        """Evaluate the nodes' responses in one comparison round, and return the pool's new state.
+
+        - `nodes`: all of the pool's nodes, including those outside the round.
+        - `reports`: the blocks that each node has returned, by node id.
+        - `responses`: each node's responses to the spot check, by node id.
+        - `object_results`: the results of IOTA Rebased's spot check, from `object_state.compare`.
+        """
         trust = planned.view.trust
         reports = votes.with_forgeries(reports, trust)
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
@@ -374,7 +406,10 @@ class PoolState:
         results: Sequence[votes.Result],
         is_partial: bool,
     ) -> PoolState:
-        """The state with what a spot check shows about the chain."""
+        """Record what a spot check shows about the chain: a block on whose data the nodes agree, or unreliable blooms.
+
+        - `is_partial`: whether the pool is too large for a round to cover all its nodes.
+        """
         ejected = self.disputes.ejected
         differs = any(each.mismatch for each in results if each.node_id not in ejected)
         if results and not differs and any(samples.activity_of(spot.activity)):
@@ -391,7 +426,11 @@ class PoolState:
     def _with_blocks(
         self, planned: Round, agreed: Mapping[int, str], sound: Mapping[str, BlockReport]
     ) -> PoolState:
-        """The state with the head and the tagged blocks of the `sound` nodes, which are on the majority's chain."""
+        """Return the state with the pool's head, safe and finalized blocks updated from one round.
+
+        - `agreed`: the majority's hash by height.
+        - `sound`: the reports of the nodes that are neither forked nor ejected.
+        """
         blocks = {
             height: BlockRef(height=height, hash=each) for height, each in agreed.items() if each != NO_BLOCK
         }

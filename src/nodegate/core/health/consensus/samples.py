@@ -10,24 +10,27 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.disputes import Key
 
 MAX_SAMPLE_DEPTH = 1000
-"""While blocks have no logs or transactions, the last one that had any is checked, until it is this far below the head."""
+"""The maximum depth in blocks of a spot check's block below the head. While new blocks are empty, the last one with
+logs or transactions is reused up to this depth."""
 
 MAX_STATE_DEPTH = 16
-"""Balances are compared at most this far below the head, where even pruned nodes have them."""
+"""The maximum depth in blocks below the head at which balances are compared. Even pruned nodes have that state."""
 
 MAX_INDEXED_AGE = 32
-"""Blocks after which an `IndexedBlock` is followed even by one without logs, or by one that fewer nodes have returned."""
+"""The age in blocks from which the reference block for detecting lost indexes is superseded even by a weaker one: a
+block without logs, or one whose logs fewer nodes have returned."""
 
 MAX_INDEXED_BLOCKS = 3
-"""Several are kept, because a reorg may remove the newest."""
+"""The number of blocks from passed spot checks that are remembered. One is too few, because a reorg may remove it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IndexedBlock:
-    """A block whose spot check has passed, and the number of logs and receipts that each node has returned.
+    """A block whose spot check has passed, with the number of logs and receipts that each node returned for it.
 
-    A node that returns fewer later has lost its index. Its peers' numbers would not show that: they may include system
-    logs."""
+    A node that later returns fewer has lost its index. Each node is compared with its own earlier count, because other
+    nodes' counts may include system logs.
+    """
 
     sample: BlockSample
     counts: Mapping[Key, int]
@@ -37,7 +40,8 @@ class IndexedBlock:
         return {name for (name, check), count in self.counts.items() if check is Check.LOGS and count}
 
     def lost_by(self, responses: Mapping[str, Mapping[Check, Evidence]]) -> set[Key]:
-        """The nodes and checks whose `responses` to a recheck lack data of this block."""
+        """Return the (node id, check) pairs for which a node now returns fewer of this block's logs or receipts than
+        before."""
         return {
             (name, check)
             for name, by_check in responses.items()
@@ -49,8 +53,12 @@ class IndexedBlock:
 def with_indexed(
     blocks: Sequence[IndexedBlock], new: IndexedBlock, *, is_partial: bool = False
 ) -> tuple[IndexedBlock, ...]:
-    """`blocks`, which are newest first, with the `new` one unless that shows less. `is_partial`: it is from some nodes of a
-    large pool, so the others' absence is no loss."""
+    """Add a block to the remembered blocks of passed spot checks, newest first.
+
+    While the previous block is recent, the new one is skipped if it has no logs, or lacks those of some nodes.
+
+    - `is_partial`: whether the round covered only part of a large pool, so that absent nodes are expected.
+    """
     height = new.sample.block.height
     if blocks:
         lacks_nodes = not is_partial and not blocks[0].nodes_with_logs <= new.nodes_with_logs
@@ -64,7 +72,7 @@ def with_indexed(
 def canonical_samples(
     reports: Mapping[str, BlockReport], agreed: Mapping[int, str], low: int, trust: Trust
 ) -> list[BlockSample]:
-    """The recent blocks of the agreed chain up to the height `low`, newest first."""
+    """Return the reported recent blocks that are on the majority's chain, up to the height `low`, newest first."""
     found: dict[int, dict[str, BlockSample]] = {}
     for name, report in reports.items():
         for height, sample in report.samples.items():
@@ -74,8 +82,11 @@ def canonical_samples(
 
 
 def _confirmed(copies: Mapping[str, BlockSample], trust: Trust) -> BlockSample:
-    """What the nodes' copies of one block prove. A bloom counts against nodes, so it needs the hash or the vote."""
-    # Clients differ in whether a block lists system transactions, and then in whether these have receipts.
+    """Merge the nodes' copies of one block into a sample that a spot check can rely on.
+
+    A logs bloom can get nodes ejected, so it must come from a header that matches its hash, or win the nodes' vote.
+    """
+    # Node implementations differ in whether a block lists system transactions, and in whether those have receipts.
     transactions = {name: each.transaction for name, each in copies.items()}
     is_disputed = len({each for name, each in transactions.items() if trust.is_trusted(name)}) > 1
     transaction = None if is_disputed else trust.elect(transactions)
@@ -90,7 +101,10 @@ def _confirmed(copies: Mapping[str, BlockSample], trust: Trust) -> BlockSample:
 def without_unlisted_receipts(
     sample: BlockSample, reports: Mapping[str, BlockReport], responses: Mapping[str, Mapping[Check, Evidence]]
 ) -> dict[str, Mapping[Check, Evidence]]:
-    """A node whose block lists other transactions may lack this one's receipt: it could be a system transaction."""
+    """Drop the empty receipt responses of nodes whose own copy of the block names another transaction than the sample.
+
+    The sampled transaction could be a system transaction, which some node implementations omit.
+    """
     checked = dict(responses)
     for name, by_check in responses.items():
         own = reports[name].samples.get(sample.block.height, sample)
@@ -101,7 +115,7 @@ def without_unlisted_receipts(
 
 
 def activity_of(sample: BlockSample) -> tuple[bool, bool]:
-    """Sort key: a block with logs shows most about a node, then one with a transaction."""
+    """The sort key for a block's usefulness in a spot check: logs rank highest, then a transaction."""
     return bool(sample.bloom), sample.transaction is not None
 
 

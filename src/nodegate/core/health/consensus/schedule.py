@@ -1,4 +1,4 @@
-"""When a pool's nodes are compared, and which of them: bounded for large pools, and by providers' quotas."""
+"""Decides when a pool's nodes are compared and which take part, within a size limit and the providers' quotas."""
 
 from __future__ import annotations
 
@@ -12,40 +12,44 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.quorum import FULL_QUORUM
 
 ROUND_INTERVAL = Seconds(3.0)
-"""Seconds between rounds. With the recheck, a node that returns wrong data is out within ten seconds, even if a reorg
-spoils one round."""
+"""Seconds between two rounds that compare a pool's nodes. Including the recheck, a node that returns wrong data is
+ejected within ten seconds, even if a reorg makes one round inconclusive."""
 
 IDLE_ROUND_INTERVAL = Seconds(30.0)
-"""The same in an idle pool. Its first request starts a round."""
+"""Seconds between two comparison rounds in an idle pool. The first client request ends the wait."""
 
 MIN_ROUND_INTERVAL = Seconds(1.0)
-"""Seconds between rounds if probes show conflicting hashes."""
+"""The minimum seconds between two comparison rounds, even if probes show conflicting hashes."""
 
 MAX_ROUND_NODES = 100
-"""Larger pools are checked in turns."""
+"""The most nodes that one round compares. The nodes of larger pools take turns."""
 
 IDLE_ROUND_NODES = 25
-"""While any node has clients, a turn has only this many that have none. Their faults do no harm yet, and a shorter turn
-finds the others' sooner."""
+"""The usual limit on nodes without clients in a large pool's comparison round, while other nodes have clients. An
+unused node's faults do no harm yet, and a smaller round finds the busy nodes' faults sooner."""
 
 MIN_ROUND_VOTERS = 9
-"""Each turn has this many trusted nodes and this many owners, if there are any third parties."""
+"""The number of trusted nodes, and also of owners, for which each comparison round of a large pool with third parties
+reserves a place."""
 
 MAX_WITNESSES = 3
-"""Nodes that are asked for the data with which others are tested. Two of them outvote the third."""
+"""The most nodes that are queried for the reference data with which others are tested. Two can outvote the third."""
 
 CALLS_PER_ROUND = 12
-"""About as many calls as a round sends to one node. A provider is checked that many times less often than it is probed,
-so that checks take as much of its quota as probes do: 1 %."""
+"""The approximate number of calls that one comparison round sends to each node. A provider is checked that many times
+less often than it is probed, so that checks take as much of its quota as probes do: 1 %."""
 
 MIN_METERED_INTERVAL = Seconds(60.0)
-"""Seconds between the rounds of a provider that only has a rate limit."""
+"""The minimum average seconds between the comparison rounds of a provider that counts calls, as with only a rate
+limit."""
 
 RESERVED_ROUNDS = 3
-"""Rounds that a provider's budget keeps for disputes, which need a tie-breaker and a recheck."""
+"""The number of comparison rounds that a provider's budget holds in reserve for breaking ties and rechecking
+failures."""
 
 MAX_BUDGET_ADVANCE = Seconds(6 * 3600.0)
-"""How far ahead of its budget a provider may be checked. One with a tiny quota must earn its rounds first."""
+"""The most seconds' worth of its budget for checks that a new provider may spend in advance. A provider with a tiny
+quota must wait until enough budget has accrued."""
 
 
 class Candidate(NamedTuple):
@@ -59,19 +63,25 @@ class Candidate(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
-    """By node id: when it was last checked, and for metered nodes until when their budget is spent."""
+    """The record of past comparison rounds that decides which nodes take part in the next."""
 
     checked_at: Mapping[str, Instant] = field(default_factory=dict)
+    """The time of each node's latest comparison, by node id."""
     spent_until: Mapping[str, float] = field(default_factory=dict)
+    """The time at which a node's budget for comparisons is full again, for nodes whose providers count calls."""
 
     def choose(
         self, candidates: Sequence[Candidate], suspects: Collection[str], trust: Trust, now: Instant
     ) -> list[Candidate]:
-        """The nodes of the next round: enough voters, then `suspects`, then those that have waited longest."""
+        """Choose the nodes of the next comparison round among those whose quota allows one.
+
+        In a large pool, enough voters come first, then the suspected nodes, then those that have waited longest.
+        """
         budgets = {each.node.id: self._rounds_left(each.node, now) for each in candidates}
         needed = 1 if suspects else RESERVED_ROUNDS + 1
         chosen = [each for each in candidates if budgets[each.node.id] >= needed]
-        if 0 < len(chosen) < FULL_QUORUM:  # a provider that is due needs others to be compared with
+        # Too few nodes are due for a majority, so providers may spend one of their reserved rounds to join them.
+        if 0 < len(chosen) < FULL_QUORUM:
             chosen = [
                 each for each in candidates if each in chosen or budgets[each.node.id] >= RESERVED_ROUNDS
             ]
@@ -79,7 +89,7 @@ class Schedule:
             return chosen
         chosen.sort(key=lambda each: self.checked_at.get(each.node.id, -inf))
         voters = _voters(chosen, trust)
-        # Suspects must not become the majority of the sample.
+        # Suspected nodes get priority for only a third of the round, so that they cannot outvote the correct ones.
         first = [each for each in chosen if each.node.id in suspects and each not in voters]
         first = voters + first[: MAX_ROUND_NODES // 3]
         taken = {each.node.id for each in first}
@@ -87,16 +97,22 @@ class Schedule:
         others.sort(key=lambda each: each.node.id in suspects)
         if any(each.has_clients for each in chosen):
             idle = [each.node.id for each in others if not each.has_clients]
-            postponed = set(idle[max(IDLE_ROUND_NODES, 2 * len(first)) :])  # suspects stay a minority
+            # Enough idle nodes remain in the round to keep the suspected ones a minority.
+            postponed = set(idle[max(IDLE_ROUND_NODES, 2 * len(first)) :])
             others = [each for each in others if each.node.id not in postponed]
         return [*first, *others[: MAX_ROUND_NODES - len(first)]]
 
     def without_idle_third_parties(
         self, candidates: Sequence[Candidate], trust: Trust, now: Instant, *, has_spot_check: bool
     ) -> Sequence[Candidate]:
-        """The nodes for a round without open questions. A third party without clients is compared as rarely as an idle
-        pool, because its owner pays for the traffic. Its vote is not needed while trusted nodes check each other.
-        It waits for a round that `has_spot_check`, or it could miss every spot check of a slow chain."""
+        """Return the candidates for a routine round, leaving out recently checked third parties that have no clients.
+
+        Their owners pay for the traffic, and their votes are not needed while at least two trusted nodes check each
+        other.
+
+        - `has_spot_check`: whether the round includes a spot check. An idle third party waits for one, or it could miss
+          every spot check of a slow chain.
+        """
         trusted = sum(
             trust.is_trusted(each.node.id) and not metered_interval(each.node) for each in candidates
         )
@@ -112,7 +128,10 @@ class Schedule:
         ]
 
     def _rounds_left(self, node: Node, now: Instant) -> float:
-        """A token bucket, kept as the time at which it will be full again."""
+        """Return the number of comparison rounds that a node's quota allows now; infinity if its calls are not counted.
+
+        The budget is a token bucket, stored as the time at which it will be full again.
+        """
         if (interval := metered_interval(node)) is None:
             return inf
         return RESERVED_ROUNDS + 1 - max(0.0, self._spent_until(node, interval, now) - now) / interval
@@ -120,10 +139,15 @@ class Schedule:
     def _spent_until(self, node: Node, interval: float, now: Instant) -> float:
         refill = (RESERVED_ROUNDS + 1) * interval
         until = self.spent_until.get(node.id, now + max(0.0, refill - MAX_BUDGET_ADVANCE))
-        return min(until, now + refill)  # the interval is shorter after a provider has left standby
+        # The wait is capped at one full refill, which becomes shorter when a provider leaves standby.
+        return min(until, now + refill)
 
     def after(self, nodes: Sequence[Node], checked: Collection[str], now: Instant) -> Schedule:
-        """The schedule of the pool's `nodes` after a round with those that were `checked`."""
+        """Record a comparison round, and charge it to the budgets of the providers that took part.
+
+        - `nodes`: all of the pool's nodes. The records of any others are dropped.
+        - `checked`: the ids of the round's nodes.
+        """
         spent_until = {}
         for node in nodes:
             if (interval := metered_interval(node)) is not None:
@@ -145,8 +169,10 @@ def _voters(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
 
 
 def witnesses(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
-    """The first few trusted nodes, or else one each of the first owners; none if they cannot confirm a claim. Nodes whose
-    calls are metered come last."""
+    """Choose the nodes that supply reference data for a test: a few trusted nodes, or else one each of a few owners.
+
+    Providers that count calls are chosen last. The list is empty if there are too few owners to confirm a claim.
+    """
     by_id = {
         each.node.id: each for each in sorted(candidates, key=lambda each: bool(metered_interval(each.node)))
     }
@@ -155,7 +181,8 @@ def witnesses(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
 
 
 def metered_interval(node: Node) -> Seconds | None:
-    """Average seconds between the rounds of a node whose provider counts calls; None for any other node."""
+    """Return the average seconds between comparisons that a node's quota allows; None unless its provider counts
+    calls."""
     if node.provider is None or node.paid_plan is None or not node.paid_plan.counts_calls:
         return None
     return Seconds(max(MIN_METERED_INTERVAL, CALLS_PER_ROUND * probe_interval(node.provider, Seconds(0.0))))

@@ -19,14 +19,18 @@ def compare(
     lost: Collection[Key],
     trust: Trust,
 ) -> Iterator[Result]:
-    """The results of a spot check. The most plausible responses win, and among them the majority. `lost` has the
-    nodes and checks that lack data which they have returned before.
+    """Compare the nodes' responses to a spot check, and yield each conclusive result for a node and check.
 
-    Forged logs can fit a real bloom, so a third party gains nothing by being more plausible than the deciding nodes."""
+    The responses that best fit the block's header win, and among them the majority. Forged logs can fit a real bloom,
+    so a third party gains nothing by fitting better than the trusted nodes or the other owners.
+
+    - `lost`: the (node id, check) pairs for which a node lacks data that it has returned before.
+    """
     for check in Check:
         evidence = {name: each[check] for name, each in responses.items() if check in each}
         large = {name: each for name, each in evidence.items() if each.digest is None}
-        if trust.confirms(large):  # only missing data can be distinguished
+        # The correct response is too large to read, so all non-empty responses count as equal and only empty ones fail.
+        if trust.confirms(large):
             unread = next(iter(large.values()))
             evidence |= {name: unread for name, each in evidence.items() if each.items}
         if (best := _best_plausibility(evidence, trust)) is None:
@@ -38,7 +42,8 @@ def compare(
             winner: str | None = values[finalists[0]]
         else:
             winner = Electorate(finalists, ejected, trust).elect({name: values[name] for name in finalists})
-        if winner is None:  # a node without a vote cannot start a dispute
+        # Without a majority, nodes that have no vote are left out, so that they cannot make other nodes look wrong.
+        if winner is None:
             evidence = {name: each for name, each in evidence.items() if trust.has_vote(name)}
         comparison = _Comparison(
             check=check,
@@ -55,7 +60,8 @@ def compare(
 
 
 def _best_plausibility(evidence: Mapping[str, Evidence], trust: Trust) -> Plausibility | None:
-    """That of the trusted nodes, or else the best that enough owners reach."""
+    """Return the highest plausibility among the trusted nodes' responses, or else the highest that enough owners
+    reach."""
     claims = {name: each.plausibility for name, each in evidence.items()}
     trusted = {name: each for name, each in claims.items() if trust.is_trusted(name)}
     best = trust.greatest_confirmed(trusted or claims)
@@ -64,19 +70,25 @@ def _best_plausibility(evidence: Mapping[str, Evidence], trust: Trust) -> Plausi
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Comparison:
-    """One check of all nodes: their `evidence`, with its digests (`values`) and summaries (`shown`). `winner` is the
-    majority's digest among the responses with the `best` plausibility."""
+    """All nodes' responses to one part of a spot check (logs, receipt or balance), with the result of their vote."""
 
     check: Check
     spot: SpotCheck
     evidence: Mapping[str, Evidence]
     values: Mapping[str, str]
+    """The digest of each node's response, by node id."""
     shown: Mapping[str, str]
+    """A summary of each node's response for messages to operators, by node id."""
     best: Plausibility
+    """The best fit to the block's header that a trusted node's response, or those of enough owners, have reached."""
     winner: str | None
+    """The majority's digest among the most plausible responses; None without a majority."""
 
     def result(self, name: str, *, has_lost_data: bool) -> Result | None:
-        """None if the node neither passes nor fails."""
+        """Return one node's result in the comparison, or None if its response is inconclusive.
+
+        - `has_lost_data`: whether the node lacks data that it returned earlier, which rules out a merely slow index.
+        """
         own = self.evidence[name]
         block = self.spot.block_for(self.check)
         passed = Result(name, self.check, block.height, expected=block.hash)
@@ -112,7 +124,8 @@ class _Comparison:
         return passed._replace(mismatch=mismatch, may_be_late=may_be_late)
 
     def _rivals(self, name: str) -> list[Evidence]:
-        """The winning responses or, without a winner, the most plausible ones that differ from this node's."""
+        """Return the responses that contradict a node's: the majority's, or without a majority the most plausible
+        ones."""
         return [
             each
             for other, each in self.evidence.items()
@@ -132,10 +145,14 @@ class _Comparison:
 
 
 def _is_refuted(own: Evidence, rival: Evidence, is_majority: bool) -> bool:
-    """Whether an equally plausible response shows that `own` may be wrong. Clients differ in whether they return system
-    logs, so having more logs never does. Having fewer does against a majority, unless the bloom omits the others."""
+    """Whether another node's equally plausible response is evidence that the response `own` is wrong.
+
+    Node implementations differ in whether they return system logs, so extra logs never count against a node. Missing
+    logs count only against a majority, and not if the block's bloom omits them too.
+    """
     if own.items is None or rival.items is None:
-        return False  # one of them was too large to read
+        # A response that was too large to read cannot be compared.
+        return False
     if own.items > rival.items:
         return False
     if own.items < rival.items:
@@ -144,17 +161,18 @@ def _is_refuted(own: Evidence, rival: Evidence, is_majority: bool) -> bool:
 
 
 def _fields_conflict(own: Evidence, rival: Evidence) -> bool:
-    """A field that one of them lacks proves nothing."""
+    """Whether two receipts have different values for a field. A field that either receipt lacks is ignored."""
     return any(rival.fields.get(name, value) != value for name, value in own.fields.items())
 
 
 def _has_less(own: Evidence, rival: Evidence) -> bool:
-    """Whether `own` has fewer logs or receipts. A response without `items` was too large to read."""
+    """Whether `own` has fewer logs or receipts than `rival`. A response that was too large to read counts as larger."""
     return own.items is not None and (rival.items is None or len(own.items) < len(rival.items))
 
 
 def _states_conflict(own: Evidence, rival: Evidence, block: BlockRef) -> bool:
-    """Whether two different balances are provably those of one block. A node may have ignored the block parameter."""
+    """Whether two nodes provably report different balances for the same block. A difference alone is no proof, because
+    a node may have ignored the block parameter."""
     if own.latest is None or rival.latest is None:
         return False
     if _is_at_block(own, block) and _is_at_block(rival, block):

@@ -1,4 +1,4 @@
-"""Compares the responses of one round, and finds the nodes that differ from the majority."""
+"""Compares the block hashes and the finality that nodes report, and finds the nodes that differ from the majority."""
 
 from __future__ import annotations
 
@@ -18,47 +18,56 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.formats import format_heights, format_number
 
 FORGED = "forged"
-"""In place of a hash: the node has returned the hash of another header."""
+"""The placeholder that replaces a node's block hash if the header that it returned does not belong to that hash."""
 
 FINALITY_FACTOR = 2
+"""The factor by which nodes may differ in how far their safe or finalized block is below their head."""
 FINALITY_SLACK_BLOCKS = 32
-"""A node's safe or finalized block may be twice or half as far below the head as the pool's, plus this slack."""
+"""Blocks by which the depths of nodes' safe or finalized blocks may differ on top of `FINALITY_FACTOR`."""
 
 
 class Side(Enum):
-    """Where the vote leaves a node whose difference proves nothing."""
+    """A node's position relative to the majority, when its data differs without being provably wrong."""
 
     UNDECIDED = auto()
     MINORITY = auto()
-    BEHIND = auto()  # others have confirmed a much newer safe or finalized block
+    BEHIND = auto()
+    """Other nodes have confirmed a much newer safe or finalized block than this node's."""
 
 
 class Result(NamedTuple):
-    """One check of one node at one height; `mismatch` is None if it passed. `expected` is the hash that others have,
-    and `actual` the node's own in a fork check. `may_be_late`: a late index can explain the mismatch. `doubt` describes a
-    difference that proves nothing, and `side` is the node's in it."""
+    """The result of one check of one node at one height."""
 
     node_id: str
     check: Check
     height: int
     mismatch: Mismatch | None = None
+    """The description of the failure; None if the node passed."""
     expected: str | None = None
+    """The value that the node was checked against, usually the other nodes' block hash. A change suggests a reorg."""
     actual: str | None = None
+    """The block hash that the node returned; set only by fork checks."""
     may_be_late: bool = False
+    """True if slow indexing on the node can explain the failure."""
     doubt: str = ""
+    """The description of a difference that does not prove the node wrong; empty if there is none."""
     side: Side = Side.UNDECIDED
+    """The node's position relative to the majority, for a difference that does not prove it wrong."""
 
 
 class Electorate(NamedTuple):
-    """The nodes that were queried in a round, and those of them that are already `ejected`."""
+    """The nodes that vote in one comparison round, with their trust and which of them are already ejected."""
 
     nodes: Collection[str]
     ejected: Collection[str] = ()
     trust: Trust = Trust()
 
     def elect(self, values: Mapping[str, str]) -> str | None:
-        """`Trust.elect`. Ejected nodes vote, so that a wrong majority can be corrected. But they cannot cause a tie,
-        and do not decide alone."""
+        """Return the value that wins the vote among the nodes' values, or None if none does.
+
+        Ejected nodes vote, so that a wrong majority can be corrected. But they cannot cause a tie, and decide alone
+        only if they are a majority of the queried nodes.
+        """
         sound = [name for name in self.nodes if name not in self.ejected]
         if not any(name in values for name in sound) and 2 * len(values) <= max(2, len(self.nodes)):
             return None
@@ -66,8 +75,11 @@ class Electorate(NamedTuple):
 
 
 def with_forgeries(reports: Mapping[str, BlockReport], trust: Trust) -> Mapping[str, BlockReport]:
-    """Mark third parties' headers whose bloom differs from that of a copy which matches the same hash. A mismatch alone
-    proves nothing: some node software omits fields, or the bloom."""
+    """Return the reports with `FORGED` in place of the hash of each header that a third party has provably altered.
+
+    The proof is another node's copy that matches the hash and has a different logs bloom. A header that merely fails to
+    match its hash proves nothing: some node software omits fields, or the bloom.
+    """
     if not trust.owners:
         return reports
     blooms = {
@@ -89,7 +101,7 @@ def with_forgeries(reports: Mapping[str, BlockReport], trust: Trust) -> Mapping[
 
 
 def agreed_hashes(reports: Mapping[str, BlockReport], electorate: Electorate) -> dict[int, str]:
-    """The majority's hash by height, where there is one."""
+    """Return the block hash that wins the nodes' vote at each height. Heights without a winner are absent."""
     elected = ((height, electorate.elect(hashes)) for height, hashes in _by_height(reports).items())
     return {height: found for height, found in elected if found is not None and found != FORGED}
 
@@ -105,9 +117,9 @@ def _by_height(reports: Mapping[str, BlockReport]) -> dict[int, dict[str, str]]:
 def compare_blocks(
     reports: Mapping[str, BlockReport], agreed: Mapping[int, str], unit: str, trust: Trust
 ) -> Iterator[Result]:
-    """A result for each node at each height that at least two nodes have, lowest first."""
+    """Yield a fork check result for each node at each height that at least two nodes have reported, lowest first."""
     for height, reported in _by_height(reports).items():
-        # A node without a vote can fail against the agreed hash, but cannot start a dispute.
+        # A node without a vote is checked against the majority's hash, but cannot make other nodes look forked.
         hashes = {name: each for name, each in reported.items() if height in agreed or trust.has_vote(name)}
         if len(hashes) < min(2, len(reports)):
             continue
@@ -130,7 +142,11 @@ def compare_blocks(
 def contrast_of(
     name: str, values: Mapping[str, str], shown: Mapping[str, str], winner: str | None
 ) -> str | None:
-    """`A, but B on 2 of 3 nodes`: a node's value against the `winner`, or against its strongest rival. None without one."""
+    """Describe how a node's value differs from the winning one, as in `A, but B on 2 of 3 nodes`; None if all agree.
+
+    - `shown`: each node's value as it is displayed.
+    - `winner`: the majority's value. Without one, the most common other value is used.
+    """
     if (rival := _rival(name, values)) is None:
         return None
     if winner is not None:
@@ -147,7 +163,8 @@ def _rival(name: str, values: Mapping[str, str]) -> str | None:
 
 
 def short_hash(text: str) -> str:
-    """Enough of a hash to find it in an explorer. Both ends are kept, since some chains begin it with the height."""
+    """Abbreviate a hash for display, keeping enough to find it in an explorer. Both ends are kept, since some chains
+    begin it with the height."""
     if len(text) <= 20:
         return text
     return f"{text[:10]}…{text[-8:]}"
@@ -156,7 +173,11 @@ def short_hash(text: str) -> str:
 def majority_block(
     tagged: Mapping[str, BlockRef | None], agreed: Mapping[int, BlockRef], trust: Trust
 ) -> BlockRef | None:
-    """The highest of the nodes' `tagged` blocks that more than half of the votes have reached; None if none has the tag."""
+    """Return the highest safe or finalized block that more than half of the voters have reached, or None if unknown.
+
+    - `tagged`: each node's block for the tag in question, by node id.
+    - `agreed`: the majority's blocks, by height.
+    """
     blocks = trust.deciding(
         {name: block for name, block in tagged.items() if block}, lambda block: block.height
     )
@@ -165,7 +186,7 @@ def majority_block(
     name = sorted(blocks, key=lambda name: blocks[name].height)[(len(blocks) - 1) // 2]
     if trust.is_trusted(name):
         return blocks[name]
-    # The majority has reached its height, but that one owner may be the only witness of its hash.
+    # Only one third party may have reported the median block's hash, so the nearest agreed block is used instead.
     reached = [block for block in agreed.values() if block.height <= blocks[name].height]
     return max(reached, key=lambda block: block.height, default=None)
 
@@ -173,9 +194,11 @@ def majority_block(
 def compare_finality(
     reports: Mapping[str, BlockReport], heads: Mapping[str, int], unit: str, trust: Trust
 ) -> Iterator[Result]:
-    """A result for each node with a finalized block. That or its safe block may be much further below its head than on
-    other nodes, or much closer. Finality advances in jumps that nodes see minutes apart, so that is only a doubt. A node
-    fails if it calls its head final while the others do not."""
+    """Compare how far each node's safe and finalized blocks are below its head, and yield one result per node.
+
+    Finality advances in jumps that nodes see minutes apart, so even a large difference is only recorded as a doubt. A
+    node fails only if it calls its head finalized while the others do not. Nodes without a finalized block are skipped.
+    """
     reports = {name: report for name, report in reports.items() if heads[name] in report.hashes}
     finalized = {name: each.finalized.height for name, each in reports.items() if each.finalized}
     safe = {name: each.safe.height for name, each in reports.items() if each.safe}
@@ -198,7 +221,8 @@ def _compare_tag(
             other = ordered[(len(ordered) - (side is Side.BEHIND)) // 2]
             whose = "the pool's"
             cause = "wrong finality"
-        else:  # of two nodes either may be wrong, so each is compared with the other
+        else:
+            # Either of two nodes may be wrong, so each is compared with the other.
             other = ordered[-1] if name == ordered[0] else ordered[0]
             whose = "the other node's"
             cause = "finality differs, and no majority decides"
@@ -218,8 +242,14 @@ def _compare_tag(
 
 
 def _side(depth: int, votes: Mapping[str, int], trust: Trust) -> Side:
-    """Where a node stands whose tagged block has this `depth`, given the depths of the deciding nodes. Finality stalls
-    more often than it runs ahead, so a tie counts against the older block, unless the newer one is the head."""
+    """Return whether a node's finality is far behind the majority's (BEHIND), far ahead (MINORITY), or neither.
+
+    Finality stalls more often than it runs ahead, so a tie counts against the older block, unless the newer is the
+    head.
+
+    - `depth`: the distance in blocks of the node's safe or finalized block from its head.
+    - `votes`: the same distance for each voting node.
+    """
     newer = {name: each for name, each in votes.items() if _is_much_deeper(depth, each)}
     wins_tie = 2 * len(newer) == len(votes) and all(newer.values())
     if (2 * len(newer) > len(votes) or wins_tie) and trust.confirms(newer):
