@@ -1,7 +1,7 @@
-//! What is limited per address although the request has an API key: each user of a public key, and guessing a short
-//! key.
+//! Per-address limits for requests with an API key: a rate limit for each user of a public key (one that is published,
+//! as in a web page), and a limit on attempts to guess a short key.
 //!
-//! The counters are the guard's (`shared.zig`), because further stick counters would slow down all requests. So each
+//! The guard keeps the counters (`shared.zig`), because more stick counters would slow down all requests. So each
 //! gateway counts for itself. Times are in ms. Nothing here may panic: HAProxy calls it outside `guard.protected`.
 
 const std = @import("std");
@@ -15,7 +15,8 @@ const hash = std.hash.Wyhash.hash;
 
 const minute = 60_000;
 
-/// A sliding window like HAProxy's: the current period, plus the previous one weighted by its remaining overlap.
+/// A sliding-window counter over `period` ms. As in HAProxy, its value is the current period's count, plus the previous
+/// period's weighted by its remaining overlap.
 fn Window(comptime period: i64) type {
     return struct {
         start: i64 = 0,
@@ -34,20 +35,23 @@ fn Window(comptime period: i64) type {
             return self.current + @divFloor(self.previous * overlap, period);
         }
 
-        /// Must follow `total`.
+        /// Add `amount` to the current period. Call `total` first, which moves the window to the present.
         fn add(self: *@This(), amount: i64) void {
             self.current +|= std.math.lossyCast(u32, amount);
         }
     };
 }
 
-/// One address's units with one key, or its wrong guesses.
+/// One address's counters over 10 seconds and one minute: of its compute units with one key, or of its wrong key
+/// guesses.
 pub const Usage = struct { short: Window(10_000) = .{}, long: Window(minute) = .{} };
 
-/// The addresses that use a public key.
+/// Tracks whether more than one address is currently using a public API key.
 pub const Users = struct {
+    /// The hash of the latest user's key name and address; 0 before the first request.
     last: u64 = 0,
     last_at: i64 = 0,
+    /// The time in ms until which the key counts as having several users.
     several_until: i64 = 0,
 
     /// Record a request by this user. True if another one has used the key within the last minute or so.
@@ -59,10 +63,14 @@ pub const Users = struct {
     }
 };
 
-/// The rule that refuses a request with the public `key`: an address limit, or else `exceeded`, the account's limit
-/// that it exceeds. A request that neither refuses is counted for its address.
+/// Apply a public API key's per-address rate limits. Return the name of the rule that refuses the request, or else
+/// count the request and return null. By default, each of several users may take half of the key's rate.
+///
+/// - `exceeded`: the rule of a key-wide limit that the request exceeds, if any. An address limit takes precedence.
 pub fn admit(key: *const Key, decision: []const u8, limits: decisions.Limits, exceeded: ?[]const u8) ?[]const u8 {
-    if (limits.concurrent == decisions.unlimited) return exceeded; // a second trip
+    // A request that fills the head cache passes through HAProxy twice. It was counted here the first time, and comes
+    // back with its limits lifted.
+    if (limits.concurrent == decisions.unlimited) return exceeded;
     const user = hash(0, accounts.keyClientId(decision));
     const now = clock.monotonic();
     defer shared.unlock();
@@ -83,12 +91,14 @@ pub fn admit(key: *const Key, decision: []const u8, limits: decisions.Limits, ex
     return null;
 }
 
-/// An idle address may exceed its default share, which would otherwise refuse a costly request forever.
+/// True if `cost` would take an address over its rate limit (0: none). An address without recent usage always passes,
+/// or a request that costs more than the limit would be refused forever.
 fn isExceeded(used: i64, cost: i64, limit: i64) bool {
     return limit > 0 and used > 0 and used +| cost > limit;
 }
 
-/// What this trip through HAProxy costs. The relay's calls to nodes come back, and are counted then.
+/// Return the compute units to count against the client's address for a request. A request for the relay costs at most
+/// a cache hit here, because the relay's calls to nodes pass through HAProxy again and are counted there.
 fn unitsOf(decision: []const u8) i64 {
     if (decisions.isRefusedBy(decision, contract.over_limit_rule)) return 0;
     if (decisions.isRefused(decision)) return contract.refused_units;
@@ -98,8 +108,8 @@ fn unitsOf(decision: []const u8) i64 {
     return @divFloor(cost + contract.hits_per_unit - 1, contract.hits_per_unit);
 }
 
-/// Record an attempt with a key that is short enough to be guessed. False if the address has made `max_wrong` wrong
-/// ones within a minute. A ban does not stop guessing, because the right key would pass it.
+/// Record an attempt with a key that is short enough to be guessed. Return false if the address has sent `max_wrong`
+/// wrong keys within a minute. A ban would not stop guessing, because a request with the right key bypasses the ban.
 pub fn admitGuess(network: []const u8, is_wrong: bool, max_wrong: i64) bool {
     const now = clock.monotonic();
     defer shared.unlock();

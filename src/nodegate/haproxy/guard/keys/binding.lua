@@ -1,26 +1,28 @@
 
 ---------------------------------------------------------------------------------------------------------
--- API keys, appended to guard.lua. config/firewall/api_keys.py has the HAProxy rules that use these converters.
+-- HAProxy's converters and sample fetches for API keys and billing. This file is appended to guard.lua.
+-- config/firewall/api_keys.py has the rules that use them. A receipt lists a request's calls until they are billed.
 --
 --   lua.nodegate_url_key             from TARGET|POOL to the key in the path or query, if any
 --   lua.nodegate_url_without_key     from TARGET|POOL to the target for the node
 --   lua.nodegate_authorization_key   from HEADERS|POOL to the key in the Authorization header, if any
 --   lua.nodegate_leaking_headers     from HEADERS|POOL to the names of the other headers that contain a key (leaks.zig)
 --   lua.nodegate_logged_path         from a path to its start, with anything that may be a key masked
---   lua.nodegate_charge              from a decision to a receipt for its key's calls (usage.zig), or the rule of a quota
+--   lua.nodegate_charge              from a decision to a receipt (usage.zig), or to the rule of an exceeded quota
 --   lua.nodegate_hand_over           from STATUS|VERDICT|RECEIPT to the receipt for the relay
---   lua.nodegate_bill_at_end         a sample: takes the receipt over, and returns the key under which to track its response
---   ${NODEGATE_SETTLE}               a sample without a value: settles the receipt in txn.charged for the current response
+--   lua.nodegate_bill_at_end         a fetch: defers billing to the response's end, and returns a stick table key
+--   ${NODEGATE_SETTLE}               a fetch without a value: bills the receipt in txn.charged if the call was served
 
 local DIRECTORY = string.match(LIBRARY, "^(.*)/")
-local KEYS_FILE = DIRECTORY .. "/api-keys" -- as in paths.py
+-- The file in which the daemon publishes the stored API keys. Its name must match contract/paths.py.
+local KEYS_FILE = DIRECTORY .. "/api-keys"
 
 local function settle(txn, status)
   guard.settle(txn:get_var(Var.CHARGED), txn:get_var(Var.POOL), txn:get_var(Var.VERDICT) or "", status)
 end
 
--- End the request with `reply`. `txn:done` runs the http-after-response rules, and HAProxy crashes if one of them calls Lua
--- again. So without native converters, the receipt is settled or handed over here.
+-- End the request with `reply`. Without native converters, this also bills the request's API key, or passes its receipt
+-- to the relay: `txn:done` runs the http-after-response rules, and HAProxy crashes if one of them calls Lua again.
 local function end_with(txn, reply)
   local receipt = txn:get_var(Var.CHARGED)
   if receipt and not native then
@@ -47,8 +49,10 @@ local NATIVE_SETTLE = "var(" .. Var.CHARGED .. "),nodegate_settle"
 guard.setenv("NODEGATE_SETTLE", native and NATIVE_SETTLE or "lua.nodegate_settle")
 
 do
-  local STREAMED_TABLE = "st_streamed" -- as in counters.py
-  local streamed = {} -- this thread's receipts and their pools, by ticket
+  -- The stick table that tracks whether streamed responses have ended or failed. Its name must match counters.py.
+  local STREAMED_TABLE = "st_streamed"
+  -- The billing receipt and the pool of each response that this thread is still streaming, by stick table key.
+  local streamed = {}
 
   core.register_fetches("nodegate_bill_at_end", function(txn)
     local receipt = txn:get_var(Var.CHARGED)
@@ -58,7 +62,8 @@ do
     return ticket
   end)
 
-  -- After a reload, this process exits with its last response, so it cannot wait for that.
+  -- Bill the streamed responses that have ended. A worker that is stopping after a reload bills all of them at once,
+  -- because it exits with its last response and would not poll again.
   table.insert(on_poll, function()
     local is_stopping = next(streamed) and core.get_info().Stopping == 1
     for ticket, each in pairs(streamed) do
@@ -71,7 +76,8 @@ do
   end)
 end
 
--- The headers stay, because their presence matters: a request with Origin or Via is never local, in the relay either.
+-- Overwrite the values of headers that would leak an API key to a node. The headers are not removed, because neither
+-- HAProxy nor the relay may treat a request with Origin or Via as local.
 core.register_action("nodegate_redact_keys", { "http-req" }, function(txn)
   local names = guard.convert_key(txn.f:req_hdrs() .. "|" .. txn:get_var(Var.POOL), "leaking_headers")
   for name in string.gmatch(names or "", "%S+") do txn.http:req_set_header(name, "redacted") end

@@ -1,4 +1,4 @@
-//! API keys for HAProxy (converters, and the Lua functions that `binding.lua` calls) and for Python.
+//! Exposes the API key functions to HAProxy (as converters, and as Lua functions for `binding.lua`) and to Python.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -17,9 +17,10 @@ const Lua = api.Lua;
 const max_logged_path_bytes = 256;
 threadlocal var logged_path: [max_logged_path_bytes]u8 = undefined;
 
-/// Each is a converter, `lua.nodegate_NAME`; `binding.lua` describes them.
+/// The HAProxy converters that find or hide API keys, registered as `lua.nodegate_NAME`. `binding.lua` describes each.
 const Converter = enum(usize) { url_key = 1, url_without_key, authorization_key, leaking_headers, logged_path };
 
+/// The arguments and the result of one converter call, bundled so that `guard.protected` can catch a panic in it.
 const Conversion = struct {
     converter: Converter,
     input: []const u8,
@@ -44,14 +45,16 @@ const Conversion = struct {
         headers.parse(text);
         if (self.converter == .leaking_headers) return leakingHeaders(policy, &headers);
         const secret = credentials.fromAuthorization(policy, &headers) orelse return null;
-        for (secret) |char| if (!std.ascii.isPrint(char)) return null; // no header may carry it, and no key has it
+        // No key has unprintable characters, and HAProxy must not copy them into a header.
+        for (secret) |char| if (!std.ascii.isPrint(char)) return null;
         return secret;
     }
 };
 
 threadlocal var names: std.ArrayList(u8) = .empty;
 
-/// The names of the headers that leak a key, each followed by a space. The request's own key is in X-Api-Key by now.
+/// Return the names of the headers that would leak an API key to a node, each followed by a space. HAProxy's rules have
+/// already moved the request's own key to X-Api-Key.
 fn leakingHeaders(policy: *const Policy, headers: *const Headers) []const u8 {
     var keys = headers.values("x-api-key");
     var leaks: Leaks = .init(policy, headers, keys.next());
@@ -77,23 +80,26 @@ pub fn register() !void {
 fn native(_: ?*const anyopaque, sample: *haproxy.Sample, private: ?*anyopaque) callconv(.c) c_int {
     const output = convert(@fromBackingInt(@intCast(@intFromPtr(private))), sample.bytes());
     haproxy.setString(sample, output);
-    sample.value.text.size = 0; // read-only
+    // A buffer size of 0 tells HAProxy that the string is read-only.
+    sample.value.text.size = 0;
     return @intFromBool(output.len > 0);
 }
 
 // ---- Lua
 
-/// convert_key(TEXT, CONVERTER): same as that converter.
+/// Lua's `convert_key(TEXT, CONVERTER)`: apply the named API key converter to TEXT. Returns nothing for an empty
+/// result.
 fn luaConvert(lua: *Lua) callconv(.c) c_int {
     const converter = std.meta.stringToEnum(Converter, api.toString(lua, 2)) orelse return 0;
     const output = convert(converter, api.toString(lua, 1));
     return if (output.len > 0) api.pushString(lua, output) else 0;
 }
 
-/// refresh_keys(FILE): load the stored keys if they have changed. Returns how many requests could not be counted since
-/// the last call.
+/// Lua's `refresh_keys(FILE)`: load the stored API keys if they have changed. Returns the number of requests whose
+/// usage could not be recorded since the last call.
 fn luaRefresh(lua: *Lua) callconv(.c) c_int {
-    table.refresh(@ptrCast(api.toString(lua, 1).ptr)); // Lua strings end in NUL
+    // The cast to a C string is safe, because Lua strings end in NUL.
+    table.refresh(@ptrCast(api.toString(lua, 1).ptr));
     return api.pushInteger(lua, @intCast(usage.uncounted.swap(0, .monotonic)));
 }
 
@@ -106,8 +112,8 @@ export fn guard_refresh_keys(path: [*:0]const u8) void {
     table.refresh(path);
 }
 
-/// Write the rule that refuses a key now to `out`, which holds 32 bytes, and return its length; 0 if it is valid.
-/// Without a policy, only stored keys are known.
+/// Check an API key, and return 0 if it is valid. Otherwise write the name of the refusing rule to `out`, which holds
+/// 32 bytes, and return the name's length. Without a policy, only the keys stored by `nodegate keys` are known.
 export fn guard_key_refusal(
     loaded: ?*const guard.LoadedPolicy,
     secret: guard.String,

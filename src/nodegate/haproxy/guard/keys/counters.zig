@@ -1,26 +1,27 @@
-//! The usage counters of one day: a file that the daemon reads (`nodegate.haproxy.runtime.key_files`). So nothing is
-//! lost or counted twice when a process dies or is reloaded. Workers and daemons of release 0.4.0 can use the same
-//! file.
+//! The API keys' usage counters, in one memory-mapped file per day, so that nothing is lost or counted twice when a
+//! process dies or is reloaded. The daemon reads the files (`nodegate.haproxy.runtime.key_files`). Their format is
+//! compatible with the workers and daemons of release 0.4.0.
 
 const std = @import("std");
 const mapping = @import("mapping.zig");
 
 pub const max_name_bytes = 64;
 
-/// The `key` of a record whose `method` is the name of a pool.
+/// The key name that marks a record as holding a pool's name, in its `method` field, instead of usage.
 const pool_mark = "@";
 
-/// Precedes the method in a record whose `units` count notifications. Its `calls` stay 0, so 0.4.0 ignores it.
+/// The prefix of the method name in a record that counts subscription notifications. The count is in `units`, and
+/// `calls` stays 0, so that release 0.4.0 ignores the record.
 pub const notifications_mark = '~';
 
-/// The counters of a key, pool and method; an empty method stands for all pools and methods. Names are padded with
-/// zeros. If two processes add the same record at once, both count.
+/// The usage counters of one API key, pool and method. A record with an empty method has the key's total. Names are
+/// padded with zeros. If two processes add the same record at once, both copies count.
 pub const Record = extern struct {
     calls: u64,
     units: u64,
-    /// 1 once the other fields are written.
+    /// Set to 1 once the record is completely written, so that other processes may read it.
     ready: u32,
-    /// The record that names the pool, counted from 1; 0 for none.
+    /// The 1-based index of the record that holds the pool's name; 0 for none.
     pool: u32,
     key: [max_name_bytes]u8,
     method: [max_name_bytes]u8,
@@ -31,11 +32,14 @@ pub const Record = extern struct {
     }
 };
 
-/// `source` is a random number that identifies the file in the cluster.
+/// The layout of a day's usage file.
+///
+/// - `source`: a random number that distinguishes the file from others in the cluster.
+/// - `count`: the number of records in use.
 const File = extern struct { source: u64, count: u64, records: [1_000_000]Record };
 const growth_bytes = 65_536;
 
-/// A key's records.
+/// Pointers to one API key's usage records: its total, and one record per pool and method.
 pub const Account = struct {
     total: ?*Record = null,
     pools: std.ArrayList(Pool) = .empty,
@@ -54,15 +58,15 @@ pub const Account = struct {
     }
 };
 
-/// A day's file, and this process's index of it. Not thread-safe.
+/// One day's memory-mapped usage file, with this process's index of its records. Not thread-safe.
 pub const Day = struct {
-    /// Days since the epoch.
+    /// The date that the file covers, in days since the Unix epoch.
     number: i64,
     file: mapping.Mapping(File),
-    /// How many records are in the index.
+    /// The number of the file's records that this process has indexed so far.
     indexed: u32 = 0,
     accounts: std.StringHashMapUnmanaged(*Account) = .empty,
-    /// The values for `Record.pool`.
+    /// By pool name, the 1-based index of the record that holds the name, as stored in `Record.pool`.
     pools: std.StringHashMapUnmanaged(u32) = .empty,
     arena: std.heap.ArenaAllocator = .init(std.heap.c_allocator),
 
@@ -78,7 +82,7 @@ pub const Day = struct {
         self.arena.deinit();
     }
 
-    /// A key's account, which has its total.
+    /// Return an API key's usage records, first creating the record for its total if that is missing.
     pub fn accountOf(self: *Day, key: []const u8) !*Account {
         if (self.findAccount(key)) |account| return account;
         try self.catchUp();

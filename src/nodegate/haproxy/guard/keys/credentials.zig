@@ -1,6 +1,6 @@
-//! Where clients put an API key, other than in X-Api-Key: the path, the query and the Authorization header.
+//! Finds API keys that clients send outside X-Api-Key: in the path, the query and the Authorization header.
 //!
-//! These places also hold things for nodes, such as HORNET's tokens. So a text counts as a key only if it is one of the
+//! These places also hold data for nodes, such as HORNET's tokens. So a string counts as a key only if it is one of the
 //! policy's keys or has the shape of a key. The shape survives a typo, which keeps a mistyped key away from nodes and
 //! logs.
 
@@ -13,7 +13,8 @@ const Policy = policies.Policy;
 const ascii = std.ascii;
 const verify = @import("../assertions.zig").verify;
 
-/// Stored keys are this prefix and 32 letters and digits (`nodegate.gateway.api_keys.service`).
+/// The prefix of the API keys that `nodegate keys` stores. 32 letters and digits follow it
+/// (`nodegate.gateway.api_keys.service`).
 pub const prefix = "ngk_";
 pub const stored_length = prefix.len + 32;
 /// The length of a key from `nodegate policy keygen`.
@@ -25,7 +26,7 @@ pub fn isPolicyKey(policy: *const Policy, text: []const u8) bool {
     return policy.keys.find(text) != null;
 }
 
-/// True for a secret that is shorter than any that nodegate generates, and than any that a URL may have.
+/// True if a key is short enough to be guessed. Generated keys are always longer, and so are keys accepted in a path.
 pub fn isGuessable(secret: []const u8) bool {
     return secret.len < min_random_length;
 }
@@ -34,7 +35,8 @@ fn isNear(length: usize, expected: usize) bool {
     return length + 2 >= expected and length <= expected + 2;
 }
 
-/// True for a stored key, even if it is truncated, has other text attached, or has a typo in its prefix.
+/// True if `text` looks like an `ngk_` API key, even one that is truncated, has text attached, or has a mistyped
+/// prefix.
 fn resemblesStored(text: []const u8) bool {
     const min_rest = 12;
     if (text.len < prefix.len + min_rest) return false;
@@ -48,7 +50,8 @@ fn resemblesStored(text: []const u8) bool {
     return matches >= prefix.len - 1 and isRandom(text);
 }
 
-/// True for a long text that is neither a hash with `0x` nor made of words, as `pending_partial_withdrawals` is.
+/// True if `text` looks like a random secret: it is long, and is neither a `0x` hash nor made of words like
+/// `pending_partial_withdrawals`.
 fn isRandom(text: []const u8) bool {
     if (text.len < min_random_length or std.mem.startsWith(u8, text, "0x")) return false;
     var digits: usize = 0;
@@ -71,14 +74,16 @@ fn hasGeneratedShape(text: []const u8) bool {
     return isNear(text.len, generated_length) and find(text, 0, '.') == null and isRandom(text);
 }
 
-/// A path segment is a policy's key only if `maskPath` hides it.
+/// True if a path segment is to be treated as an API key. A key declared in the policy counts only as the first
+/// segment, and only if it looks random enough for `maskPath` to hide it in the access log.
 fn isKeySegment(policy: *const Policy, segment: []const u8, is_first: bool) bool {
     if (resemblesStored(segment)) return true;
     if (!is_first or policy.keys.isEmpty() or !isRandom(segment)) return false;
     return resemblesGenerated(policy, segment) or isPolicyKey(policy, segment);
 }
 
-/// The key in a query parameter, `NAME=VALUE`. Where a query may reach nodes, `apikey` can also be a node's own.
+/// Return the API key in one query parameter (`NAME=VALUE`), or null. If the policy forwards queries, `apikey` may be
+/// meant for the node, so its value counts only if it is, or looks like, one of the gateway's keys.
 fn keyOfParameter(policy: *const Policy, parameter: []const u8) ?[]const u8 {
     const equals = find(parameter, 0, '=') orelse return if (resemblesStored(parameter)) parameter else null;
     const value = parameter[equals + 1 ..];
@@ -88,12 +93,13 @@ fn keyOfParameter(policy: *const Policy, parameter: []const u8) ?[]const u8 {
     return if (!forwards_queries or hasGeneratedShape(value) or isPolicyKey(policy, value)) value else null;
 }
 
-/// The first key in a request's target, and the target without any key.
+/// A request target (path and query) split into its first API key and the target with all keys removed.
 pub const Split = struct { secret: ?[]const u8 = null, target: []const u8 };
 
 threadlocal var rest: std.ArrayList(u8) = .empty;
 
-/// The returned target is valid until this thread's next call.
+/// Remove all API keys from a request's path and query, and return the first key with the remaining target. The
+/// returned target is valid until this thread's next call.
 pub fn splitTarget(policy: *const Policy, target: []const u8) Split {
     if (target.len < "/?apikey=".len or target[0] != '/') return .{ .target = target };
     rest.clearRetainingCapacity();
@@ -121,14 +127,15 @@ pub fn splitTarget(policy: *const Policy, target: []const u8) Split {
         }
         start = end + 1;
     }
-    verify(rest.items.len <= target.len); // so the reserved capacity was enough
+    // The target can only have shrunk, so the unchecked appends stayed within the reserved capacity.
+    verify(rest.items.len <= target.len);
     return .{ .secret = secret, .target = if (secret == null) target else rest.items };
 }
 
 threadlocal var login: [512]u8 = undefined;
 
-/// The key that is sent as a Bearer token, or as the password or user of Basic authentication. It is valid until this
-/// thread's next call.
+/// Return the API key sent as a Bearer token, or as the password or user of Basic authentication; null without one. The
+/// slice is valid until this thread's next call.
 pub fn fromAuthorization(policy: *const Policy, headers: *const Headers) ?[]const u8 {
     var values = headers.values("authorization");
     while (values.next()) |value| {
@@ -145,7 +152,7 @@ pub fn fromAuthorization(policy: *const Policy, headers: *const Headers) ?[]cons
     return null;
 }
 
-/// A JWT is long enough to contain the prefix by chance.
+/// True if `text` looks like a JWT. Callers skip JWTs, which are long enough to contain the API key prefix by chance.
 pub fn isJwt(text: []const u8) bool {
     return std.mem.startsWith(u8, text, "eyJ") and std.mem.count(u8, text, ".") == 2;
 }

@@ -1,8 +1,8 @@
-//! Holds: the calls in flight, which count against their key's quotas although they are not billed yet.
+//! Holds: reservations of an API key's quota for calls that are in flight, and so not billed yet.
 //!
 //! They are in a file, so that old and new workers see each other's, and the relay can take one over. HAProxy runs no
 //! rule when a client resets its connection, and a process can be killed. So a hold also ends at its deadline, or with
-//! its owner.
+//! the process that owns it.
 
 const std = @import("std");
 const mapping = @import("mapping.zig");
@@ -12,32 +12,35 @@ extern "c" fn kill(pid: c_int, signal: c_int) c_int;
 
 pub const Amount = extern struct { calls: i64 = 0, units: i64 = 0 };
 
-/// Identifies a hold. The first is random, so a node cannot forge one.
+/// The id of a quota reservation. Ids count up from a random number, so that a node cannot forge one.
 pub const Ticket = u64;
 
 const free: Ticket = 0;
-/// In a slot whose other fields are being written or read.
+/// The ticket value that locks a slot while a process writes or reads the slot's other fields.
 const busy: Ticket = 1;
 
 const slot_count = 32_768;
 const sum_count = 4096;
-/// Slots that are tried before a hold that is still in flight is replaced.
+/// The number of occupied slots that a new quota reservation tries before it evicts one that is still in use.
 const max_probes = 64;
 
+/// One quota reservation in the shared file.
 const Slot = extern struct {
     ticket: Ticket,
     key_hash: u64,
     amount: Amount,
-    /// Seconds since the epoch.
+    /// The time at which the reservation expires, in seconds since the epoch.
     deadline: i64,
+    /// The id of the process that must release the reservation.
     owner: c_int,
-    /// Not 0 if the calls were not served, whatever their response looks like.
+    /// Nonzero if the reserved calls must not be billed, even if their response looks successful.
     is_void: u32,
 };
 
 const File = extern struct {
     next: Ticket,
-    /// By the keys' hashes: at least the sum of their holds. It spares most requests the search through all slots.
+    /// The total reserved amount in each bucket of key hashes. As an upper bound for each key in the bucket, it spares
+    /// most requests a scan of all slots.
     sums: [sum_count]Amount,
     slots: [slot_count]Slot,
 };
@@ -46,6 +49,7 @@ pub fn hashOf(key: []const u8) u64 {
     return std.hash.Wyhash.hash(0, key);
 }
 
+/// This process's handle on the shared file of quota reservations.
 pub const Holds = struct {
     file: mapping.Mapping(File),
     pid: c_int,
@@ -61,6 +65,7 @@ pub const Holds = struct {
         self.file.deinit();
     }
 
+    /// Reserve `amount` of an API key's quota until `deadline`, and return the reservation's id. No limit is checked.
     pub fn take(self: *Holds, key_hash: u64, amount: Amount, now: i64, deadline: i64) !Ticket {
         for (0..2 * max_probes) |probe| {
             const ticket = @atomicRmw(Ticket, &self.file.content.next, .Add, 1, .monotonic);
@@ -80,7 +85,7 @@ pub const Holds = struct {
         return error.Storage;
     }
 
-    /// End a hold, unless it has ended.
+    /// Release a quota reservation. Does nothing if it has already been released.
     pub fn release(self: *Holds, ticket: Ticket) void {
         const slot = self.slotOf(ticket);
         if (ticket <= busy or !swap(slot, ticket, busy)) return;
@@ -88,7 +93,7 @@ pub const Holds = struct {
         @atomicStore(Ticket, &slot.ticket, free, .release);
     }
 
-    /// Make this process the owner. False if there is no such hold.
+    /// Make this process the owner of a quota reservation, with a new deadline. Return false if it no longer exists.
     pub fn adopt(self: *Holds, ticket: Ticket, deadline: i64) bool {
         const slot = self.find(ticket) orelse return false;
         slot.owner = self.pid;
@@ -104,13 +109,14 @@ pub const Holds = struct {
         return @atomicLoad(u32, &(self.find(ticket) orelse return false).is_void, .acquire) != 0;
     }
 
-    /// An upper bound on a key's holds.
+    /// Return an upper bound on the quota reserved for an API key, without scanning the slots.
     pub fn estimate(self: *Holds, key_hash: u64) Amount {
         const sum = &self.file.content.sums[key_hash % sum_count];
         return .{ .calls = @atomicLoad(i64, &sum.calls, .seq_cst), .units = @atomicLoad(i64, &sum.units, .seq_cst) };
     }
 
-    /// The sum of a key's holds. Ends those that were abandoned, also of the keys that share its estimate.
+    /// Return the exact quota reserved for an API key, by scanning all slots. The scan also releases the reservations
+    /// in the key's hash bucket that have expired, or whose process has died.
     pub fn exact(self: *Holds, key_hash: u64, now: i64) Amount {
         var sum: Amount = .{};
         for (&self.file.content.slots) |*slot| {

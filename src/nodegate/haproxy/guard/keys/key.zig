@@ -4,11 +4,12 @@ const std = @import("std");
 const compare = @import("../validation/compare.zig");
 const Glob = @import("../validation/policy.zig").Glob;
 
-/// Times are seconds since the epoch. For all numbers but `quorum`, 0 means none.
+/// An API key's permissions, rate limits and quotas. Times are seconds since the epoch. In every numeric field except
+/// `quorum`, 0 means not set.
 pub const Key = struct {
     source: enum { policy, store },
     name: []const u8,
-    /// Null allows all methods.
+    /// The methods that the key may call; null allows all.
     methods: ?[]const []const u8 = null,
     pools: []const []const u8 = &.{},
     origins: []const Glob = &.{},
@@ -17,12 +18,13 @@ pub const Key = struct {
     expires: i64 = 0,
     has_plan: i64 = 0,
     trusted_only: i64 = 0,
-    /// When the secret that was replaced by rotation stops working.
+    /// The time at which the key's previous secret stops working after a rotation.
     previous_expires: i64 = 0,
 
-    /// Rate limits in units. Where the key has none, the policy's apply.
+    /// The key's rate limit in compute units per 10 seconds. The policy's limits apply to a key without its own.
     per_10s: i64 = 0,
     per_1m: i64 = 0,
+    /// The rate limit for each client address that uses the key, in compute units per 10 seconds.
     address_per_10s: i64 = 0,
     address_per_1m: i64 = 0,
 
@@ -30,8 +32,9 @@ pub const Key = struct {
     calls_per_month: i64 = 0,
     units_per_day: i64 = 0,
     units_per_month: i64 = 0,
-    /// Usage on `Table.day`, and in its month, that this gateway's counters for that day do not include.
+    /// The key's calls on the day `Table.day` that this gateway's usage file does not include, such as other gateways'.
     other_calls_of_day: i64 = 0,
+    /// The key's calls in the month of `Table.day`, apart from those in this gateway's usage file for that day.
     other_calls_of_month: i64 = 0,
     other_units_of_day: i64 = 0,
     other_units_of_month: i64 = 0,
@@ -60,12 +63,13 @@ pub const Key = struct {
     }
 };
 
-/// A key, and whether it was found by its previous secret.
+/// The result of looking up a secret: the API key, and whether the secret is the one from before the key's rotation.
 pub const Match = struct {
     key: *const Key,
     is_previous: bool = false,
 
-    /// The rule that refuses this use of the key. An empty `pool` is not checked.
+    /// Return the name of the rule that refuses the key now for this pool and origin, or null if the key is accepted.
+    /// An empty `pool` is not checked.
     pub fn refusal(self: Match, pool: []const u8, origin: ?[]const u8) ?[]const u8 {
         const key = self.key;
         if (key.revoked != 0) return "key-revoked";
@@ -78,7 +82,7 @@ pub const Match = struct {
     }
 };
 
-/// Seconds since the epoch.
+/// Return the wall-clock time in seconds since the epoch.
 pub fn clock() i64 {
     var time: std.c.timespec = undefined;
     _ = std.c.clock_gettime(.REALTIME, &time);
@@ -87,7 +91,7 @@ pub fn clock() i64 {
 
 const Digest = [32]u8;
 
-/// Keys by the SHA-256 digests of their secrets.
+/// A lookup table of API keys by the SHA-256 digests of their secrets.
 pub const Index = struct {
     by_digest: std.HashMapUnmanaged(Digest, Match, Context, 80) = .empty,
 
@@ -135,18 +139,19 @@ fn digestOf(secret: []const u8) Digest {
     return digest;
 }
 
-/// SHA-256 takes more instructions than everything else that is done for a key, so each thread remembers the digests of
-/// valid keys.
+/// An entry in the per-thread cache of valid secrets' SHA-256 digests. The cache exists because hashing takes more
+/// instructions than all other handling of an API key.
 const CachedDigest = struct {
     secret: Padded,
     digest: Digest,
 
-    /// A secret and zeros. The last byte is its length plus one, so that an unused slot matches nothing.
+    /// A secret padded with zeros to a fixed size. The last byte is its length plus one, so that an unused slot matches
+    /// nothing.
     const Padded = [48]u8;
     const capacity = 32_768;
     threadlocal var slots: ?*[capacity]CachedDigest = null;
 
-    /// Null if the secret is too long to be remembered.
+    /// Pad a secret to the fixed size of a cache entry, or return null if it is too long.
     fn pad(secret: []const u8) ?Padded {
         var padded: Padded = @splat(0);
         if (secret.len >= padded.len) return null;

@@ -13,24 +13,25 @@ const find = @import("../validation/headers.zig").find;
 const Policy = @import("../validation/policy.zig").Policy;
 const ascii = std.ascii;
 
-/// A shorter key occurs in headers by chance.
+/// The minimum length of a key that headers are searched for. A shorter key would occur in them by chance.
 const min_secret_length = 8;
-/// Letters and digits after the prefix from which text counts as a stored key, which may be truncated.
+/// The number of letters and digits after `ngk_` from which text counts as an API key, even a truncated one.
 const min_stored_rest = 20;
-/// Bytes of a key that are searched for in base64.
+/// The most bytes of an API key whose base64 encoding is searched for in headers.
 const max_encoded_bytes = 24;
 
-/// Iterates over the names of the headers that leak a key. `secret` is the request's own key.
+/// An iterator over the names of the request headers that would leak an API key to a node.
 pub const Leaks = struct {
     policy: *const Policy,
     headers: *const Headers,
+    /// The API key that the request itself uses, if any.
     secret: ?[]const u8,
-    /// The lines that have not been searched yet.
+    /// The header lines that have not been searched yet.
     rest: []const u8,
 
     pub fn init(policy: *const Policy, headers: *const Headers, secret: ?[]const u8) Leaks {
         const block = headers.block;
-        // Most requests have no key. Two searches through all their headers at once are enough to clear them.
+        // Most requests have no key. Two scans of the whole header block rule out a leak without parsing each line.
         const has_no_key = secret == null and policy.keys.isEmpty();
         const is_clear = has_no_key and find(block, 0, '%') == null and !hasStoredKey(block);
         return .{ .policy = policy, .headers = headers, .secret = secret, .rest = if (is_clear) "" else block };
@@ -50,15 +51,15 @@ pub const Leaks = struct {
         return null;
     }
 
-    /// No shorter text can leak a key. That clears most headers.
+    /// Return the length of the shortest header value that could contain a key. Most headers are shorter, and skipped.
     fn minLength(self: *const Leaks) usize {
         const min_stored = credentials.prefix.len + min_stored_rest;
         const secret = self.secret orelse return min_stored;
         return std.math.clamp(secret.len, min_secret_length, min_stored);
     }
 
-    /// HAProxy's rules remove the headers in which a key is meant to be sent. A body's length must stay intact, and so
-    /// must a JWT for the node, which is long enough to contain the prefix by chance.
+    /// True for a header that must not be redacted. HAProxy's rules remove the headers meant for API keys anyway.
+    /// Content-Length must stay intact, and so must a JWT for the node, which may contain the key prefix by chance.
     fn isExempt(self: *const Leaks, name: []const u8, value: []const u8) bool {
         if (json.eql(name, "x-api-key") or json.eql(name, "content-length")) return true;
         if (!json.eql(name, "authorization")) return false;
@@ -90,14 +91,14 @@ fn hasStoredKey(text: []const u8) bool {
     return false;
 }
 
-/// A policy has only its keys' hashes, so each candidate costs a hash. Candidates are the words of a generated key's
-/// length.
+/// True if `text` contains one of the policy's generated API keys as a whole word. The policy has only the keys'
+/// hashes, so each candidate must be hashed, and only words of exactly the generated length are tried.
 fn hasGeneratedKey(policy: *const Policy, text: []const u8) bool {
     if (policy.keys.isEmpty()) return false;
     const length = credentials.generated_length;
     var start: usize = 0;
     while (start + length <= text.len) {
-        // Searching backwards skips most of ordinary text.
+        // Scanning back from the candidate's end finds a separator early, which skips most bytes of ordinary text.
         var word = start + length;
         while (word > start and isWordChar(text[word - 1])) word -= 1;
         if (word > start) {
@@ -138,8 +139,8 @@ fn contains(text: []const u8, part: []const u8) bool {
 
 threadlocal var decoded: std.ArrayList(u8) = .empty;
 
-/// `text` decoded as often as it was encoded: a URL in a query parameter is encoded twice. Valid until this thread's
-/// next call.
+/// Percent-decode `text` until no escapes remain, because a URL in a query parameter is encoded twice. The result is
+/// valid until this thread's next call.
 fn percentDecoded(text: []const u8) []const u8 {
     decoded.clearRetainingCapacity();
     decoded.ensureTotalCapacity(std.heap.c_allocator, text.len) catch @panic("no memory");

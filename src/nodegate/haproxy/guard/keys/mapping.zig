@@ -12,7 +12,8 @@ const read_write = 3;
 const map_shared = 1;
 const map_failed = std.math.maxInt(usize);
 
-/// A file with the layout `T`. It is created with zeros, and only as long as `allocate` has made it.
+/// A shared memory-mapped file with the layout `T`, initially zeroed. Only the bytes that `init` or `allocate` has
+/// reserved on disk may be accessed.
 pub fn Mapping(comptime T: type) type {
     return struct {
         descriptor: c_int,
@@ -37,7 +38,8 @@ pub fn Mapping(comptime T: type) type {
             _ = close(self.descriptor);
         }
 
-        /// Make sure that the disk has space for `size` bytes: touching a page without any would kill the process.
+        /// Reserve disk space for the file's first `size` bytes. Touching a page without disk space would kill the
+        /// process.
         pub fn allocate(self: *@This(), size: usize) !void {
             if (size <= self.allocated) return;
             const more = size - self.allocated;
@@ -47,7 +49,7 @@ pub fn Mapping(comptime T: type) type {
     };
 }
 
-/// Set a field of a new file to a random number other than 0, unless another process has.
+/// Set a field of a shared file to a random nonzero number, unless a process has already set it.
 pub fn randomiseOnce(field: *u64) !void {
     var number: u64 = 0;
     if (getentropy(&number, @sizeOf(u64)) != 0) return error.Storage;

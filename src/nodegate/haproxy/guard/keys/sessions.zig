@@ -1,5 +1,6 @@
-//! Sessions: whose requests are consistent with each other. A session has one sticky node, one floor and one record of
-//! writes. It is the client's address, or `key:NAME` for a secret key that is used from several addresses.
+//! Assigns requests to sessions, within which reads are consistent. A session has one sticky node, one record of the
+//! newest block seen, and one record of writes. Its id is the client's address, or `key:NAME` for a non-public API key
+//! that is used from several addresses.
 //!
 //! A key with one address keeps that as its session, so it stays consistent with the address's other requests. A
 //! *crowded* key has so many addresses that it must be built into an app, and one node could not serve all its users.
@@ -15,22 +16,25 @@ const floors = @import("../chain/floors.zig");
 const shared = @import("../shared.zig");
 const hash = std.hash.Wyhash.hash;
 
+/// The period in ms over which an API key's distinct client addresses are counted.
 const window_ms = 60_000;
-/// A key that was idle for so long starts again with one address.
+/// Milliseconds without a request after which the addresses that have used an API key are forgotten.
 const idle_ms = 10 * window_ms;
-/// Long, because a change of sessions forgets what the key's users have seen.
+/// Milliseconds for which an API key keeps one session per address after it last had too many addresses to share one.
+/// The time is long, because switching sessions forgets which blocks the key's users have seen.
 const crowded_ms = 60 * window_ms;
 const max_address_bytes = 45;
 
+/// How many addresses use an API key: one, several that share a session, or too many to share one.
 const Spread = enum(u8) { one, several, crowded };
 
-/// The addresses of one secret key.
+/// Tracks the client addresses that use one non-public API key, to decide whether they share a session.
 pub const Addresses = struct {
     spread: Spread = .one,
     first: [max_address_bytes]u8 = @splat(0),
     last_at: i64 = 0,
     crowded_at: i64 = 0,
-    /// The addresses since `window_start`, as bits by their hashes. Collisions make `count` about 5 % too low.
+    /// A bitmap of the hashes of the addresses seen in the current window. Collisions make `count` about 5 % too low.
     seen: [16]u64 = @splat(0),
     count: u16 = 0,
     window_start: i64 = 0,
@@ -68,7 +72,7 @@ pub const Addresses = struct {
     }
 };
 
-/// Record the address of a request that has just been validated.
+/// Record the client address of a validated request, if it has a non-public API key.
 pub fn visit(pool: []const u8, decision: []const u8, now: i64) void {
     const key = accounts.privateKeyId(decision) orelse return;
     const address = decisions.extract(decision, .client);
@@ -79,25 +83,28 @@ pub fn visit(pool: []const u8, decision: []const u8, now: i64) void {
     const had_one = addresses.spread == .one;
     addresses.add(address, now);
     if (!had_one or addresses.spread != .several) return;
-    // The key's session continues that of its first address.
+    // The key has just gained a second address. Its new shared session inherits the newest block seen by the first
+    // address, and that address's writes.
     const from = floors.keyOf(pool, addresses.firstAddress());
     const to = floors.keyOf(pool, key);
     state.clients.copy(from, to, now);
     state.writes.copy(from, to, now);
 }
 
-/// The request's session.
+/// Return the request's session id: `key:NAME` if its API key's addresses share a session, or else the client's
+/// address.
 pub fn of(decision: []const u8) []const u8 {
     return ofKey(decision) orelse decisions.extract(decision, .client);
 }
 
-/// `key:NAME`, if that is the request's session.
+/// Return the session id `key:NAME` if several addresses share the session of the request's API key, or else null.
 pub fn ofKey(decision: []const u8) ?[]const u8 {
     const key = accounts.privateKeyId(decision) orelse return null;
     return if (spreadOf(key) == .several) key else null;
 }
 
-/// `key:NAME`, if that is the request's session, or would be with a second address.
+/// Return `key:NAME` for a request with a non-public API key, even one used from a single address. Return null for
+/// other requests, and if the key has too many addresses to share a session.
 pub fn uncrowdedKey(decision: []const u8) ?[]const u8 {
     const key = accounts.privateKeyId(decision) orelse return null;
     return if (spreadOf(key) == .crowded) null else key;

@@ -17,8 +17,8 @@ extern "c" fn pread(file: c_int, buffer: [*]u8, length: usize, offset: i64) isiz
 pub const Key = keys.Key;
 pub const clock = keys.clock;
 
-/// The file's columns, which fill the fields of `Key`. Only `hashes` is none: the secret's, and that of the previous
-/// one.
+/// The columns of the API key file, in order. Each fills the `Key` field of the same name, except for `hashes`, which
+/// has the digests of the current secret and the previous one.
 const columns = .{
     "name",             "revoked",            "expires",
     "previous_expires", "per_10s",            "per_1m",
@@ -26,7 +26,7 @@ const columns = .{
     "hashes",           "pools",              "methods",
     "origins",          "other_calls_of_day", "other_calls_of_month",
 };
-/// Further columns, which the files of earlier releases lack.
+/// The trailing columns of the API key file, which default to 0 because earlier releases do not write them.
 const optional_columns = .{
     "units_per_day",      "units_per_month",
     "other_units_of_day", "other_units_of_month",
@@ -34,12 +34,14 @@ const optional_columns = .{
     "has_plan",           "trusted_only",
 };
 
+/// One loaded version of the API key file, shared between threads by reference counting.
 pub const Table = struct {
     arena: std.heap.ArenaAllocator,
-    /// The threads that use this table, plus one while it is the newest. Protected by `mutex`.
+    /// The reference count: the threads that use this table, plus one while it is the newest. Protected by `mutex`.
     users: usize = 1,
-    /// Days since the epoch: when the file was written, and the first of the next month.
+    /// The date on which the daemon wrote the key file, in days since the epoch.
     day: i64 = 0,
+    /// The first day of the month after the key file was written, in days since the epoch.
     next_month: i64 = 0,
     index: keys.Index = .{},
     by_name: std.StringHashMapUnmanaged(*const Key) = .empty,
@@ -107,7 +109,7 @@ var mutex: std.c.pthread_mutex_t = .{};
 var newest: std.atomic.Value(?*Table) = .init(null);
 threadlocal var held: ?*Table = null;
 
-/// The newest table, which stays valid until this thread's next call.
+/// Return the newest table of stored API keys, or null if none is loaded. It stays valid until this thread's next call.
 pub fn current() ?*const Table {
     if (held == newest.load(.acquire)) return held;
     _ = std.c.pthread_mutex_lock(&mutex);
@@ -119,11 +121,11 @@ pub fn current() ?*const Table {
 }
 
 var loading: std.atomic.Value(bool) = .init(false);
-/// The start of the file as last read, which is a digest of the rest.
+/// The checksum at the start of the key file that was last loaded. A file with the same checksum is not loaded again.
 var loaded: [stamp_length]u8 = @splat(0);
 const stamp_length = 16;
 
-/// Load the file at `path` if it has changed. If it is missing or invalid, the keys stay.
+/// Load the API key file at `path` if it has changed. If it is missing or invalid, the previous keys stay in use.
 pub fn refresh(path: [*:0]const u8) void {
     if (loading.swap(true, .acquire)) return;
     defer loading.store(false, .release);
@@ -152,7 +154,8 @@ fn load(table: *Table, file: c_int) !void {
     try table.parse(text);
 }
 
-/// A damaged file must not be loaded, or its repaired successor with the same stamp would be ignored.
+/// True if the checksum at the start of the key file matches the rest. Loading a damaged file would make `refresh`
+/// ignore the repaired one, which has the same checksum.
 fn isIntact(text: []const u8) bool {
     if (text.len < stamp_length) return false;
     var digest: [Sha256.digest_length]u8 = undefined;
@@ -160,7 +163,8 @@ fn isIntact(text: []const u8) bool {
     return std.mem.eql(u8, text[0..stamp_length], &std.fmt.bytesToHex(digest[0 .. stamp_length / 2].*, .lower));
 }
 
-/// The key with this secret: a stored one, or one of the policy's. A stored key is valid as long as `current()`.
+/// Look up a secret among the stored API keys, and then among the policy's. A pointer to a stored key stays valid until
+/// this thread next calls `current`.
 pub fn find(policy: ?*const policies.Policy, secret: []const u8) ?keys.Match {
     if (secret.len == credentials.stored_length and std.mem.startsWith(u8, secret, credentials.prefix)) {
         if (current()) |table| {

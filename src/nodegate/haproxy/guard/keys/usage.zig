@@ -13,13 +13,14 @@ const table = @import("table.zig");
 const find = @import("../validation/headers.zig").find;
 const Amount = holding.Amount;
 
-/// The calls of a batch by method. They travel in the decision, because HAProxy sees only the start of a large body.
+/// A request's calls and compute units by method, for billing. The guard writes a batch's tally into its decision,
+/// because HAProxy sees only the start of a large body.
 pub const Tally = struct {
     entries: [max_methods]Entry = undefined,
     length: usize = 0,
 
     const Entry = struct { method: []const u8, calls: i64, units: i64 };
-    /// Bounds the access log's line. Further methods count as `other`.
+    /// The most methods that a tally lists, which bounds the access log's line. Further methods count as `other`.
     const max_methods = 24;
 
     pub fn add(self: *Tally, method: []const u8, units: i64) void {
@@ -60,7 +61,8 @@ pub const Tally = struct {
 
     const label = "\",\"calls\":\"";
 
-    /// The calls of an allowed request; none for a repeat, whose field `calls` is `-`.
+    /// Fill the tally from the guard's decision for an allowed request. The tally stays empty for a repeated request,
+    /// whose log field `calls` is `-`, so that nothing is billed twice.
     fn read(self: *Tally, decision: []const u8, fields: *const LogFields) !void {
         if (fields.calls) |text| return self.parse(text);
         self.entries[0] = .{
@@ -83,7 +85,7 @@ pub const Tally = struct {
         }
     }
 
-    /// The number at `at`, which moves past the following space.
+    /// Parse the decimal number at the offset `at`, and advance the offset past the following space.
     fn readNumber(text: []const u8, at: *usize) !i64 {
         var number: i64 = 0;
         while (at.* < text.len and text[at.*] != ' ') : (at.* += 1) {
@@ -104,13 +106,14 @@ pub const Tally = struct {
     }
 };
 
-/// What billing needs of a decision's log fields. `calls` follows `lane`, if it is there.
+/// The access log fields in the guard's decision that billing needs.
 const LogFields = struct {
     key: []const u8,
     method: []const u8,
+    /// A batch's usage by method, as `METHOD CALLS UNITS …`. In the log fields it is optional, and follows `lane`.
     calls: ?[]const u8 = null,
 
-    /// Null for a request without a key.
+    /// Parse the billing fields of the guard's decision, or return null for a request without an API key.
     fn of(decision: []const u8) ?LogFields {
         var rest = decisions.extract(decision, .call);
         const key = takeValue(&rest, "\"key\":\"") orelse return null;
@@ -121,7 +124,8 @@ const LogFields = struct {
         return .{ .key = key, .method = method, .calls = takeValue(&rest, Tally.label) };
     }
 
-    /// The string after `label`, if `rest` starts with that. `rest` then starts at its closing quote.
+    /// Consume `label` and the string value after it from `rest`, up to the closing quote, and return the value. Return
+    /// null if `rest` does not start with `label`.
     inline fn takeValue(rest: *[]const u8, comptime label: []const u8) ?[]const u8 {
         const text = rest.*;
         if (!std.mem.startsWith(u8, text, label)) return null;
@@ -131,20 +135,21 @@ const LogFields = struct {
     }
 };
 
-/// The result for a request that needs no receipt, and the start of every receipt.
+/// The word that begins every billing receipt. `charge` returns it alone for a request admitted with nothing to bill.
 pub const charged = "charged";
 
+/// The record of an admitted request that awaits billing: its quota reservation, its API key's name and its calls.
 const Receipt = struct {
     ticket: holding.Ticket,
     key: []const u8,
     tally: []const u8,
 
     const prefix = charged ++ ":";
-    /// The ticket is written as letters, one for four bits.
+    /// The text form of a 64-bit reservation id: 16 letters from `a` to `p`, each for four bits.
     const Letters = @Vector(16, u8);
     const key_start = prefix.len + @sizeOf(Letters) + 1;
 
-    /// The tally may be missing.
+    /// Parse `charged:TICKET|KEY|TALLY`, where the last part is optional. Return null if `text` is not a receipt.
     fn parse(text: []const u8) ?Receipt {
         if (text.len <= key_start or !std.mem.startsWith(u8, text, prefix)) return null;
         const letters: Letters = text[prefix.len..][0..16].*;
@@ -167,14 +172,14 @@ const Receipt = struct {
     }
 };
 
-/// A key's quotas, and what is used of them outside this gateway's counters for today.
+/// An API key's daily and monthly quotas, with the usage that this gateway's counters for today do not include.
 const Quotas = struct {
     day: Amount,
     month: Amount,
     used_of_day: Amount = .{},
     used_of_month: Amount = .{},
 
-    /// Null if the key has none.
+    /// Return the quotas of the named API key on `day`, or null if the key is unknown or has no quota.
     fn of(name: []const u8, day: i64) ?Quotas {
         const keys = table.current() orelse return null;
         const key = keys.by_name.get(name) orelse return null;
@@ -190,7 +195,9 @@ const Quotas = struct {
         return quotas;
     }
 
-    /// The rule of the quota that `more` would exceed on top of today's `total`.
+    /// Return the rule name of the quota that additional usage would exceed, or null if the usage fits.
+    ///
+    /// - `total`: the key's usage today on this gateway.
     fn exceededBy(self: *const Quotas, more: Amount, total: *const counters.Record) ?[]const u8 {
         const wanted = plus(more, .{
             .calls = @bitCast(@atomicLoad(u64, &total.calls, .seq_cst)),
@@ -201,7 +208,7 @@ const Quotas = struct {
         return null;
     }
 
-    /// The rule of a quota of which nothing is left.
+    /// Return the rule name of a quota that is used up, or null if every quota has something left.
     fn exhausted(self: *const Quotas, total: *const counters.Record) ?[]const u8 {
         return self.exceededBy(.{ .calls = 1, .units = 1 }, total);
     }
@@ -215,15 +222,17 @@ const Quotas = struct {
     }
 };
 
-/// Seconds that a hold lasts beyond twice its request's timeout, which covers the queue and a hedged request.
+/// Seconds that a quota reservation lasts on top of twice its request's timeout. The total allows for queueing and for
+/// a hedged request.
 const hold_margin_seconds = 30;
-/// Seconds that the relay may keep a hold. It ends every hold itself, unless it is killed.
+/// Seconds until a quota reservation that the relay has taken over expires. This is only a fallback: the relay releases
+/// every reservation itself, unless it is killed.
 const adopted_seconds = 3600;
 
-/// Requests that could not be counted, and are not yet reported in HAProxy's log.
+/// The number of requests whose usage could not be recorded, and that are not yet reported in HAProxy's log.
 pub var uncounted: std.atomic.Value(u64) = .init(0);
 
-/// Protects the variables below.
+/// The lock that protects `directory`, `open_day` and `open_holds`.
 var mutex: std.c.pthread_mutex_t = .{};
 threadlocal var locked = false;
 var directory: []const u8 = "";
@@ -241,7 +250,7 @@ pub fn unlock() void {
     _ = std.c.pthread_mutex_unlock(&mutex);
 }
 
-/// Keep the files in this directory.
+/// Set the directory for the files of usage counters and quota reservations, closing any files in the previous one.
 pub fn countIn(path: []const u8) void {
     lock();
     defer unlock();
@@ -280,8 +289,12 @@ fn sharedHolds() !*holding.Holds {
 pub const max_receipt_bytes = 4096;
 threadlocal var receipt_buffer: [max_receipt_bytes]u8 = undefined;
 
-/// Admit a request within its key's quotas. Returns a receipt or `charged`, or the rule that refuses it, or nothing if
-/// there is nothing to charge. A request that cannot be counted, as on a full disk, is served.
+/// Check a request against its API key's quotas, and reserve its calls until they are billed. The result is one of:
+///
+/// - a receipt to pass to `settle`;
+/// - the name of the rule that refuses the request;
+/// - `charged` for a request that is served unbilled: a repeat, or one that cannot be recorded, as on a full disk;
+/// - an empty string if there is nothing to charge, as without a key.
 pub fn charge(decision: []const u8) []const u8 {
     const is_upgrade = std.mem.startsWith(u8, decision, comptime &contract.Outcome.upgrade.letters());
     if (!decisions.isAllowed(decision) and !is_upgrade) return "";
@@ -304,7 +317,7 @@ fn hold(decision: []const u8, fields: *const LogFields) ![]const u8 {
     const timeout = @divFloor(decisions.numberPart(decision, .timeout) orelse 0, std.time.ms_per_s);
     const holds = try sharedHolds();
     const key_hash = holding.hashOf(fields.key);
-    // Holding comes before checking, so that two processes cannot both take the rest of a quota.
+    // The calls are reserved before the quota is checked, so that two processes cannot both take its remainder.
     const ticket = try holds.take(key_hash, amount, now, now + 2 * timeout + hold_margin_seconds);
     errdefer holds.release(ticket);
     if (try refusal(holds, fields.key, key_hash, amount, now)) |rule| {
@@ -316,8 +329,9 @@ fn hold(decision: []const u8, fields: *const LogFields) ![]const u8 {
     return receipt_buffer[0..out.used];
 }
 
-/// The rule that refuses `amount`, which is among the key's holds. These are read before the counters, because `settle`
-/// changes them in the opposite order.
+/// Return the name of the quota rule that refuses a request, or null. The request's `amount` must already be reserved.
+///
+/// Reservations are read before the counters, because `settle` updates the counters first. So no call is missed.
 fn refusal(holds: *holding.Holds, key: []const u8, key_hash: u64, amount: Amount, now: i64) !?[]const u8 {
     const quotas = Quotas.of(key, dayOf(now)) orelse return null;
     const total = (try (try countersAt(now)).accountOf(key)).total.?;
@@ -331,8 +345,8 @@ fn exhaustedQuota(key: []const u8, now: i64) !?[]const u8 {
     return quotas.exhausted((try (try countersAt(now)).accountOf(key)).total.?);
 }
 
-/// The one rule for billing: a call is served if its client gets a response that is not an error of the gateway's own,
-/// and whose status does not say that the node was unavailable or overloaded.
+/// True if a call counts as served, and so is billed: its response is not an error of the gateway's own, and its status
+/// does not say that the node was unavailable or overloaded.
 pub fn isServed(status: i64, is_own_error: bool) bool {
     return switch (status) {
         429, 502, 503, 504 => false,
@@ -340,7 +354,8 @@ pub fn isServed(status: i64, is_own_error: bool) bool {
     };
 }
 
-/// End a receipt's hold, and bill its calls if they were served. Any other text is ignored.
+/// Release the quota reservation of the receipt in `text`, and bill its calls if they were served. Does nothing if
+/// `text` is not a receipt.
 pub fn settle(text: []const u8, pool: []const u8, is_served: bool) void {
     const receipt = Receipt.parse(text) orelse return;
     lock();
@@ -364,7 +379,7 @@ fn bill(receipt: Receipt, pool: []const u8) !void {
     }
 }
 
-/// Make this process responsible for settling a receipt. False if it is not that of a request in flight.
+/// Make this process responsible for billing the receipt in `text`. Return false unless its request is still in flight.
 pub fn adopt(text: []const u8) bool {
     const receipt = Receipt.parse(text) orelse return false;
     lock();
@@ -373,7 +388,7 @@ pub fn adopt(text: []const u8) bool {
     return holds.adopt(receipt.ticket, table.clock() + adopted_seconds);
 }
 
-/// Keep a receipt that another process will settle from being billed.
+/// Mark a receipt's calls as not billable, for whichever process later settles the receipt.
 pub fn markVoid(text: []const u8) void {
     const receipt = Receipt.parse(text) orelse return;
     lock();
@@ -382,7 +397,8 @@ pub fn markVoid(text: []const u8) void {
     holds.markVoid(receipt.ticket);
 }
 
-/// Count a notification for a subscription that `method` has opened. False if the key is exhausted and must not get it.
+/// Count one notification of a subscription that `method` has opened. Return false if the API key's quota is used up,
+/// in which case the client must not get the notification.
 pub fn countNotification(key: []const u8, pool: []const u8, method: []const u8) bool {
     lock();
     defer unlock();

@@ -1,4 +1,4 @@
-//! Billing (usage.zig) for HAProxy, whose converters `binding.lua` describes, and for Python (`receipts.py`).
+//! Exposes billing (usage.zig) to HAProxy, as converters that `binding.lua` describes, and to Python (`receipts.py`).
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -9,7 +9,7 @@ const usage = @import("usage.zig");
 const variables = @import("../contract.zig").variables;
 const Lua = api.Lua;
 
-/// Call `function` so that a panic only makes it return `fallback`.
+/// Call `function` and return its result. If it panics, release the billing lock and return `fallback`.
 inline fn protected(comptime function: anytype, arguments: anytype, fallback: anytype) @TypeOf(fallback) {
     const Call = struct {
         arguments: @TypeOf(arguments),
@@ -27,16 +27,20 @@ inline fn protected(comptime function: anytype, arguments: anytype, fallback: an
 
 const nothing: []const u8 = "";
 
-/// Settle `receipt` for a response with `status`. The verdict is `served` unless the response is HAProxy's.
+/// Release a request's quota reservation, and bill its calls if the response counts as served.
+///
+/// - `verdict`: the request's outcome in the access log, which is `served` unless HAProxy generated the response.
 fn settleResponse(receipt: []const u8, pool: []const u8, verdict: []const u8, status: i64) void {
     const is_own_error = !std.mem.eql(u8, verdict, "served");
     usage.settle(receipt, pool, usage.isServed(status, is_own_error));
 }
 
-/// HAProxy's response to a relay that has closed its connection, with the missing verdict.
+/// The `STATUS|VERDICT|` prefix of a request whose connection the relay has closed: HAProxy reports 400, and no
+/// verdict.
 const abandoned = "400||";
 
-/// From `STATUS|VERDICT|RECEIPT` to the receipt for the relay. It is settled here if the relay will not read it.
+/// Extract the billing receipt from `STATUS|VERDICT|RECEIPT`, for HAProxy to pass to the relay. If the relay has closed
+/// its connection, release the quota reservation without billing, and return an empty string.
 fn handOver(input: []const u8) []const u8 {
     if (!std.mem.startsWith(u8, input, abandoned)) return input[std.mem.indexOf(u8, input, usage.charged) orelse 0 ..];
     usage.settle(input[abandoned.len..], "", false);
@@ -59,7 +63,8 @@ fn Converter(comptime function: fn ([]const u8) []const u8) type {
         fn convert(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
             const output = protected(function, .{sample.bytes()}, nothing);
             haproxy.setString(sample, output);
-            sample.value.text.size = 0; // read-only
+            // A buffer size of 0 tells HAProxy that the string is read-only.
+            sample.value.text.size = 0;
             return @intFromBool(output.len > 0);
         }
     };
@@ -67,7 +72,9 @@ fn Converter(comptime function: fn ([]const u8) []const u8) type {
 
 threadlocal var receipt_copy: [usage.max_receipt_bytes]u8 = undefined;
 
-/// The receipt is copied, because HAProxy alternates between two scratch buffers, and the other variables take both.
+/// The HAProxy converter `nodegate_settle`: bill the receipt in the sample if the current response counts as served.
+///
+/// The receipt is copied first, because reading the other variables overwrites both of HAProxy's scratch buffers.
 fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
     const receipt = receipt_copy[0..@min(sample.bytes().len, receipt_copy.len)];
     @memcpy(receipt, sample.bytes()[0..receipt.len]);
@@ -80,7 +87,7 @@ fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque
 
 // ---- Lua
 
-/// The function of that converter.
+/// Wrap a string-to-string function as a Lua function, which returns nothing for an empty result or a panic.
 fn LuaConverter(comptime function: fn ([]const u8) []const u8) type {
     return struct {
         fn convert(lua: *Lua) callconv(.c) c_int {
@@ -90,14 +97,14 @@ fn LuaConverter(comptime function: fn ([]const u8) []const u8) type {
     };
 }
 
-/// settle(RECEIPT, POOL, VERDICT, STATUS): see `settleResponse`.
+/// Lua's `settle(RECEIPT, POOL, VERDICT, STATUS)`: release a request's quota reservation, and bill it if it was served.
 fn luaSettle(lua: *Lua) callconv(.c) c_int {
     const arguments = .{ api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3), api.toInteger(lua, 4) };
     protected(settleResponse, arguments, {});
     return 0;
 }
 
-/// count_keys_in(DIRECTORY): where to keep the counters and holds.
+/// Lua's `count_keys_in(DIRECTORY)`: set the directory for the files of usage counters and quota reservations.
 fn luaCountIn(lua: *Lua) callconv(.c) c_int {
     usage.countIn(api.toString(lua, 1));
     return 0;
@@ -119,7 +126,8 @@ export fn guard_count_in(directory: Text) void {
     usage.countIn(span(directory));
 }
 
-/// Write the result to `out`, which holds 4096 bytes, and return its length.
+/// Check and reserve an API key's quota for a request, as `usage.charge` does. Write the receipt or the refusing rule
+/// to `out`, which holds 4096 bytes, and return its length.
 export fn guard_charge(decision: Text, out: [*]u8) usize {
     const result = protected(usage.charge, .{span(decision)}, nothing);
     @memcpy(out[0..result.len], result);
