@@ -1235,7 +1235,7 @@ async def test_the_parts_of_a_split_batch_share_one_budget_of_waiting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each part waits for a block that never comes."""
-    monkeypatch.setattr("nodegate.relay.routing.case.MAX_WAIT", 0.5)
+    monkeypatch.setattr("nodegate.relay.routing.context.MAX_WAIT", 0.5)
     pauses: list[float] = []
     sleep = HaproxyGateway.sleep
 

@@ -28,7 +28,7 @@ from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.members import Members
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.sending.job import Job
-from nodegate.relay.routing.case import Case, Recent
+from nodegate.relay.routing.context import Case, Recent
 from nodegate.relay.routing.decide import decide
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.subscriptions.block_logs import IndexState

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 
 from nodegate.relay.routing import faults
-from nodegate.relay.routing.case import SHORT_WAIT, Case, Unavailable
+from nodegate.relay.routing.context import SHORT_WAIT, Case, Unavailable
 from nodegate.relay.routing.record import Node
 
 

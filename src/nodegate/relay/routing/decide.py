@@ -24,7 +24,7 @@ from nodegate.relay.routing import (
     selection,
     steps,
 )
-from nodegate.relay.routing.case import MAX_WAIT, Case, OwnNode, Unavailable
+from nodegate.relay.routing.context import MAX_WAIT, Case, OwnNode, Unavailable
 from nodegate.relay.routing.ports import NodeRequest
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step

@@ -12,7 +12,7 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Attempt
 from nodegate.haproxy.contract.referrals import Flag
 from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
-from nodegate.relay.routing.case import Case
+from nodegate.relay.routing.context import Case
 from nodegate.relay.routing.record import Node
 
 MAX_NODES = {

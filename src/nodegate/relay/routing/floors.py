@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from nodegate.relay.routing.case import MAX_WAIT, SHORT_WAIT, Case
+from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, Case
 from nodegate.relay.routing.record import Node
 
 MAX_ASKS = 3

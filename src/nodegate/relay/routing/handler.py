@@ -8,7 +8,7 @@ from nodegate.haproxy.contract import referrals
 from nodegate.haproxy.contract.referrals import Referral
 from nodegate.relay.http.server import Request
 from nodegate.relay.requests.sending.own_reads import read_whole
-from nodegate.relay.routing.case import Case, Recent
+from nodegate.relay.routing.context import Case, Recent
 from nodegate.relay.routing.decide import decide
 from nodegate.relay.routing.gateway import HaproxyGateway
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 
 from nodegate.haproxy.contract.referrals import Flag
-from nodegate.relay.routing.case import PROBE_INTERVAL, Case, HeadsRound
+from nodegate.relay.routing.context import PROBE_INTERVAL, Case, HeadsRound
 
 MAX_ASKED = 8
 """Nodes in one round. In a larger pool, those that the guard knows to be ahead come first."""

@@ -26,7 +26,7 @@ from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, Worth
 from nodegate.relay.requests.results.items import result_items
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.routing import faults, floors, heads, iri_transactions, steps
-from nodegate.relay.routing.case import MAX_WAIT, SHORT_WAIT, Case, Unavailable
+from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, Case, Unavailable
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step

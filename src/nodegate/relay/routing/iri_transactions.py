@@ -12,7 +12,7 @@ from nodegate.relay.jsonrpc import json_object, to_bytes
 from nodegate.relay.requests.fan_out.iri_transactions import Fetched, completed
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.routing import steps
-from nodegate.relay.routing.case import Case
+from nodegate.relay.routing.context import Case
 
 
 async def complete(case: Case) -> Instruction | None:

@@ -22,7 +22,7 @@ from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing import faults, floors
 from nodegate.relay.routing.blocks import lane_nodes
-from nodegate.relay.routing.case import MAX_REMEMBERED, MAX_WAIT, Case, LogCheck, Unavailable
+from nodegate.relay.routing.context import MAX_REMEMBERED, MAX_WAIT, Case, LogCheck, Unavailable
 from nodegate.relay.subscriptions.block_logs import IndexState
 from nodegate.relay.subscriptions.log_index import NodeIndex
 

@@ -14,7 +14,7 @@ from nodegate.haproxy.contract.attempts import Advice, Attempt
 from nodegate.haproxy.contract.headers import GRADES
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.case import SHORT_WAIT, Case
+from nodegate.relay.routing.context import SHORT_WAIT, Case
 from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.record import Node
 from nodegate.relay.routing.steps import Step

@@ -20,7 +20,7 @@ from nodegate.haproxy.contract.referrals import Instruction
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.jsonrpc import batch_ids, call_texts, id_key, join_batch, json_field
 from nodegate.relay.routing import floors, steps
-from nodegate.relay.routing.case import Case
+from nodegate.relay.routing.context import Case
 from nodegate.relay.routing.steps import Step
 
 

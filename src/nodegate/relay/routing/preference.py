@@ -16,7 +16,7 @@ from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import TrustNeed
 from nodegate.haproxy.contract.referrals import Cause, Instruction
 from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.case import PROBE_INTERVAL, Case
+from nodegate.relay.routing.context import PROBE_INTERVAL, Case
 
 CATCH_UP_WAIT = 1.4
 """Seconds: as long as any client waits for a block that only a third party has shown."""

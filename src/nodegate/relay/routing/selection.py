@@ -9,7 +9,7 @@ from __future__ import annotations
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import parse_advice
 from nodegate.relay.routing import blocks, faults, floors, history, logs
-from nodegate.relay.routing.case import Case, Unavailable
+from nodegate.relay.routing.context import Case, Unavailable
 
 MIN_TRANSPORT_ATTEMPTS = 3
 """Even if the lane has fewer nodes: the only one may just have closed an idle connection."""

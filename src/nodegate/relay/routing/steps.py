@@ -39,7 +39,7 @@ from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.sending.job import Job, tried_header
 from nodegate.relay.requests.sending.sender import HOP_HEADERS, call_headers
 from nodegate.relay.routing import faults
-from nodegate.relay.routing.case import Case
+from nodegate.relay.routing.context import Case
 from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.record import Node

@@ -13,7 +13,7 @@ from nodegate.haproxy.contract.attempts import parse_advice
 from nodegate.haproxy.contract.referrals import Action, Cause
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.routing import faults, history
-from nodegate.relay.routing.case import MAX_WAIT
+from nodegate.relay.routing.context import MAX_WAIT
 from support.dataplane.lane_double import HEAD, LaneDouble, SimulatedNode
 
 LARGE = b'{"result":"%b"}' % bytes(100_000)

@@ -10,7 +10,7 @@ from nodegate.common.model.holdings import Holdings
 from nodegate.haproxy.contract.referrals import Action, Cause
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.members import Members
-from nodegate.relay.routing.case import LOOK_DELAYS, MAX_WAIT, PROBE_TIMEOUT, SHORT_WAIT
+from nodegate.relay.routing.context import LOOK_DELAYS, MAX_WAIT, PROBE_TIMEOUT, SHORT_WAIT
 from nodegate.relay.routing.logs import NOT_INDEXED
 from support.dataplane.lane_double import HEAD, HOLD_SECONDS, NEVER, LaneDouble, SimulatedNode
 
