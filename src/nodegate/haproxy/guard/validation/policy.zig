@@ -411,11 +411,6 @@ const Reader = struct {
             .path = try self.as(Path, try self.item(value, 0)),
             .units = try self.as(i64, try self.item(value, 1)),
         };
-        if (T == Target) return .{
-            .segments = try self.field([]const Segment, value, "segments"),
-            .rest = try self.field(bool, value, "rest"),
-            .exact = try self.field(bool, value, "exact"),
-        };
         if (T == Segment) return .{
             .is = if (self.require(value, "is")) |is| try self.decodeHex(is) else |_| null,
             .atoms = if (self.require(value, "atoms")) |atoms| try self.as(?Atoms, atoms) else |_| null,
@@ -637,17 +632,10 @@ pub fn load(allocator: std.mem.Allocator, name: []const u8, source: []const u8) 
     return if (policy.refusal("policy") == null) error.Invalid else policy;
 }
 
+/// Read the policy-wide settings from the line `base`. `load` fills in the fields of `derived_names`.
 fn readBase(reader: Reader, part: *const Value) Error!Policy {
     var out: Policy = undefined;
-    out.name = "";
-    out.refusals = &.{};
-    out.headers = &.{};
-    out.methods = &.{};
     out.by_name = .empty;
-    out.unlisted = null;
-    out.client = undefined;
-    out.keys = .{};
-    out.errors = &.{};
     const derived_names = .{
         "name",
         "refusals",
