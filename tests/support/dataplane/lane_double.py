@@ -28,7 +28,7 @@ from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.relay.members import Members
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.sending.job import Job
-from nodegate.relay.routing.context import Case, Recent
+from nodegate.relay.routing.context import Recent, RoutingContext
 from nodegate.relay.routing.decide import decide
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.subscriptions.block_logs import IndexState
@@ -112,7 +112,7 @@ class LaneDouble:
             "block_field": "number",
             "block_call": '"{height:hex}"',
         }
-        return await decide(Case(Referral(cause=cause, **defaults | fields), self, self.recent))
+        return await decide(RoutingContext(Referral(cause=cause, **defaults | fields), self, self.recent))
 
     def node(self, name: str) -> SimulatedNode:
         return next(node for node in self.nodes if node.name == name)

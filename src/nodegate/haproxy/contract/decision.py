@@ -52,9 +52,8 @@ class Outcome(StrEnum):
     UPGRADE = "up"  # a WebSocket that the policy allows
     SPLIT = "sp"  # a batch whose calls cannot all go to a node together
     SINGLE = "s1"  # a batch whose calls go one by one, because the client's key is limited to some methods
-    LARGE = (
-        "lg"  # an incomplete body, a batch of over 100 calls, or a URL call: the relay has to read it first
-    )
+    LARGE = "lg"
+    """an incomplete body, a batch of over 100 calls, or a URL call: the relay has to read it first"""
 
 
 class Route(StrEnum):
@@ -348,9 +347,8 @@ class Decision(Struct, frozen=True, kw_only=True):
 
     def without_cost(self) -> Self:
         """For a retry, or a further request, on behalf of a call that has already been charged."""
-        return replace(
-            self._without_rates(), call=replace(self.call, calls="" if self.key == "-" else "-", cost=0)
-        )
+        call = replace(self.call, calls="" if self.key == "-" else "-", cost=0)
+        return replace(self, allowed=self.allowed and replace(self.allowed, rate_limited=False), call=call)
 
     def requiring(self, height: int) -> Self:
         """Let only a node that has block `height` serve an allowed call. HAProxy waits briefly for one."""
@@ -380,9 +378,6 @@ class Decision(Struct, frozen=True, kw_only=True):
             call=call,
         )
         return follow_up.without_cost().as_second_trip()
-
-    def _without_rates(self) -> Self:
-        return replace(self, allowed=self.allowed and replace(self.allowed, rate_limited=False))
 
 
 # The first and third lines of most decisions repeat, and the relay reads and writes them for every request.

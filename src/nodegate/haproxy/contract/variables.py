@@ -40,9 +40,8 @@ class Var(StrEnum):
     DECISION = "txn.decision"  # the guard's decision (`nodegate.haproxy.contract.decision`)
     CORS = "txn.cors"  # the value for Access-Control-Allow-Origin
     OFFERED = "txn.offered"  # present if the request has an Upgrade header
-    CLIENT_NETWORK = (
-        "txn.client_network"  # as `SESS_CLIENT_NETWORK`, but for `CLIENT`, if proxies are trusted
-    )
+    CLIENT_NETWORK = "txn.client_network"
+    """as `SESS_CLIENT_NETWORK`, but for `CLIENT`, if proxies are trusted"""
     SIZE = "txn.size"  # bytes of the buffered request without its trailers
     SPENT = "txn.spent"  # usage of the limit being checked
     METHOD = "txn.method"  # the method's name
@@ -106,9 +105,8 @@ class Var(StrEnum):
     HAS_EXECUTOR = "txn.has_executor"  # the request is from the relay's executor, which can repeat it
     WAITED = "txn.waited"  # ms for which the request has waited for nodes, in all its referrals
     REFERRED = "txn.referred"  # it is a further trip for a request that a lane has referred
-    IN_DOUBT = (
-        "txn.in_doubt"  # the server of a response that HAProxy has not inspected, or `=` if a referral is due
-    )
+    IN_DOUBT = "txn.in_doubt"
+    """the server of a response that HAProxy has not inspected, or `=` if a referral is due"""
     ENDED = "txn.ended"  # a Lua action has ended the request, so no further rule may call Lua
     STEERED_TO = "txn.steered_to"  # the server that the relay has chosen for this attempt
     ADVICE = "txn.advice"  # for the executor's next attempt (`contract.attempts`)
@@ -164,9 +162,8 @@ class Var(StrEnum):
     INDEXED = "txn.indexed"  # the blocks up to which the servers had indexed the logs
     UNINDEXED = "txn.unindexed"  # the servers that may not have indexed the logs that the request reads
 
-    HISTORY_LANE = (
-        "txn.history_lane"  # `pruned`: the lane of the least-pruned nodes, which a lookup by hash has left
-    )
+    HISTORY_LANE = "txn.history_lane"
+    """`pruned`: the lane of the least-pruned nodes, which a lookup by hash has left"""
 
     # `monotonic`.
     FLOOR = "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/routing/monotonic.zig`)
@@ -178,9 +175,8 @@ class Var(StrEnum):
     HEDGE_DELAY = "txn.hedge_delay"  # ms, until the timer is set
     HEDGE_AT = "txn.hedge_at"  # when the timer expires, in ms
     OVERDUE = "txn.overdue"  # ms since then
-    UNBUFFERED = (
-        "txn.unbuffered"  # the request may exceed HAProxy's buffer, so that only the relay can retry it
-    )
+    UNBUFFERED = "txn.unbuffered"
+    """the request may exceed HAProxy's buffer, so that only the relay can retry it"""
     MOVED = "txn.moved"  # the request was slow, and failed over to a second node
 
     # `service_routes.rules`.

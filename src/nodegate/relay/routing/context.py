@@ -73,7 +73,7 @@ class OwnNode(NamedTuple):
     server: str
 
 
-class Asked(NamedTuple):
+class ProbeResult(NamedTuple):
     """A node's response for a block. `height` is None if it lacks the block, and `body` if it has not responded."""
 
     height: int | None = None
@@ -108,7 +108,7 @@ class Recent:
     heads: dict[str, HeadsRound] = field(default_factory=dict)
 
 
-class Case:
+class RoutingContext:
     """`ticket`, `ahead`, `own`, `indexed`, `unindexed` and `waited_ms` go back to the request's variables. `members` are the
     nodes as the referral has listed them, best first. `turn` spreads the choices among equal nodes."""
 
@@ -120,7 +120,7 @@ class Case:
         self.members = self.record.nodes
         self.attempts = list(parse_attempts(referral.tried))
         self.ticket = referral.ticket
-        self.ahead = "" if referral.ahead == "?" else referral.ahead
+        self.next_server = "" if referral.ahead == "?" else referral.ahead
         self.indexed = referral.indexed
         self.unindexed = set(referral.unindexed.split())
         self.log_check = ""
@@ -132,7 +132,7 @@ class Case:
             self.own = OwnNode(int(number), int(height), server)
         self.waited_ms = referral.waited
         self._deadline = gateway.now() + MAX_WAIT - referral.waited / 1000
-        self._named = {referral.server, referral.pinned, self.ahead, *self.serving} - {""}
+        self._named = {referral.server, referral.pinned, self.next_server, *self.serving} - {""}
 
     @cached_property
     def decision(self) -> Decision:
@@ -226,6 +226,15 @@ class Case:
     def is_tried(self, server: str) -> bool:
         return any(each.server == server for each in self.attempts)
 
+    def discarded_as(self, *reasons: RetryReason) -> list[str]:
+        """The servers whose responses were discarded for one of the given reasons, in the order of the attempts."""
+        return [each.server for each in self.attempts if each.reason in reasons]
+
+    def rotated(self, nodes: list[Node], offset: int = 0) -> list[Node]:
+        """Rotate a list by this referral's random `turn` plus `offset`, to spread requests over equal nodes."""
+        start = (self.turn + offset) % len(nodes) if nodes else 0
+        return nodes[start:] + nodes[:start]
+
     def discard(self, reason: RetryReason) -> None:
         """Add the present response to the attempts."""
         self.attempts.append(Attempt(self.referral.server, reason, self.found))
@@ -239,7 +248,7 @@ class Case:
         """False if the node may cut the request's range short, or leave out some of its logs."""
         if server in self.unindexed:
             return False
-        if not self.referral.required or server == self.ahead:
+        if not self.referral.required or server == self.next_server:
             return True
         if self.own and server == self.own.server and self.own.height >= (self.required_block or 0):
             return True  # the guard may not track it
@@ -257,7 +266,7 @@ class Case:
 
     # The record
 
-    def name(self, servers: Iterable[str]) -> None:
+    def keep_in_record(self, servers: Iterable[str]) -> None:
         """Have these servers in every further record, even of a large pool."""
         self._named.update(servers)
 
@@ -308,7 +317,9 @@ class Case:
 
     # Requests to nodes
 
-    async def ask(self, server: str, height: int | None = None, timeout: float = PROBE_TIMEOUT) -> Asked:
+    async def ask(
+        self, server: str, height: int | None = None, timeout: float = PROBE_TIMEOUT
+    ) -> ProbeResult:
         """Ask a node for a block, by default its head, and report the response to the guard."""
         asked, _ = await self._ask({SERVER: server}, height, timeout)
         return asked
@@ -365,19 +376,19 @@ class Case:
 
     async def _ask(
         self, node: Mapping[str, str], height: int | None, timeout: float
-    ) -> tuple[Asked, Response | None]:
+    ) -> tuple[ProbeResult, Response | None]:
         requests, name, evidence = block_requests(self.referral, height)
         response = None
         for request in requests:
             started = self.record.text.stamp
             if (response := await self.read(node, request, timeout)) is None:
-                return Asked(), None
-            self.name([response.server])
+                return ProbeResult(), None
+            self.keep_in_record([response.server])
             learn = f"{response.server_id}|{response.server}|{started}|{evidence}|{name}"
             record = await self._read(replace(self._query(), learn=learn, text=evidence_in(response, name)))
             if record.text.learned is not None:
-                return Asked(record.text.learned, response.body), response
-        return Asked(None, response and response.body), response
+                return ProbeResult(record.text.learned, response.body), response
+        return ProbeResult(None, response and response.body), response
 
 
 def _is_from(node: Mapping[str, str], request: NodeRequest, response: Response) -> bool:

@@ -12,7 +12,7 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Attempt
 from nodegate.haproxy.contract.referrals import Flag
 from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
-from nodegate.relay.routing.context import Case
+from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.record import Node
 
 MAX_NODES = {
@@ -55,70 +55,68 @@ def allows_another(attempts: Sequence[Attempt], retries: int) -> bool:
     return len(attempts) - older <= retries and len(alike) < MAX_NODES.get(reason, len(alike) + 1)
 
 
-def may_retry(case: Case, reason: RetryReason) -> bool:
+def may_retry(ctx: RoutingContext, reason: RetryReason) -> bool:
     """Whether an attempt may follow if the present response is discarded for this reason."""
-    return allows_another([*case.attempts, Attempt(case.referral.server, reason)], case.referral.retries)
+    return allows_another([*ctx.attempts, Attempt(ctx.referral.server, reason)], ctx.referral.retries)
 
 
 def has_discarded_response(attempts: Iterable[Attempt]) -> bool:
     return any(each.reason not in TRANSPORT for each in attempts)
 
 
-def candidates(case: Case, *, may_return: bool = False, takes_third_party: bool = False) -> list[Node]:
+def candidates(
+    ctx: RoutingContext, *, may_return: bool = False, takes_third_party: bool = False
+) -> list[Node]:
     """The untried nodes that load balancing may choose and that can serve the request, best first. With `may_return`, a
     node that was only behind counts as untried."""
-    nodes = _others(case, may_return=may_return, takes_third_party=takes_third_party)
-    return sorted(
-        (node for node in nodes if case.has_block(node.server)), key=lambda node: not node.has_floor
-    )
+    nodes = _others(ctx, may_return=may_return, takes_third_party=takes_third_party)
+    return sorted((node for node in nodes if ctx.has_block(node.server)), key=lambda node: not node.has_floor)
 
 
-def is_worth_waiting(case: Case, fault: RetryReason) -> bool:
+def is_worth_waiting(ctx: RoutingContext, fault: RetryReason) -> bool:
     """True if a node could get the attempt after this fault, once it is found to have the range's last block and its logs."""
     # This may be a provider's lagging backend. The check for older responses then repeats the request at the same node.
     if fault is RetryReason.MISSING:
         return False
-    return may_retry(case, fault) and bool(_others(case, may_return=fault not in BLAMELESS))
+    return may_retry(ctx, fault) and bool(_others(ctx, may_return=fault not in BLAMELESS))
 
 
-def may_hide_results(case: Case) -> bool:
+def may_hide_results(ctx: RoutingContext) -> bool:
     """True for a batch that HAProxy has retried, but whose last node may fail other calls than the earlier ones did."""
-    is_in_lane = not case.referral.has_executor and not case.referral.referred
-    return (
-        is_in_lane and case.decision.is_batch and case.referral.is_whole and has_retried_calls(case.attempts)
-    )
+    is_in_lane = not ctx.referral.has_executor and not ctx.referral.referred
+    return is_in_lane and ctx.decision.is_batch and ctx.referral.is_whole and has_retried_calls(ctx.attempts)
 
 
-def has_refused(case: Case, server: str) -> bool:
+def has_refused(ctx: RoutingContext, server: str) -> bool:
     """True if the server has failed the request, and not merely lost its connection."""
-    return case.has_failed(server) and has_discarded_response(
-        each for each in case.attempts if each.server == server
+    return ctx.has_failed(server) and has_discarded_response(
+        each for each in ctx.attempts if each.server == server
     )
 
 
-def _others(case: Case, *, may_return: bool, takes_third_party: bool = False) -> list[Node]:
+def _others(ctx: RoutingContext, *, may_return: bool, takes_third_party: bool = False) -> list[Node]:
     return [
         node
-        for node in case.members.values()
-        if node.has(Flag.BALANCED) and node.server != case.referral.server and case.offers_method(node.server)
-        if takes_third_party or case.may_detour_to(node)
-        if not (case.has_failed(node.server) if may_return else case.is_tried(node.server))
+        for node in ctx.members.values()
+        if node.has(Flag.BALANCED) and node.server != ctx.referral.server and ctx.offers_method(node.server)
+        if takes_third_party or ctx.may_detour_to(node)
+        if not (ctx.has_failed(node.server) if may_return else ctx.is_tried(node.server))
     ]
 
 
-def node_after(case: Case, fault: RetryReason) -> Node | None:
+def node_after(ctx: RoutingContext, fault: RetryReason) -> Node | None:
     """The node for the attempt after the present response, which has this fault."""
-    if not may_retry(case, fault):
+    if not may_retry(ctx, fault):
         return None
-    nodes = candidates(case)
+    nodes = candidates(ctx)
     if fault is RetryReason.PRUNED:
         nodes.sort(key=lambda node: not node.has(Flag.LEAST_PRUNED))
     elif fault is RetryReason.UNSUPPORTED:
-        lacking = [case.referral.server, *(each.server for each in case.attempts if each.reason is fault)]
-        useless = frozenset().union(*(case.holdings_of(server).features for server in lacking))
-        nodes.sort(key=lambda node: case.holdings_of(node.server).features <= useless)
+        lacking = [ctx.referral.server, *ctx.discarded_as(fault)]
+        useless = frozenset().union(*(ctx.holdings_of(server).features for server in lacking))
+        nodes.sort(key=lambda node: ctx.holdings_of(node.server).features <= useless)
     # With no untried node left, return to one that was only behind: its "not found" is better than an error. If it is
     # still behind, its response is discarded too. So one more attempt must be allowed after that one.
-    if not nodes and fault not in BLAMELESS and may_retry(case, RetryReason.OLDER):
-        nodes = candidates(case, may_return=True)
+    if not nodes and fault not in BLAMELESS and may_retry(ctx, RetryReason.OLDER):
+        nodes = candidates(ctx, may_return=True)
     return nodes[0] if nodes else None

@@ -8,7 +8,7 @@ from nodegate.haproxy.contract import referrals
 from nodegate.haproxy.contract.referrals import Referral
 from nodegate.relay.http.server import Request
 from nodegate.relay.requests.sending.own_reads import read_whole
-from nodegate.relay.routing.context import Case, Recent
+from nodegate.relay.routing.context import Recent, RoutingContext
 from nodegate.relay.routing.decide import decide
 from nodegate.relay.routing.gateway import HaproxyGateway
 
@@ -36,7 +36,7 @@ class Referrals:
         self._used_bytes += size
         try:
             referral = referrals.decode(await read_whole(request.content), Referral)
-            instruction = await decide(Case(referral, self._gateway, self._recent))
+            instruction = await decide(RoutingContext(referral, self._gateway, self._recent))
         except OSError:
             return await request.respond(HTTPStatus.BAD_GATEWAY, {})
         finally:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 
 from nodegate.haproxy.contract.referrals import Flag
-from nodegate.relay.routing.context import PROBE_INTERVAL, Case, HeadsRound
+from nodegate.relay.routing.context import PROBE_INTERVAL, HeadsRound, RoutingContext
 
 MAX_ASKED = 8
 """Nodes in one round. In a larger pool, those that the guard knows to be ahead come first."""
@@ -19,49 +19,48 @@ MAX_ASKED = 8
 HEAD_TIMEOUT = 0.5
 
 
-def covers_pool(case: Case) -> bool:
+def covers_pool(ctx: RoutingContext) -> bool:
     """True if one round asks all nodes that could get a retry."""
-    return len(_servers(case)) <= MAX_ASKED
+    return len(_servers(ctx)) <= MAX_ASKED
 
 
-async def highest(case: Case, lacking: str) -> str:
+async def highest(ctx: RoutingContext, lacking: str) -> str:
     """The server for a retry after `lacking` has not found something; "" if there is no other.
 
     That may be `lacking` itself, which may have got the block since its response."""
-    servers = [each for each in _servers(case) if case.offers_method(each) and not case.has_failed(each)]
-    if case.referral.is_paid or not case.referral.retries or servers in ([], [lacking]):
+    servers = [each for each in _servers(ctx) if ctx.offers_method(each) and not ctx.has_failed(each)]
+    if ctx.referral.is_paid or not ctx.referral.retries or servers in ([], [lacking]):
         return ""
-    heights = await current_heights(case)
+    heights = await current_heights(ctx)
     top = max((heights[server] for server in servers if server in heights), default=None)
     best = [server for server in servers if top is not None and heights.get(server) == top]
     # The item may be old instead, so among equals the least-pruned node saves an attempt.
-    return min(best, key=lambda each: (each == lacking, case.holdings_of(each).ranks), default="")
+    return min(best, key=lambda each: (each == lacking, ctx.holdings_of(each).ranks), default="")
 
 
-async def current_heights(case: Case) -> dict[str, int]:
+async def current_heights(ctx: RoutingContext) -> dict[str, int]:
     """The nodes' heights by server, as of now or later. Referrals that wait together share one round of calls."""
-    now = case.gateway.now()
-    shared = case.recent.heads.setdefault(case.referral.pool, HeadsRound())
+    now = ctx.gateway.now()
+    shared = ctx.recent.heads.setdefault(ctx.referral.pool, HeadsRound())
     async with shared.lock:
         if shared.started < now:
-            if (pause := shared.started + PROBE_INTERVAL - case.gateway.now()) > 0:
-                await case.gateway.sleep(pause)
-            started = case.gateway.now()
-            servers = _servers(case)[:MAX_ASKED]
-            asked = await asyncio.gather(*(case.ask(server, timeout=HEAD_TIMEOUT) for server in servers))
+            if (pause := shared.started + PROBE_INTERVAL - ctx.gateway.now()) > 0:
+                await ctx.gateway.sleep(pause)
+            started = ctx.gateway.now()
+            servers = _servers(ctx)[:MAX_ASKED]
+            asked = await asyncio.gather(*(ctx.ask(server, timeout=HEAD_TIMEOUT) for server in servers))
             heights = zip(servers, (each.height for each in asked), strict=True)
             shared.heights = {server: height for server, height in heights if height is not None}
             shared.started = started
         return shared.heights
 
 
-def _servers(case: Case) -> list[str]:
+def _servers(ctx: RoutingContext) -> list[str]:
     """The trusted primaries, those that are known to be ahead first. Other requests share the round, so a node that has
     failed this one is among them. HAProxy's states count, because the guard learns of a node's return a little later."""
     nodes = [
-        node for node in case.members.values() if node.is_up and node.is_trusted and not node.has(Flag.BACKUP)
+        node for node in ctx.members.values() if node.is_up and node.is_trusted and not node.has(Flag.BACKUP)
     ]
-    start = case.turn % len(nodes) if nodes else 0
-    ahead = case.referral.alternatives.split()
-    ranked = sorted(nodes[start:] + nodes[:start], key=lambda node: str(node.id) not in ahead)
+    ahead = ctx.referral.alternatives.split()
+    ranked = sorted(ctx.rotated(nodes), key=lambda node: str(node.id) not in ahead)
     return [node.server for node in ranked]

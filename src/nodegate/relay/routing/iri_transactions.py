@@ -12,20 +12,20 @@ from nodegate.relay.jsonrpc import json_object, to_bytes
 from nodegate.relay.requests.fan_out.iri_transactions import Fetched, completed
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.routing import steps
-from nodegate.relay.routing.context import Case
+from nodegate.relay.routing.context import RoutingContext
 
 
-async def complete(case: Case) -> Instruction | None:
+async def complete(ctx: RoutingContext) -> Instruction | None:
     """The instruction for a response to `getTrytes`; None if no other node adds a transaction."""
-    referral = case.referral
+    referral = ctx.referral
 
     async def fetch(body: bytes, pick: str) -> Fetched | None:
-        response = await steps.execute(case, Advice(lane=HISTORY_LANE), body, **{PICK: pick})
+        response = await steps.execute(ctx, Advice(lane=HISTORY_LANE), body, **{PICK: pick})
         return response and (response.headers.get(SOURCE, ""), response.body or b"")
 
-    others = (node for node in case.members.values() if node.server != referral.server)
+    others = (node for node in ctx.members.values() if node.server != referral.server)
     picks = [named_pick(node.server) for node in others if node.has(Flag.IN_HISTORY) and node.is_trusted]
-    trust = case.gateway.members(referral.pool).trust
+    trust = ctx.gateway.members(referral.pool).trust
     transactions = await completed(json_object(referral.body or b""), referral.text, picks, fetch, trust)
     if transactions is None:
         return None

@@ -22,7 +22,7 @@ from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing import faults, floors
 from nodegate.relay.routing.blocks import lane_nodes
-from nodegate.relay.routing.context import MAX_REMEMBERED, MAX_WAIT, Case, LogCheck, Unavailable
+from nodegate.relay.routing.context import MAX_REMEMBERED, MAX_WAIT, LogCheck, RoutingContext, Unavailable
 from nodegate.relay.subscriptions.block_logs import IndexState
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
@@ -71,151 +71,155 @@ class Check(NamedTuple):
 # Before the attempt
 
 
-async def leave_to_balancing(case: Case) -> bool:
+async def leave_to_balancing(ctx: RoutingContext) -> bool:
     """True if the node that load balancing last gave the client has the logs, so that no other node need be asked.
 
     That spares round trips in a pool with distant nodes. Should another node get the call, the executor repeats it."""
-    is_unrouted = case.ticket.startswith("any") and not case.ahead and _is_first_of_executor(case)
-    if not case.referral.logs_method or not is_unrouted or not case.distant:
+    is_unrouted = ctx.ticket.startswith("any") and not ctx.next_server and _is_first_of_executor(ctx)
+    if not ctx.referral.logs_method or not is_unrouted or not ctx.distant:
         return False
-    home = floors.home_of(case)
-    if home is None or not case.can_serve(home.server) or (last := _last_block(case)) is None:
+    home = floors.home_of(ctx)
+    if home is None or not ctx.can_serve(home.server) or (last := _last_block(ctx)) is None:
         return False
-    return await _has_logs(case, home.server, *last)
+    return await _has_logs(ctx, home.server, *last)
 
 
-async def await_logs(case: Case) -> None:
-    """While some node is late, set `case.ahead` to one that is not. Raises Unavailable."""
-    if (last := _last_block(case)) is None:
+async def await_logs(ctx: RoutingContext) -> None:
+    """While some node is late, set `ctx.next_server` to one that is not. Raises Unavailable."""
+    if (last := _last_block(ctx)) is None:
         return
     block, end = last
-    await case.find_own_node()
-    for look, delay in enumerate(case.delays(MAX_WAIT, shortest=MIN_DELAY)):
-        await case.pause(delay)
-        if (awaited := await _route(case, block, end, takes_any=look >= PREFERRED_LOOKS)) is None:
+    await ctx.find_own_node()
+    for look, delay in enumerate(ctx.delays(MAX_WAIT, shortest=MIN_DELAY)):
+        await ctx.pause(delay)
+        if (awaited := await _route(ctx, block, end, takes_any=look >= PREFERRED_LOOKS)) is None:
             return
         block = awaited
     raise Unavailable(NOT_INDEXED)
 
 
-def _last_block(case: Case) -> tuple[str, str] | None:
+def _last_block(ctx: RoutingContext) -> tuple[str, str] | None:
     """`Check.block` and `Check.end` for the request; None if its blocks are old."""
-    body = case.referral.body or b""
-    height = case.required_block
-    is_open = case.decision.is_batch and (b'"blockHash"' in body or _OPEN_RANGE.search(body))
+    body = ctx.referral.body or b""
+    height = ctx.required_block
+    is_open = ctx.decision.is_batch and (b'"blockHash"' in body or _OPEN_RANGE.search(body))
     if height is None or is_open:
-        return LATEST, _block_hash(case) or NEW
-    heights = parse_heights(case.referral.heights)
+        return LATEST, _block_hash(ctx) or NEW
+    heights = parse_heights(ctx.referral.heights)
     is_final = heights.final is not None and height <= heights.final
-    recent = case.gateway.members(case.referral.pool).indexing_blocks if is_final else MAX_INDEXING_BLOCKS
+    recent = ctx.gateway.members(ctx.referral.pool).indexing_blocks if is_final else MAX_INDEXING_BLOCKS
     if heights.head is not None and height <= heights.head - recent:
         return None
-    return hex(height), FIXED if is_final else _block_hash(case) or REORG
+    return hex(height), FIXED if is_final else _block_hash(ctx) or REORG
 
 
-def _block_hash(case: Case) -> str:
+def _block_hash(ctx: RoutingContext) -> str:
     """The hash of the only block whose logs the request reads, if it names one."""
-    body = case.referral.body or b""
-    if case.decision.is_batch:
-        _, *calls = body.split(f'"{case.referral.logs_method}"'.encode())
+    body = ctx.referral.body or b""
+    if ctx.decision.is_batch:
+        _, *calls = body.split(f'"{ctx.referral.logs_method}"'.encode())
         body = calls[0].partition(b"}")[0] if len(calls) == 1 else b""
     found = _BLOCK_HASH.search(body)
     return found[1].decode() if found else ""
 
 
-async def _route(case: Case, block: str, end: str, *, takes_any: bool) -> str | None:
+async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) -> str | None:
     """None if the request can go; otherwise the block to wait for, since `LATEST` moves on."""
-    servers = _servers_to_check(case, takes_any=takes_any)
-    if not servers or await _stays_with_own_node(case, block, end):
+    servers = _servers_to_check(ctx, takes_any=takes_any)
+    if not servers or await _stays_with_own_node(ctx, block, end):
         return None
-    states = await _check(case, block, end, servers[:MAX_NODES])
+    states = await _check(ctx, block, end, servers[:MAX_NODES])
     if states is None:
-        return block if _has_late_nodes(case) or case.record.text.has_checked_logs else None
-    if block == LATEST and _is_hash(end) and (_has_late_nodes(case) or case.attempts or _is_new(states, end)):
-        return await _route(case, end, end, takes_any=takes_any)
-    _keep(case, Check(block, end, states))
+        return block if _has_late_nodes(ctx) or ctx.record.text.has_checked_logs else None
+    if block == LATEST and _is_hash(end) and (_has_late_nodes(ctx) or ctx.attempts or _is_new(states, end)):
+        return await _route(ctx, end, end, takes_any=takes_any)
+    _keep(ctx, Check(block, end, states))
     others = [server for server, index in states.items() if index.state not in _USABLE]
-    if not others and not _has_unchecked_nodes(case):
+    if not others and not _has_unchecked_nodes(ctx):
         return None
-    if usable := await floors.with_floor(case, _indexed(case, states)):
-        case.unindexed = set(others)
-        if case.ahead not in usable:
-            case.ahead = case.own.server if case.own and case.own.server in usable else random.choice(usable)
+    if usable := await floors.with_floor(ctx, _indexed(ctx, states)):
+        ctx.unindexed = set(others)
+        if ctx.next_server not in usable:
+            ctx.next_server = (
+                ctx.own.server if ctx.own and ctx.own.server in usable else random.choice(usable)
+            )
         return None
-    if await _goes_to_straggler(case, Check(block, end, states)):
+    if await _goes_to_straggler(ctx, Check(block, end, states)):
         return None
     if late := [index.height for index in states.values() if index.state is IndexState.LATE]:
         return hex(max(late)) if block == LATEST else block
-    return block if _has_slow_node(states) and _has_late_nodes(case) else None
+    return block if _has_slow_node(states) and _has_late_nodes(ctx) else None
 
 
-async def _goes_to_straggler(case: Case, check: Check) -> bool:
-    """True if `case.ahead` is set to a node that has the floor and the logs, but whose check a nearer node has cut short."""
+async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
+    """True if `ctx.next_server` is set to a node that has the floor and the logs, but whose check a nearer node has cut short."""
     slow = (server for server, index in check.states.items() if index.state is IndexState.SLOW)
-    distant = [server for server in slow if server in case.distant]
-    servers = await floors.with_floor(case, distant) if distant else []
-    if not servers or not await _has_logs(case, servers[0], check.block, check.end):
+    distant = [server for server in slow if server in ctx.distant]
+    servers = await floors.with_floor(ctx, distant) if distant else []
+    if not servers or not await _has_logs(ctx, servers[0], check.block, check.end):
         return False
-    case.ahead = servers[0]
+    ctx.next_server = servers[0]
     return True
 
 
-def _servers_to_check(case: Case, *, takes_any: bool) -> list[str]:
+def _servers_to_check(ctx: RoutingContext, *, takes_any: bool) -> list[str]:
     """A node that is not preferred may get the request too, if only it has the logs or the client's floor."""
-    chosen = {case.ahead, *(each.server for each in case.attempts if each.reason is RetryReason.OLDER)}
-    preferred = [node.server for node in lane_nodes(case)]
-    others = (node.server for node in lane_nodes(case, takes_any=True) if node.server not in preferred)
+    chosen = {ctx.next_server, *ctx.discarded_as(RetryReason.OLDER)}
+    preferred = [node.server for node in lane_nodes(ctx)]
+    others = (node.server for node in lane_nodes(ctx, takes_any=True) if node.server not in preferred)
     further = [server for server in others if takes_any or server in chosen][: MAX_NODES // 2]
     return [*further, *preferred]
 
 
-async def _stays_with_own_node(case: Case, block: str, end: str) -> bool:
+async def _stays_with_own_node(ctx: RoutingContext, block: str, end: str) -> bool:
     """True if the request goes to a node that is known in advance, and that has the logs. In a large pool or one with third
     parties, the few other nodes that would be checked are then spared a check for each call."""
-    server = case.own.server if case.own else _chosen_server(case)
-    node = case.record.nodes.get(server)
-    if node is None or not node.is_up or case.ahead not in {"", server}:
+    server = ctx.own.server if ctx.own else _chosen_server(ctx)
+    node = ctx.record.nodes.get(server)
+    if node is None or not node.is_up or ctx.next_server not in {"", server}:
         return False
-    return await _has_logs(case, server, block, end)
+    return await _has_logs(ctx, server, block, end)
 
 
-async def _has_logs(case: Case, server: str, block: str, end: str) -> bool:
+async def _has_logs(ctx: RoutingContext, server: str, block: str, end: str) -> bool:
     """Check this server alone. A positive result is kept for the check of the response."""
     block = end if block == LATEST and _is_hash(end) else block
-    states = await _check(case, block, end, [server])
-    if states is None or not (_indexed(case, states) or _is_uncheckable(case, server, states)):
+    states = await _check(ctx, block, end, [server])
+    if states is None or not (_indexed(ctx, states) or _is_uncheckable(ctx, server, states)):
         return False
-    _keep(case, Check(block, end, states))
+    _keep(ctx, Check(block, end, states))
     return True
 
 
-def _is_uncheckable(case: Case, server: str, states: States) -> bool:
+def _is_uncheckable(ctx: RoutingContext, server: str, states: States) -> bool:
     """True if the block has no evidence of its logs, and nothing suggests that another node would be safer."""
     has_no_evidence = all(index.state is IndexState.UNKNOWN for index in states.values())
-    return has_no_evidence and case.has_block(server) and not _has_late_nodes(case)
+    return has_no_evidence and ctx.has_block(server) and not _has_late_nodes(ctx)
 
 
-def _chosen_server(case: Case) -> str:
+def _chosen_server(ctx: RoutingContext) -> str:
     """In a large pool, the node that the request is about to go to; none for a client that is new, or spread over the nodes."""
-    if not _has_unchecked_nodes(case):
+    if not _has_unchecked_nodes(ctx):
         return ""
-    home_id = case.record.text.home_id if case.referral.affinity else 0
-    homes = (node.server for node in case.record.nodes.values() if node.id == home_id)
-    return case.referral.pinned or case.ahead or next(homes, "")
+    home_id = ctx.record.text.home_id if ctx.referral.affinity else 0
+    homes = (node.server for node in ctx.record.nodes.values() if node.id == home_id)
+    return ctx.referral.pinned or ctx.next_server or next(homes, "")
 
 
-async def _check(case: Case, block: str, end: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
+async def _check(
+    ctx: RoutingContext, block: str, end: str, servers: Sequence[str]
+) -> dict[str, NodeIndex] | None:
     """Like `_states`, unless these nodes have just been checked."""
-    checks = case.recent.log_checks.setdefault(case.referral.pool, {})
+    checks = ctx.recent.log_checks.setdefault(ctx.referral.pool, {})
     last = checks.get(tuple(servers))
-    if last and _is_about(last, block) and not _has_late_nodes(case):
-        is_recent = case.gateway.now() - last.at < _reuse_seconds(case, block, end, last.states)
-        if is_recent and not (block == LATEST and await case.any_node_has(_newest(last.states) + 1)):
+    if last and _is_about(last, block) and not _has_late_nodes(ctx):
+        is_recent = ctx.gateway.now() - last.at < _reuse_seconds(ctx, block, end, last.states)
+        if is_recent and not (block == LATEST and await ctx.any_node_has(_newest(last.states) + 1)):
             return last.states
-    if (fresh := await _states(case, block, servers)) is not None:
+    if (fresh := await _states(ctx, block, servers)) is not None:
         if len(checks) >= MAX_REMEMBERED:
             checks.clear()
-        checks[tuple(servers)] = LogCheck(block, case.gateway.now(), fresh)
+        checks[tuple(servers)] = LogCheck(block, ctx.gateway.now(), fresh)
     return fresh
 
 
@@ -225,12 +229,12 @@ def _is_about(check: LogCheck, block: str) -> bool:
     return check.block == block or (check.block == LATEST and heights == {block})
 
 
-def _reuse_seconds(case: Case, block: str, end: str, states: States) -> float:
+def _reuse_seconds(ctx: RoutingContext, block: str, end: str, states: States) -> float:
     """If all nodes have indexed the block with its number, only a reorg can change that. The response's check finds it, and
     the executor then repeats the request."""
-    if case.attempts:
+    if ctx.attempts:
         return 0.0
-    if not _is_first_of_executor(case) or end != REORG or not states:
+    if not _is_first_of_executor(ctx) or end != REORG or not states:
         return REUSE
     is_settled = all(
         index.state is IndexState.INDEXED and hex(index.height) == block and index.hash != "-"
@@ -239,14 +243,14 @@ def _reuse_seconds(case: Case, block: str, end: str, states: States) -> float:
     return REPEATABLE_REUSE if is_settled else REUSE
 
 
-def _keep(case: Case, check: Check) -> None:
+def _keep(ctx: RoutingContext, check: Check) -> None:
     if check.states:
-        case.indexed = msgspec.json.encode(check).decode()
+        ctx.indexed = msgspec.json.encode(check).decode()
 
 
-def _indexed(case: Case, states: States) -> list[str]:
+def _indexed(ctx: RoutingContext, states: States) -> list[str]:
     complete = (server for server, index in states.items() if index.state is IndexState.INDEXED)
-    return [server for server in complete if case.has_block(server)]
+    return [server for server in complete if ctx.has_block(server)]
 
 
 def _is_new(states: States, block_hash: str) -> bool:
@@ -254,59 +258,59 @@ def _is_new(states: States, block_hash: str) -> bool:
     return len({index.hash == block_hash.lower() for index in states.values()}) > 1
 
 
-def _has_unchecked_nodes(case: Case) -> bool:
-    return case.record.text.lane_size > MAX_NODES and not case.record.text.has_third_parties
+def _has_unchecked_nodes(ctx: RoutingContext) -> bool:
+    return ctx.record.text.lane_size > MAX_NODES and not ctx.record.text.has_third_parties
 
 
 # After the attempt
 
 
-async def find_gap(case: Case) -> Advice | None:
+async def find_gap(ctx: RoutingContext) -> Advice | None:
     """None if the response has all logs; otherwise the advice for a repeat."""
-    if not case.indexed:
+    if not ctx.indexed:
         return None
-    check = msgspec.json.decode(case.indexed, type=Check)
-    index = await _index_at_response(case, check)
-    gap = Advice() if index is None else await _gap_since(case, check, index)
+    check = msgspec.json.decode(ctx.indexed, type=Check)
+    index = await _index_at_response(ctx, check)
+    gap = Advice() if index is None else await _gap_since(ctx, check, index)
     if gap is not None:
-        case.recent.log_checks.pop(case.referral.pool, None)
+        ctx.recent.log_checks.pop(ctx.referral.pool, None)
     return gap
 
 
-async def _index_at_response(case: Case, check: Check) -> NodeIndex | None:
+async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | None:
     """The state of the responding node when it had the request; None if that cannot be known."""
-    server = case.referral.server
+    server = ctx.referral.server
     block = check.block
     index = check.states.get(server)
-    if _is_hash(check.end) and block == LATEST and _may_have_lacked_block(case, check, index):
+    if _is_hash(check.end) and block == LATEST and _may_have_lacked_block(ctx, check, index):
         block = check.end
         if index and index.state is IndexState.INDEXED:
             index = NodeIndex(IndexState.ABSENT)
     # A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
     if index is None or index.state is IndexState.ABSENT:
-        if (states := await _states(case, block, [server])) is None:
+        if (states := await _states(ctx, block, [server])) is None:
             return None
         index = states.get(server, NodeIndex(IndexState.SLOW))
-        if index.state is IndexState.INDEXED and _has_executor(case):  # perhaps only since its response
+        if index.state is IndexState.INDEXED and _has_executor(ctx):  # perhaps only since its response
             return None
-    if index.state is IndexState.SLOW and not _has_late_nodes(case):
+    if index.state is IndexState.SLOW and not _has_late_nodes(ctx):
         # The check may be about to find the first late node. If it finds the logs instead, they may be newer than the response.
-        states = await _states(case, block, [server]) or {}
-        if _indexed(case, states) and _is_strict(case):
+        states = await _states(ctx, block, [server]) or {}
+        if _indexed(ctx, states) and _is_strict(ctx):
             return None
     return index
 
 
-async def _gap_since(case: Case, check: Check, index: NodeIndex) -> Advice | None:
-    server = case.referral.server
-    if check.end != NEW and not index.hash.startswith(parse_advice(case.referral.tried).head_hash):
+async def _gap_since(ctx: RoutingContext, check: Check, index: NodeIndex) -> Advice | None:
+    server = ctx.referral.server
+    if check.end != NEW and not index.hash.startswith(parse_advice(ctx.referral.tried).head_hash):
         return Advice()  # the range was meant to end at a head, which a reorg or a rewind has removed
     if index.state is not IndexState.INDEXED:
-        is_unchecked = server not in check.states and bool(_indexed(case, check.states))
+        is_unchecked = server not in check.states and bool(_indexed(ctx, check.states))
         is_doubted = (
             is_unchecked
-            or server in case.unindexed
-            or (index.state is IndexState.SLOW and _has_late_nodes(case))
+            or server in ctx.unindexed
+            or (index.state is IndexState.SLOW and _has_late_nodes(ctx))
         )
         is_complete = index.state is IndexState.UNKNOWN or (
             index.state is not IndexState.LATE and not is_doubted
@@ -315,50 +319,50 @@ async def _gap_since(case: Case, check: Check, index: NodeIndex) -> Advice | Non
     if check.end == FIXED or _is_hash(check.end) or index.hash == "-":
         return None
     if check.end == NEW:
-        if gap := await _late_new_block(case, index.height):
+        if gap := await _late_new_block(ctx, index.height):
             return gap
     elif index.height < int(check.block, 16):  # the last height had no block, but a reorg may have filled it
-        now = (await _states(case, check.block, [server]) or {}).get(server)
+        now = (await _states(ctx, check.block, [server]) or {}).get(server)
         if now is None or now.hash != index.hash:
             return Advice()
     # This also shows the guard which branch the logs are from, if they are too long for it to see.
-    body = (await case.ask(server, index.height, NODE_TIMEOUT)).body
-    is_same_block = not _has_late_nodes(case) if body is None else index.hash.lower().encode() in body.lower()
+    body = (await ctx.ask(server, index.height, NODE_TIMEOUT)).body
+    is_same_block = not _has_late_nodes(ctx) if body is None else index.hash.lower().encode() in body.lower()
     return None if is_same_block else Advice()
 
 
-def _may_have_lacked_block(case: Case, check: Check, index: NodeIndex | None) -> bool:
+def _may_have_lacked_block(ctx: RoutingContext, check: Check, index: NodeIndex | None) -> bool:
     """For a call by hash, of which only the heads were checked. A slow node's head is unknown."""
     if index is None or index.state is not IndexState.INDEXED:
         return True
     if index.height >= _newest(check.states) and not _has_slow_node(check.states):
         return False
-    newest = None if case.decision.is_batch else _newest_in_response(case)
+    newest = None if ctx.decision.is_batch else _newest_in_response(ctx)
     return not newest or newest > index.height
 
 
-async def _late_new_block(case: Case, height: int) -> Advice | None:
+async def _late_new_block(ctx: RoutingContext, height: int) -> Advice | None:
     """The advice if the node may have added a part of the logs of a block that it imported after the check of `height`.
     Adding none of them is correct, unless the client has seen that block."""
-    server = case.referral.server
-    seen = case.record.text.seen
-    if (newest := _newest_in_response(case)) is not None and max(newest, seen) <= height:
+    server = ctx.referral.server
+    seen = ctx.record.text.seen
+    if (newest := _newest_in_response(ctx)) is not None and max(newest, seen) <= height:
         return None
-    if (states := await _states(case, LATEST, [server])) is None:
+    if (states := await _states(ctx, LATEST, [server])) is None:
         return Advice()  # the relay has died, perhaps before it could find the first late node
     _, head, head_hash = states.get(server, NodeIndex(IndexState.SLOW))
     # The first late index may be complete again by now, and so stay unknown.
-    if head == height or not _is_strict(case):
+    if head == height or not _is_strict(ctx):
         return None
     if head < seen or not _is_hash(head_hash):
         return Advice()
     return Advice(head=head, head_hash=head_hash[:HASH_CHARACTERS])
 
 
-def _newest_in_response(case: Case) -> int | None:
+def _newest_in_response(ctx: RoutingContext) -> int | None:
     """The newest block of the response's logs, or 0; None if the text is compressed or only its beginning."""
-    text = case.referral.text.strip()
-    if not case.referral.is_whole or text[:1] + text[-1:] not in {b"{}", b"[]"}:
+    text = ctx.referral.text.strip()
+    if not ctx.referral.is_whole or text[:1] + text[-1:] not in {b"{}", b"[]"}:
         return None
     return max((int(digits, 16) for digits in _BLOCK_NUMBER.findall(text)), default=0)
 
@@ -366,42 +370,42 @@ def _newest_in_response(case: Case) -> int | None:
 # Both
 
 
-async def _states(case: Case, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
+async def _states(ctx: RoutingContext, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
     """A late node makes the checks stricter for all clients, so a third party does not count as one."""
-    states = await case.gateway.log_states(case.referral.pool, block, servers)
+    states = await ctx.gateway.log_states(ctx.referral.pool, block, servers)
     if states is None:
         return None
     late = (
-        case.record.nodes.get(server) for server, index in states.items() if index.state is IndexState.LATE
+        ctx.record.nodes.get(server) for server, index in states.items() if index.state is IndexState.LATE
     )
     is_trusted_late = any(node is not None and node.is_trusted for node in late)
-    case.log_check = "late" if is_trusted_late or case.log_check == "late" else "complete"
+    ctx.log_check = "late" if is_trusted_late or ctx.log_check == "late" else "complete"
     return states
 
 
-def _has_late_nodes(case: Case) -> bool:
-    return case.record.text.has_late_nodes or case.log_check == "late"
+def _has_late_nodes(ctx: RoutingContext) -> bool:
+    return ctx.record.text.has_late_nodes or ctx.log_check == "late"
 
 
-def _is_strict(case: Case) -> bool:
+def _is_strict(ctx: RoutingContext) -> bool:
     """True if a response that may lack logs is discarded. Before any node has been late, that must not cause an error."""
-    if _has_late_nodes(case) or _is_first_of_executor(case):
+    if _has_late_nodes(ctx) or _is_first_of_executor(ctx):
         return True
     # A batch's ranges cannot be made to end at a checked block, so each repeat could meet a newer one.
-    return _has_executor(case) and not case.decision.is_batch and faults.may_retry(case, RetryReason.OLDER)
+    return _has_executor(ctx) and not ctx.decision.is_batch and faults.may_retry(ctx, RetryReason.OLDER)
 
 
 def _has_slow_node(states: States) -> bool:
     return any(index.state is IndexState.SLOW for index in states.values())
 
 
-def _has_executor(case: Case) -> bool:
+def _has_executor(ctx: RoutingContext) -> bool:
     """True if discarding the response costs only a repeat."""
-    return case.referral.has_executor and not case.referral.pinned
+    return ctx.referral.has_executor and not ctx.referral.pinned
 
 
-def _is_first_of_executor(case: Case) -> bool:
-    return _has_executor(case) and not case.attempts
+def _is_first_of_executor(ctx: RoutingContext) -> bool:
+    return _has_executor(ctx) and not ctx.attempts
 
 
 def _is_hash(end: str) -> bool:

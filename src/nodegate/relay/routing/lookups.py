@@ -14,7 +14,7 @@ from nodegate.haproxy.contract.attempts import Advice, Attempt
 from nodegate.haproxy.contract.headers import GRADES
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.context import SHORT_WAIT, Case
+from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext
 from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.record import Node
 from nodegate.relay.routing.steps import Step
@@ -32,63 +32,63 @@ _FIRST_ARGUMENT = re.compile(rb'"params"\s*:\s*(?:\[\s*|\{[^{}]*?:\s*)"([\w+/=]+
 _SIGNS_OF_PRUNING = (re.compile(rb'"result"\s*:\s*\[\s*\]'), re.compile(rb'"error"\s*:\s*\{'))
 
 
-async def search(case: Case) -> Instruction | None:
+async def search(ctx: RoutingContext) -> Instruction | None:
     """The instruction for a response that lacks something; None if no node has more."""
-    referral = case.referral
-    by_id = {str(node.id): node for node in case.members.values()}
+    referral = ctx.referral
+    by_id = {str(node.id): node for node in ctx.members.values()}
     named = referral.alternatives.split()
     nodes = [by_id[number] for number in named if number in by_id]
     if not referral.is_usable:
-        has_died = any(number not in by_id for number in named) or any(_is_dead(case, node) for node in nodes)
+        has_died = any(number not in by_id for number in named) or any(_is_dead(ctx, node) for node in nodes)
         # Any other node may have got the dead one's block since it was last seen.
-        others = [node for node in case.members.values() if has_died and not _is_dead(case, node)]
+        others = [node for node in ctx.members.values() if has_died and not _is_dead(ctx, node)]
         nodes += [node for node in others if node not in nodes and node.server != referral.server]
-        if node := _next_in_lane(case, nodes):
-            return await steps.take(case, Step(RetryReason.BEHIND, Advice(node.server)))
+        if node := _next_in_lane(ctx, nodes):
+            return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(node.server)))
     if referral.referred:  # the first trip compares
         return None
-    for node in [node for node in nodes if _is_worth_comparing(case, node)][:MAX_COMPARED]:
-        if instruction := await _replace_if_better(case, node):
+    for node in [node for node in nodes if _is_worth_comparing(ctx, node)][:MAX_COMPARED]:
+        if instruction := await _replace_if_better(ctx, node):
             return instruction
     return None
 
 
-def _is_dead(case: Case, node: Node) -> bool:
-    return not node.has(Flag.IN_POOL) or case.has_failed(node.server)
+def _is_dead(ctx: RoutingContext, node: Node) -> bool:
+    return not node.has(Flag.IN_POOL) or ctx.has_failed(node.server)
 
 
-def _next_in_lane(case: Case, nodes: list[Node]) -> Node | None:
-    if not faults.may_retry(case, RetryReason.BEHIND):
+def _next_in_lane(ctx: RoutingContext, nodes: list[Node]) -> Node | None:
+    if not faults.may_retry(ctx, RetryReason.BEHIND):
         return None
-    lacking = {each.server for each in case.attempts if each.reason is RetryReason.BEHIND}
-    eligible = {node.server for node in faults.candidates(case, may_return=True)} - lacking
+    lacking = set(ctx.discarded_as(RetryReason.BEHIND))
+    eligible = {node.server for node in faults.candidates(ctx, may_return=True)} - lacking
     return next((node for node in nodes if node.server in eligible), None)
 
 
 # Comparing two responses
 
 
-def _is_worth_comparing(case: Case, node: Node) -> bool:
+def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
     """A usable response must be kept unless another is better. A new block may reach a pruned node first, which is outside
     the lane of a lookup by hash. And a batch that was retried for one lookup may have lost the results of others."""
     if (
         not node.has(Flag.IN_POOL)
         or node.has(Flag.BACKUP)
         or not node.is_trusted
-        or not case.can_serve(node.server)
+        or not ctx.can_serve(node.server)
     ):
         return False
     # A response that was discarded as older may well have had the item.
-    reasons = [each.reason for each in case.attempts if each.server == node.server]
+    reasons = [each.reason for each in ctx.attempts if each.server == node.server]
     if set(reasons) - {RetryReason.OLDER}:
-        return reasons == [RetryReason.BEHIND] and case.decision.is_batch
-    return case.referral.is_usable if node.is_up else _may_leave_lane(case)
+        return reasons == [RetryReason.BEHIND] and ctx.decision.is_batch
+    return ctx.referral.is_usable if node.is_up else _may_leave_lane(ctx)
 
 
-def _may_leave_lane(case: Case) -> bool:
+def _may_leave_lane(ctx: RoutingContext) -> bool:
     """True if any node can serve each call, or it is a lookup by hash that may be about a new block."""
-    calls = [(call.decision, call.text) for call in case.gateway.calls_in(case.referral)]
-    for decision, text in calls or [(case.decision, b"")]:  # a REST request has no calls
+    calls = [(call.decision, call.text) for call in ctx.gateway.calls_in(ctx.referral)]
+    for decision, text in calls or [(ctx.decision, b"")]:  # a REST request has no calls
         lane = decision.call.lane
         first = _FIRST_ARGUMENT.search(text)
         is_by_hash = first is not None and len(first[1]) >= _MIN_HASH_LENGTH
@@ -97,70 +97,70 @@ def _may_leave_lane(case: Case) -> bool:
     return True
 
 
-async def _replace_if_better(case: Case, node: Node) -> Instruction | None:
+async def _replace_if_better(ctx: RoutingContext, node: Node) -> Instruction | None:
     # A real receipt has the grade of a preconfirmed one until its node has shown the block.
-    if case.referral.is_usable:
-        await case.ask(node.server)
+    if ctx.referral.is_usable:
+        await ctx.ask(node.server)
     advice = Advice(node.server, "" if node.is_up else HEAVY_LANE)
-    case.discard(RetryReason.BEHIND)
-    response = await steps.execute(case, advice)
-    if response and UNDECIDED.encode() in (response.body or b"") and not case.referral.is_usable:
+    ctx.discard(RetryReason.BEHIND)
+    response = await steps.execute(ctx, advice)
+    if response and UNDECIDED.encode() in (response.body or b"") and not ctx.referral.is_usable:
         return steps.refuse(UNDECIDED)
-    if response and _is_better(case, response):
+    if response and _is_better(ctx, response):
         return steps.deliver(
-            case, Step(RetryReason.BEHIND, advice, "" if case.referral.is_usable else TOO_LARGE), response
+            ctx, Step(RetryReason.BEHIND, advice, "" if ctx.referral.is_usable else TOO_LARGE), response
         )
-    case.attempts.pop()
+    ctx.attempts.pop()
     return None
 
 
-def _is_better(case: Case, response: Response) -> bool:
+def _is_better(ctx: RoutingContext, response: Response) -> bool:
     """True if it has something more than the present response. What its node lacks of a batch, the executor has added."""
-    own = case.referral.grades
+    own = ctx.referral.grades
     grades = response.headers.get(GRADES, own)
     if not steps.is_result(response) or not any(map(str.__gt__, grades, own)):
         return False
     # A pruned node may return an empty list for what it lacks.
-    counts = ((len(sign.findall(text)) for text in (response.start, case.text)) for sign in _SIGNS_OF_PRUNING)
+    counts = ((len(sign.findall(text)) for text in (response.start, ctx.text)) for sign in _SIGNS_OF_PRUNING)
     return all(theirs <= ours for theirs, ours in counts)
 
 
 # A result from another branch
 
 
-def has_found_more(case: Case) -> bool:
+def has_found_more(ctx: RoutingContext) -> bool:
     """True if the present response has found what an earlier one lacked."""
-    earlier = [each.found for each in case.attempts if each.reason is RetryReason.BEHIND]
-    return bool(earlier) and case.found > max(earlier)
+    earlier = [each.found for each in ctx.attempts if each.reason is RetryReason.BEHIND]
+    return bool(earlier) and ctx.found > max(earlier)
 
 
-async def settle_branches(case: Case) -> Instruction:
+async def settle_branches(ctx: RoutingContext) -> Instruction:
     """The responding node has found more than the others, but may lack the client's floor. It is then on another branch.
     If that is the newer one, the client follows it, and if it is the older one, its result is an orphan. While nobody can
     tell, either response may be wrong, so the request waits."""
-    finder = case.referral.server
+    finder = ctx.referral.server
     again = Step(RetryReason.OLDER, Advice(finder), UNDECIDED)
-    is_first = Attempt(finder, RetryReason.OLDER, case.found) not in case.attempts
-    for delay in case.delays(SHORT_WAIT):
-        await case.pause(delay)
-        await floors.close_reads(case, finder)
-        found = await _position(case, finder)
-        case.ticket = case.record.ticket
-        if found and (is_first or case.record.nodes[finder].has_floor):
-            return await steps.take(case, again)
-        if (node := await floors.await_floor(case)) is None:
-            return steps.refuse(floors.no_floor(case))
-        other = await _position(case, node.server) or (0, False)
-        case.ticket = case.record.ticket
+    is_first = Attempt(finder, RetryReason.OLDER, ctx.found) not in ctx.attempts
+    for delay in ctx.delays(SHORT_WAIT):
+        await ctx.pause(delay)
+        await floors.close_reads(ctx, finder)
+        found = await _position(ctx, finder)
+        ctx.ticket = ctx.record.ticket
+        if found and (is_first or ctx.record.nodes[finder].has_floor):
+            return await steps.take(ctx, again)
+        if (node := await floors.await_floor(ctx)) is None:
+            return steps.refuse(floors.no_floor(ctx))
+        other = await _position(ctx, node.server) or (0, False)
+        ctx.ticket = ctx.record.ticket
         if found is None or other > (found[0], False):
-            return await steps.take(case, Step(RetryReason.BEHIND, Advice(node.server), UNDECIDED))
+            return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(node.server), UNDECIDED))
         if node.server == finder or found > (other[0], False):
-            return await steps.take(case, again)
+            return await steps.take(ctx, again)
     return steps.refuse(UNDECIDED)
 
 
-async def _position(case: Case, server: str) -> tuple[int, bool] | None:
+async def _position(ctx: RoutingContext, server: str) -> tuple[int, bool] | None:
     """A node's height, and whether it is on the newest branch; None if it does not respond."""
-    if (height := (await case.ask(server)).height) is None:
+    if (height := (await ctx.ask(server)).height) is None:
         return None
-    return height, case.record.nodes[server].is_on_newest_branch
+    return height, ctx.record.nodes[server].is_on_newest_branch

@@ -20,30 +20,30 @@ from nodegate.haproxy.contract.referrals import Instruction
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.jsonrpc import batch_ids, call_texts, id_key, join_batch, json_field
 from nodegate.relay.routing import floors, steps
-from nodegate.relay.routing.context import Case
+from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.steps import Step
 
 
-def is_pending_nonce(case: Case) -> bool:
+def is_pending_nonce(ctx: RoutingContext) -> bool:
     """Whether the request is a pending nonce, or a batch of them. False on the further trip that fetches the second ones."""
-    allowed = case.decision.allowed
-    if allowed is None or allowed.newest_block != PENDING_BLOCK or case.referral.referred:
+    allowed = ctx.decision.allowed
+    if allowed is None or allowed.newest_block != PENDING_BLOCK or ctx.referral.referred:
         return False
-    rules = case.gateway.result_rules(case.referral.pool, case.decision.call.method)
+    rules = ctx.gateway.result_rules(ctx.referral.pool, ctx.decision.call.method)
     return rules is not None and rules.is_nonce
 
 
-async def take_greater(case: Case, server: str) -> Instruction:
+async def take_greater(ctx: RoutingContext, server: str) -> Instruction:
     """Compare the present response with that of this server, which has the client's floor.
 
     A batch that is too long for a referral is refused. `LargeBatches` then sends it again in parts."""
-    step = Step(RetryReason.OLDER, Advice(server), floors.no_floor(case))
-    case.discard(step.reason)
-    response = await steps.execute(case, step.advice)
-    compare = _greater_by_call if case.decision.is_batch else _greater
-    if response is None or (body := compare(case.text, response.body or b"")) is None:
+    step = Step(RetryReason.OLDER, Advice(server), floors.no_floor(ctx))
+    ctx.discard(step.reason)
+    response = await steps.execute(ctx, step.advice)
+    compare = _greater_by_call if ctx.decision.is_batch else _greater
+    if response is None or (body := compare(ctx.text, response.body or b"")) is None:
         return steps.refuse(step.refusal)
-    return Instruction() if body == case.text else steps.deliver(case, step, response._replace(start=body))
+    return Instruction() if body == ctx.text else steps.deliver(ctx, step, response._replace(start=body))
 
 
 def _greater(own: bytes, other: bytes) -> bytes | None:

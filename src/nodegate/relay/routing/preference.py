@@ -16,7 +16,7 @@ from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import TrustNeed
 from nodegate.haproxy.contract.referrals import Cause, Instruction
 from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.context import PROBE_INTERVAL, Case
+from nodegate.relay.routing.context import PROBE_INTERVAL, RoutingContext
 
 CATCH_UP_WAIT = 1.4
 """Seconds: as long as any client waits for a block that only a third party has shown."""
@@ -27,62 +27,61 @@ _NOT_TAKEN = frozenset(
 """Faults that say nothing about the chain. Where a trusted node finds data missing, a third party must not invent it."""
 
 
-async def select_first(case: Case) -> Instruction | None:
+async def select_first(ctx: RoutingContext) -> Instruction | None:
     """The instruction for the first attempt of a third party's client; None if the usual selection applies."""
-    referral = case.referral
+    referral = ctx.referral
     has_other_needs = referral.required or referral.logs_method or referral.may_hide_gap
-    if referral.cause is not Cause.UNDECIDED or case.attempts or has_other_needs or not _applies(case):
+    if referral.cause is not Cause.UNDECIDED or ctx.attempts or has_other_needs or not _applies(ctx):
         return None
-    if not _trusted(case) or ((home := floors.home_of(case)) and home.is_trusted):
+    if not _trusted(ctx) or ((home := floors.home_of(ctx)) and home.is_trusted):
         return None
-    await floors.close_reads(case)
-    if not (server := await _caught_up(case)):
+    await floors.close_reads(ctx)
+    if not (server := await _caught_up(ctx)):
         return None
-    case.ticket = case.record.ticket
-    return steps.with_variables(case, Instruction(ahead=server))
+    ctx.ticket = ctx.record.ticket
+    return steps.with_variables(ctx, Instruction(ahead=server))
 
 
-async def fall_back(case: Case) -> Instruction | None:
+async def fall_back(ctx: RoutingContext) -> Instruction | None:
     """The instruction for a trusted node's fault after which no other trusted node is left; None if the client gets it."""
-    referral = case.referral
-    if referral.fault not in _NOT_TAKEN or not _applies(case) or not case.responder.is_trusted:
+    referral = ctx.referral
+    if referral.fault not in _NOT_TAKEN or not _applies(ctx) or not ctx.responder.is_trusted:
         return None
-    if len(case.attempts) >= referral.retries or faults.candidates(case):
+    if len(ctx.attempts) >= referral.retries or faults.candidates(ctx):
         return None
-    own = await case.balanced_server()
+    own = await ctx.balanced_server()
     # A kind without heads has no call with which to find that node.
     if not own and referral.fault == RetryReason.ELSEWHERE:
-        own = next((node.server for node in faults.candidates(case, takes_third_party=True)), "")
-    if own in {"", referral.server} or case.is_tried(own):
+        own = next((node.server for node in faults.candidates(ctx, takes_third_party=True)), "")
+    if own in {"", referral.server} or ctx.is_tried(own):
         return None
-    return await steps.take(case, steps.Step(RetryReason(referral.fault), Advice(own)))
+    return await steps.take(ctx, steps.Step(RetryReason(referral.fault), Advice(own)))
 
 
-def _applies(case: Case) -> bool:
-    if not case.record.text.has_third_parties or case.referral.pinned:
+def _applies(ctx: RoutingContext) -> bool:
+    if not ctx.record.text.has_third_parties or ctx.referral.pinned:
         return False
-    return case.decision.call.trust is TrustNeed.PREFERRED
+    return ctx.decision.call.trust is TrustNeed.PREFERRED
 
 
-def _trusted(case: Case) -> list[str]:
+def _trusted(ctx: RoutingContext) -> list[str]:
     """A few of the trusted servers that are not on standby. Those that are known to have the floor come first."""
-    nodes = [node for node in floors.usable_nodes(case) if node.is_trusted and node.is_preferred]
-    start = case.turn % len(nodes) if nodes else 0
-    ranked = sorted(nodes[start:] + nodes[:start], key=lambda node: not node.has_floor)
-    return [node.server for node in ranked if case.offers_method(node.server)][: floors.MAX_ASKS]
+    nodes = [node for node in floors.usable_nodes(ctx) if node.is_trusted and node.is_preferred]
+    ranked = sorted(ctx.rotated(nodes), key=lambda node: not node.has_floor)
+    return [node.server for node in ranked if ctx.offers_method(node.server)][: floors.MAX_ASKS]
 
 
-async def _caught_up(case: Case) -> str:
+async def _caught_up(ctx: RoutingContext) -> str:
     """A trusted server that has the client's floor in time, else any; "" if none responds."""
     # The floor keeps rising if the client reads on at its own node.
-    height = case.record.height
-    for delay in case.delays(CATCH_UP_WAIT, shortest=PROBE_INTERVAL):
-        await case.pause(delay)
-        if not (servers := _trusted(case)):
+    height = ctx.record.height
+    for delay in ctx.delays(CATCH_UP_WAIT, shortest=PROBE_INTERVAL):
+        await ctx.pause(delay)
+        if not (servers := _trusted(ctx)):
             break
-        if any(node.has_floor and node.server == servers[0] for node in case.record.by_floor):
+        if any(node.has_floor and node.server == servers[0] for node in ctx.record.by_floor):
             return servers[0]
-        for server, asked in zip(servers, await asyncio.gather(*map(case.ask, servers)), strict=True):
+        for server, asked in zip(servers, await asyncio.gather(*map(ctx.ask, servers)), strict=True):
             if asked.height is not None and asked.height >= height:
                 return server
-    return next(iter(_trusted(case)), "")
+    return next(iter(_trusted(ctx)), "")

@@ -39,7 +39,7 @@ from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.sending.job import Job, tried_header
 from nodegate.relay.requests.sending.sender import HOP_HEADERS, call_headers
 from nodegate.relay.routing import faults
-from nodegate.relay.routing.context import Case
+from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.record import Node
@@ -59,58 +59,58 @@ class Step(NamedTuple):
     refusal: str = ""
 
 
-async def take(case: Case, step: Step) -> Instruction:
-    referral = case.referral
-    case.discard(step.reason)
-    if case.is_repeated_by_executor:
-        return _repeat(case, step)
-    node = case.members.get(step.advice.server)
+async def take(ctx: RoutingContext, step: Step) -> Instruction:
+    referral = ctx.referral
+    ctx.discard(step.reason)
+    if ctx.is_repeated_by_executor:
+        return _repeat(ctx, step)
+    node = ctx.members.get(step.advice.server)
     # A lane without a hash chooses the next node itself. That will do after a fault, since it is another one.
     is_exact = referral.is_sticky or step.reason not in {RetryReason.BEHIND, RetryReason.OLDER}
-    if node and node.server != referral.server and is_exact and _can_retry_at(case, node):
-        return _retry(case, step, node)
+    if node and node.server != referral.server and is_exact and _can_retry_at(ctx, node):
+        return _retry(ctx, step, node)
     is_too_large = referral.can_retry and not referral.is_whole  # another node's response would be too
-    response = None if is_too_large and node and node.has(Flag.BALANCED) else await execute(case, step.advice)
+    response = None if is_too_large and node and node.has(Flag.BALANCED) else await execute(ctx, step.advice)
     if response and response.body is not None and not step.refusal and not is_result(response):
         return Instruction()
-    return deliver(case, step, response)
+    return deliver(ctx, step, response)
 
 
-async def hand_over(case: Case, reason: RetryReason) -> Instruction | None:
+async def hand_over(ctx: RoutingContext, reason: RetryReason) -> Instruction | None:
     """Have an executor fetch the present response to a batch again, and repeat its failed calls one by one."""
-    case.discard(reason)
-    response = await execute(case, Advice(case.referral.server))
-    return (
-        _respond(case, response) if response and response.body is not None and is_result(response) else None
-    )
+    ctx.discard(reason)
+    response = await execute(ctx, Advice(ctx.referral.server))
+    return _respond(ctx, response) if response and response.body is not None and is_result(response) else None
 
 
-def deliver(case: Case, step: Step, response: Response | None) -> Instruction:
+def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instruction:
     """Replace the present response, which is already discarded, with this one from the executor."""
     if response and response.body is not None:
-        return _respond(case, response)
+        return _respond(ctx, response)
     server = response.server if response else step.advice.server
-    node = case.members.get(server) or case.record.nodes.get(server)
-    if node and _can_retry_at(case, node) and not case.is_repeated_by_executor:
-        if node.server != case.referral.server:
-            return _retry(case, step, node)
+    node = ctx.members.get(server) or ctx.record.nodes.get(server)
+    if node and _can_retry_at(ctx, node) and not ctx.is_repeated_by_executor:
+        if node.server != ctx.referral.server:
+            return _retry(ctx, step, node)
         # The attempt after a detour returns here. It must not reach a third party.
-        if others := faults.candidates(case, may_return=True):
-            return _retry(case, step, others[0])
-        if not case.record.text.has_third_parties:
-            return _retry(case, step, node)
-    return _repeat(case, step._replace(advice=step.advice._replace(server=server)))
+        if others := faults.candidates(ctx, may_return=True):
+            return _retry(ctx, step, others[0])
+        if not ctx.record.text.has_third_parties:
+            return _retry(ctx, step, node)
+    return _repeat(ctx, step._replace(advice=step.advice._replace(server=server)))
 
 
-async def execute(case: Case, advice: Advice, body: bytes | None = None, **headers: str) -> Response | None:
-    """Run the executor for the request, or for the same with another `body`. Its attempts are those of `case`."""
-    referral = case.referral
+async def execute(
+    ctx: RoutingContext, advice: Advice, body: bytes | None = None, **headers: str
+) -> Response | None:
+    """Run the executor for the request, or for the same with another `body`. Its attempts are those of `ctx`."""
+    referral = ctx.referral
     if referral.body is None or not referral.is_repeatable:
         return None
-    decision = case.decision.admitted(rates_counted=True).without_cost()
+    decision = ctx.decision.admitted(rates_counted=True).without_cost()
     if advice.lane:
         decision = decision.in_lane(advice.lane)
-    fields = _request_headers(case) | tried_header(case.attempts, advice) | headers
+    fields = _request_headers(ctx) | tried_header(ctx.attempts, advice) | headers
     if referral.transaction and (referral.doubtful or referral.resent):
         fields[RESENT] = referral.transaction
     job = Job(
@@ -119,10 +119,10 @@ async def execute(case: Case, advice: Advice, body: bytes | None = None, **heade
         fields=fields.items(),
         body=referral.body if body is None else body,
         decision=replace(decision, limits=_UNLIMITED),
-        waited_ms=case.waited_ms,
+        waited_ms=ctx.waited_ms,
     )
-    if response := await case.gateway.execute(referral, job, advice):
-        case.waited_ms = max(case.waited_ms, response.waited_ms)
+    if response := await ctx.gateway.execute(referral, job, advice):
+        ctx.waited_ms = max(ctx.waited_ms, response.waited_ms)
     return response
 
 
@@ -136,46 +136,46 @@ def refuse(message: str) -> Instruction:
     return Instruction(action=Action.REPEAT, refusal=message)
 
 
-def with_variables(case: Case, instruction: Instruction) -> Instruction:
+def with_variables(ctx: RoutingContext, instruction: Instruction) -> Instruction:
     """The instruction, with what has been chosen for the next attempt."""
     return replace(
         instruction,
-        ticket=case.ticket,
-        own_node=" ".join(map(str, case.own or ())),
-        indexed=case.indexed,
-        unindexed=f" {' '.join(sorted(case.unindexed))} " if case.unindexed else "",
+        ticket=ctx.ticket,
+        own_node=" ".join(map(str, ctx.own or ())),
+        indexed=ctx.indexed,
+        unindexed=f" {' '.join(sorted(ctx.unindexed))} " if ctx.unindexed else "",
     )
 
 
-def _can_retry_at(case: Case, node: Node) -> bool:
-    return case.referral.can_retry and node.has(Flag.BALANCED)
+def _can_retry_at(ctx: RoutingContext, node: Node) -> bool:
+    return ctx.referral.can_retry and node.has(Flag.BALANCED)
 
 
-def _tried(case: Case) -> str:
-    return " " + format_attempts(case.attempts)
+def _tried(ctx: RoutingContext) -> str:
+    return " " + format_attempts(ctx.attempts)
 
 
-def _retry(case: Case, step: Step, node: Node) -> Instruction:
+def _retry(ctx: RoutingContext, step: Step, node: Node) -> Instruction:
     # HAProxy avoids the present node, so a retry that misses it is no sign of its death.
-    is_steered = case.referral.is_sticky and node.server != case.referral.server
+    is_steered = ctx.referral.is_sticky and node.server != ctx.referral.server
     instruction = Instruction(
         action=Action.RETRY,
         server_id=node.id,
         steered_to=node.server if is_steered else "-",
         ahead="" if node.is_trusted else node.server,  # or its lane would refuse it as a stray
-        tried=_tried(case),
+        tried=_tried(ctx),
         is_blameless=step.reason in faults.BLAMELESS,
     )
-    return with_variables(case, instruction)
+    return with_variables(ctx, instruction)
 
 
-def _repeat(case: Case, step: Step) -> Instruction:
+def _repeat(ctx: RoutingContext, step: Step) -> Instruction:
     return Instruction(
-        action=Action.REPEAT, tried=_tried(case), advice=format_advice(step.advice), refusal=step.refusal
+        action=Action.REPEAT, tried=_tried(ctx), advice=format_advice(step.advice), refusal=step.refusal
     )
 
 
-def _respond(case: Case, response: Response) -> Instruction:
+def _respond(ctx: RoutingContext, response: Response) -> Instruction:
     fields = ((name.lower(), text) for name, text in response.headers.items())
     lines = (f"{name}: {text}\n" for name, text in fields if _is_for_client(name))
     answered = response.headers.get(ANSWERED, "")
@@ -186,7 +186,7 @@ def _respond(case: Case, response: Response) -> Instruction:
         status=response.status,
         headers="".join(lines),
         text=response.body or b"",
-        tried=f" {further}" if "=" in further else _tried(case),
+        tried=f" {further}" if "=" in further else _tried(ctx),
         responder=answered,
         resent_to=response.headers.get(SOURCE, ""),
     )
@@ -196,18 +196,18 @@ def _is_for_client(header: str) -> bool:
     return header in _CLIENTS_HEADERS or not (header in HOP_HEADERS or header.startswith(PREFIX))
 
 
-def _request_headers(case: Case) -> dict[str, str]:
+def _request_headers(ctx: RoutingContext) -> dict[str, str]:
     """A lane keeps the client's headers only where they can change the response."""
-    referral = case.referral
+    referral = ctx.referral
     pairs = (line.partition(": ") for line in referral.headers.split("\r\n") if line)
     given = [(name, text) for name, _, text in pairs] or list(form_headers(referral))
-    if not referral.headers and (trace := case.decision.call.traceparent):
+    if not referral.headers and (trace := ctx.decision.call.traceparent):
         given.append(("traceparent", trace))
     identity = {
         CLIENT: referral.client,
         PEER: referral.peer or referral.client,
         ID: referral.request_id,
-        ROUTE: f"{referral.pool}/0/{case.gateway.policy_of(referral.pool)}",
+        ROUTE: f"{referral.pool}/0/{ctx.gateway.policy_of(referral.pool)}",
         CONNECTION: referral.connection,
         CHARGED: receipts.CHARGED,
     }

@@ -21,7 +21,7 @@ do
     return attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] end) > 0
   end
 
-  -- Where no trusted node serves, a node's error fails over as its death does. `Case.may_detour_to` in the relay also
+  -- Where no trusted node serves, a node's error fails over as its death does. `RoutingContext.may_detour_to` in the relay also
   -- excepts the errors that correct nodes return. `fault` is that of the present response, if it has one.
   function failover.may_detour_to_third_party(txn, fault)
     local errors = attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] and not CATCHING_UP[attempt.reason] end)

@@ -15,12 +15,12 @@ do
   local RELAY_DELAYS_MS = { 0, 20, 100, 300, 300, 300, 500, 500 } -- before each try to reach the relay
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
 
-  -- Fields that are named like their variables.
-  local RECEIVED = { "ahead", "own_node", "steered_to", "indexed", "unindexed" }
+  -- The variables that a referral sends and an instruction may replace, by the name of their field in both messages.
+  local EXCHANGED = { ahead = Var.AHEAD, own_node = Var.OWN_NODE, steered_to = Var.STEERED_TO, indexed = Var.INDEXED, unindexed = Var.UNINDEXED }
+  -- The further fields of a referral that are copied from the variable of the same name.
   local SENT = {
     "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
     "has_executor", "may_hide_gap", "referred", "tried", "pinned", "serving", "doubtful", "resent", "waited",
-    table.unpack(RECEIVED),
   }
 
   function referrals.lane_of(socket, retries, max_bytes, traits)
@@ -53,6 +53,7 @@ do
 
   local function describe_request(txn, lane, referral)
     for _, name in ipairs(SENT) do referral[name] = referral[name] or txn:get_var(Var[string.upper(name)]) end
+    for name, variable in pairs(EXCHANGED) do referral[name] = txn:get_var(variable) end
     local f, pool = txn.f, referral.pool
     referral.backend = f:be_name()
     referral.retries = lane.retries
@@ -110,8 +111,8 @@ do
   end
 
   function referrals.take_variables(txn, instruction)
-    for _, name in ipairs(RECEIVED) do
-      local variable, value = Var[string.upper(name)], instruction[name]
+    for name, variable in pairs(EXCHANGED) do
+      local value = instruction[name]
       if value == "-" then txn:unset_var(variable) elseif value then txn:set_var(variable, value) end
     end
     local ticket = instruction.ticket
