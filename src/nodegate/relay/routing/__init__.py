@@ -1,12 +1,16 @@
-"""Decides what happens to a request that its lane has referred: which node gets it, or what replaces its response.
+"""Makes the routing decisions that HAProxy cannot make alone: which node gets a request, or what replaces its response.
+
+HAProxy describes the request in a *referral*, and the relay responds with an *instruction*. The *record* is the guard's
+snapshot of the nodes and the client. The *executor* is the relay's retry loop. A client's *own node* is the one that
+sticky sessions give it. `floors` defines *floor*, *open read* and *ticket*.
 
 - `decide`: from a referral to an instruction. Start reading here.
 - `selection`: the node for an attempt. It waits by the policies `blocks`, `floors`, `history` and `logs`.
-- `steps`: the ways to make a further attempt, which `faults`, `lookups`, `heads`, `history`, `floors` and `logs` ask for.
+- `steps`: the ways to make a further attempt, which `faults`, `lookups`, `heads`, `history`, `floors` and `logs` ask
+  for.
 - `preference`: calls that prefer trusted nodes.
 - `context`: one referral's state, and its requests to nodes. `record`: what the guard knows; pure.
-- `ports`: the I/O that these need. `gateway` implements it, and `handler` serves the referrals.
+- `ports`: the I/O that the policies need. `gateway` implements it, and `handler` serves the referrals.
 
-Nothing is kept between the referrals of a request: its attempts travel with it, and so does the time that it has waited.
-See docs/decisions/failover.md.
-"""
+Nothing is kept between the referrals of a request: its attempts travel with it, and so does the time that it has
+waited. See docs/decisions/failover.md."""

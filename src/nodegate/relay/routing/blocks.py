@@ -1,8 +1,10 @@
-"""Policy: a range of blocks waits briefly for a node that has its last one. Any other would cut it short.
+"""Policy: a call for a range of blocks waits briefly for a node that has the last block. Any other node would truncate
+the result.
 
-For example, an indexer asks for the logs of blocks 90 to 100, while the nodes were last seen at block 99. A node at 99 would
-return the logs up to there, without an error. So the nodes are asked for block 100 in turn, and the first that has it gets the
-call. If none has it after two seconds, the indexer gets an error. A range up to block 1,000,000 gets that error at once."""
+For example, an indexer asks for the logs of blocks 90 to 100, while the nodes were last seen at block 99. A node at 99
+would return the logs up to there, without an error. So the nodes are asked for block 100 in turn, and the first that
+has it gets the call. If none has it after two seconds, the indexer gets an error. A range up to block 1,000,000 gets
+that error at once."""
 
 from __future__ import annotations
 
@@ -14,15 +16,19 @@ from nodegate.relay.routing.record import Node
 
 
 def no_block(height: int | None) -> str:
+    """The error message for a client whose requested block no node has."""
     return f"block {height} is not available yet, try again soon"
 
 
 def lane_nodes(ctx: RoutingContext, *, takes_any: bool = False) -> list[Node]:
-    """The nodes that may serve the request, the client's own first. Backups count only with `takes_any`, or if there is
-    no other. One that has returned an error does not count, or the request would not wait for the others."""
+    """List the lane's nodes that may serve the request, the client's own first.
+
+    Backups and deprioritised nodes are included only if `takes_any` is set or no other node is left. Nodes that have
+    returned an error are left out while others remain, or the request would not wait for the others."""
     record = ctx.record
     own = record.nodes.get(ctx.own.server) if ctx.own else None
-    pinned = ctx.referral.pinned  # a quorum read has chosen its node
+    # A pinned request, such as one of a quorum read, may use only its chosen node.
+    pinned = ctx.referral.pinned
     others = [
         node
         for node in record.by_block
@@ -35,11 +41,13 @@ def lane_nodes(ctx: RoutingContext, *, takes_any: bool = False) -> list[Node]:
 
 
 async def await_block(ctx: RoutingContext) -> None:
-    """Set `ctx.next_server` to a node with the block. Raises Unavailable."""
+    """Wait for a node that has the last block of the requested range, and set `ctx.next_server` to it. Raises
+    Unavailable."""
     suggested = ctx.next_server
     ctx.next_server = ""
     await ctx.find_own_node()
-    # Without any node, HAProxy's own error says more. In a lane of other third parties, the response is checked.
+    # There is nothing to wait for in an empty lane, where HAProxy's own error says more. If the lane has only other
+    # clients' third parties, load balancing chooses, and the response is checked afterwards.
     if not ctx.record.text.lane_size or (ctx.record.text.has_third_parties and not lane_nodes(ctx)):
         return
     for look, delay in enumerate(ctx.delays(SHORT_WAIT)):
@@ -49,7 +57,8 @@ async def await_block(ctx: RoutingContext) -> None:
         if server := _known_server(ctx, nodes, suggested):
             ctx.next_server = server
             return
-        # An implausible block is not waited for. One node is asked, because a development chain may leap.
+        # The relay does not wait for a block far beyond the head. It still asks one node, because a development chain
+        # may jump ahead.
         if not nodes or (look and not ctx.record.text.is_plausible):
             break
         server = nodes[(ctx.turn + look) % len(nodes)].server
@@ -62,7 +71,8 @@ async def await_block(ctx: RoutingContext) -> None:
 
 
 def _known_server(ctx: RoutingContext, nodes: list[Node], suggested: str) -> str:
-    """A node that is known to have the block: the one that the lane has suggested, else the client's last one."""
+    """Choose a server that is known to have the required block; "" if there is none. HAProxy's suggestion comes first,
+    then the client's last node, then a random one."""
     having = {node.id: node.server for node in nodes if ctx.has_block(node.server)}
     is_usable = suggested in ctx.record.nodes and not faults.has_refused(ctx, suggested)
     if is_usable and ctx.has_block(suggested):

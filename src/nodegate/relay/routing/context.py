@@ -1,4 +1,4 @@
-"""One referral while it is decided: the newest record, what has been chosen so far, and the requests to nodes."""
+"""The state of one routing decision, with helpers that refresh the guard's view of the nodes, wait, and probe nodes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from nodegate.relay.routing.record import Node, Record, parse_record
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
 LOOK_DELAYS = (0.0, 0.0, 0.02, 0.05, 0.1, 0.2, 0.3, 0.4, 0.4, 0.5)
-"""Seconds before each look at the nodes. The last one repeats."""
+"""Backoff schedule of a waiting request: the seconds to sleep before each poll of the nodes. The last delay repeats."""
 
 SHORT_WAIT = 2.0
 """Seconds to wait for something that may never come, such as a block that no node is known to have."""
@@ -48,9 +48,11 @@ PROBE_INTERVAL = 0.1
 PROBE_TIMEOUT = 1.0
 
 MAX_READ_ATTEMPTS = 3
-"""The only node with a client's block may fail a part of its calls, so one failure does not make it unreachable."""
+"""Attempts at one of the relay's own reads from a node. The only node with a client's block may fail some of its calls,
+so one failure must not mark it as unreachable."""
 
 MAX_REMEMBERED = 4096
+"""Maximum entries in the cache of recent probes, and in each pool's cache of log index checks."""
 
 _CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
 
@@ -66,22 +68,25 @@ class Unavailable(Exception):
 
 
 class OwnNode(NamedTuple):
-    """The node that load balancing gives the request, in a pool with third parties. `height` is 0 if unknown."""
+    """The node that load balancing gives the request, in a pool with third parties."""
 
     id: int
     height: int
+    """The height of the node's head; 0 if unknown."""
     server: str
 
 
 class ProbeResult(NamedTuple):
-    """A node's response for a block. `height` is None if it lacks the block, and `body` if it has not responded."""
+    """The result of asking a node for a block."""
 
     height: int | None = None
+    """The block's height; None if the node has not returned the block."""
     body: bytes | None = None
+    """The body of the node's response; None if the node has not responded."""
 
 
 class LogCheck(NamedTuple):
-    """What a check for this block has found at some servers, and when."""
+    """A cached check of whether some servers have indexed the logs of a block."""
 
     block: str
     at: float
@@ -90,42 +95,54 @@ class LogCheck(NamedTuple):
 
 @dataclass(slots=True)
 class HeadsRound:
-    """The heights by server that the last round of calls has found. The next round holds the `lock`."""
+    """The latest round of asking a pool's nodes for their heads, which concurrent requests share."""
 
     started: float = -math.inf
     heights: dict[str, int] = field(default_factory=dict)
+    """The height of each node that has responded, by server name."""
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while a round runs, so that other requests wait for its result."""
 
 
 @dataclass(slots=True)
 class Recent:
-    """What the referrals of one process share."""
+    """Recent probes and checks of nodes, which all routing decisions of one process share to avoid repeating them."""
 
     probes: OrderedDict[tuple[str, str], tuple[int | None, float]] = field(default_factory=OrderedDict)
     """The block that a node was last asked for, and when; by pool and server."""
     log_checks: dict[str, dict[tuple[str, ...], LogCheck]] = field(default_factory=dict)
-    """The last check of some servers' log indexes; by pool and those servers."""
+    """The latest log index check, by pool and by the tuple of checked servers."""
     heads: dict[str, HeadsRound] = field(default_factory=dict)
 
 
 class RoutingContext:
-    """`ticket`, `ahead`, `own`, `indexed`, `unindexed` and `waited_ms` go back to the request's variables. `members` are the
-    nodes as the referral has listed them, best first. `turn` spreads the choices among equal nodes."""
+    """The state of one routing decision that HAProxy has requested.
+
+    The routing policies store their choices here, and the instruction copies them to the request's variables in
+    HAProxy."""
 
     def __init__(self, referral: Referral, gateway: Gateway, recent: Recent) -> None:
         self.referral = referral
         self.gateway = gateway
         self.recent = recent
         self.record = parse_record(referral)
+        """The guard's latest snapshot of the nodes and the client. Each refresh or probe replaces it."""
         self.members = self.record.nodes
+        """The nodes that HAProxy listed when it requested the decision, by server name, best first."""
         self.attempts = list(parse_attempts(referral.tried))
         self.ticket = referral.ticket
+        """The guard's note of what the client had seen when the attempt began. The response is checked against it."""
         self.next_server = "" if referral.ahead == "?" else referral.ahead
+        """The server chosen for the next attempt; "" leaves the choice to load balancing."""
         self.indexed = referral.indexed
+        """The result of the log index check before the attempt: a `logs.Check` as JSON, or ""."""
         self.unindexed = set(referral.unindexed.split())
+        """The servers that may not have indexed the requested logs yet."""
         self.log_check = ""
-        self.invited = ""  # a server that may serve even if it is a third party's, such as an archive
+        self.invited = ""
+        """A server that may serve this request even if it is a third party's, such as an archive node."""
         self.turn = random.randrange(1000)
+        """A random offset that spreads requests over equally suitable nodes."""
         self.own = None
         if referral.own_node:
             number, height, server = referral.own_node.split(" ")
@@ -140,13 +157,17 @@ class RoutingContext:
 
     @cached_property
     def rules(self) -> ResultRules:
-        """Those of the request's method. A batch has the name of its heaviest one, whose `history` applies to all."""
+        """The policy's rules for the results of the request's method. A batch gets only the `history` flag of its
+        heaviest method."""
         rules = self.gateway.result_rules(self.referral.pool, self.decision.call.method) or ResultRules()
         return ResultRules(history=rules.history) if self.decision.is_batch else rules
 
     @cached_property
     def holdings(self) -> Mapping[str, Holdings]:
-        """By server. For a lookup that has left the least-pruned nodes' lane, "" stands for those that are down."""
+        """How much old data each node keeps, by server name.
+
+        A lookup by hash that was sent outside the least-pruned nodes' lane distinguishes only members of that lane from
+        other nodes. The key "" then stands for members that are down."""
         if not self.referral.lacks_old_item:
             return self.gateway.members(self.referral.pool).holdings
         ranks = {node.server: int(not node.has(Flag.LEAST_PRUNED)) for node in self.members.values()}
@@ -154,6 +175,7 @@ class RoutingContext:
 
     @cached_property
     def query(self) -> Query:
+        """The request in the form that detects missing data in its responses."""
         referral = self.referral
         segments = referral.target.partition("?")[0].split("/")[1:]
         params = segments if referral.form == "rest" else json_field(referral.body or b"", "params")
@@ -163,7 +185,7 @@ class RoutingContext:
 
     @cached_property
     def distant(self) -> frozenset[str]:
-        """The pool's servers that are far away."""
+        """The pool's servers with a long round-trip time from this gateway."""
         return self.gateway.members(self.referral.pool).distant
 
     def holdings_of(self, server: str) -> Holdings:
@@ -176,36 +198,40 @@ class RoutingContext:
 
     @cached_property
     def text(self) -> bytes:
-        """The beginning of the present response, without its compression."""
+        """The beginning of the body of the node's response, decompressed."""
         text = self.referral.text
         return text if text.lstrip()[:1] in {b"{", b"["} else inflated(text, self.referral.max_reply_bytes)
 
     @property
     def required_block(self) -> int | None:
-        """The last block of the request's range."""
+        """The last block of the requested range; None if the request requires no particular block."""
         newest = self.decision.allowed.newest_block if self.decision.allowed else 0
         return newest - REQUIRED_BLOCK if newest >= REQUIRED_BLOCK else None
 
     @property
     def responder(self) -> Node:
-        """A reload may have removed it."""
+        """The node whose response is being reviewed, or a placeholder if a reload has removed that node."""
         return self.members.get(self.referral.server) or Node(id=0, server=self.referral.server)
 
     @property
     def is_repeated_by_executor(self) -> bool:
-        """An executor repeats reads and single transactions. It does not recognise a GraphQL query as a read."""
+        """True if the request comes from the executor (the relay's retry loop), and the executor can retry it.
+
+        An executor repeats reads and single transactions. It does not recognise a GraphQL query as a read."""
         if not self.referral.has_executor or (allowed := self.decision.allowed) is None:
             return False
         return allowed.idempotent or (bool(self.referral.transaction) and not self.decision.is_batch)
 
     def has_failed(self, server: str) -> bool:
-        """True unless the server is untried, or may serve the request once it has caught up."""
+        """True if the server's latest attempt at the request was discarded for another reason than lagging behind."""
         reasons = [each.reason for each in self.attempts if each.server == server]
         return bool(reasons) and reasons[-1] not in _CATCHING_UP
 
     def may_detour_to(self, node: Node) -> bool:
-        """Whether the node may serve another node's client. A third party could invent a result where correct nodes fail.
-        But where no trusted node serves, an unexpected error fails over as a node's death does."""
+        """True if the request may be diverted from the client's own node to `node`.
+
+        Third parties are normally excluded, because they could invent a result where correct nodes fail. But in a lane
+        without trusted nodes, an unexpected error fails over to them, as a lost connection does."""
         if node.is_trusted or node.server == self.invited:
             return True
         errors = _NODE_ERRORS.intersection((self.referral.fault, *(each.reason for each in self.attempts)))
@@ -219,7 +245,8 @@ class RoutingContext:
 
     @cached_property
     def _has_only_third_parties(self) -> bool:
-        """Trusted nodes come first among the members, so even a large pool's list has one."""
+        """True if load balancing can choose only third parties in this lane. A large pool's `members` are truncated,
+        but trusted nodes are listed first."""
         balanced = [node for node in self.members.values() if node.has(Flag.BALANCED)]
         return bool(balanced) and not any(node.is_trusted for node in balanced)
 
@@ -231,27 +258,31 @@ class RoutingContext:
         return [each.server for each in self.attempts if each.reason in reasons]
 
     def rotated(self, nodes: list[Node], offset: int = 0) -> list[Node]:
-        """Rotate a list by this referral's random `turn` plus `offset`, to spread requests over equal nodes."""
+        """Rotate a list of nodes by this decision's random offset plus `offset`, to spread requests over equal
+        nodes."""
         start = (self.turn + offset) % len(nodes) if nodes else 0
         return nodes[start:] + nodes[:start]
 
     def discard(self, reason: RetryReason) -> None:
-        """Add the present response to the attempts."""
+        """Record the response under review as a discarded attempt."""
         self.attempts.append(Attempt(self.referral.server, reason, self.found))
 
     @property
     def found(self) -> int:
-        """How much the present response has found of what the request looks up."""
+        """A score for how completely the response has found the requested items: the sum of the guard's grades, from 0
+        (missing) to 3 (complete) per item."""
         return sum(map(int, self.referral.grades))
 
     def has_block(self, server: str) -> bool:
-        """False if the node may cut the request's range short, or leave out some of its logs."""
+        """True if the server is known to have the last block of the requested range, and is not suspected of lacking
+        its logs. A request without a range needs no block."""
         if server in self.unindexed:
             return False
         if not self.referral.required or server == self.next_server:
             return True
         if self.own and server == self.own.server and self.own.height >= (self.required_block or 0):
-            return True  # the guard may not track it
+            # The relay has probed this node itself. The guard may not track its height.
+            return True
         node = self.record.nodes.get(server) or self.members.get(server)
         return node is not None and node.has(Flag.HAS_BLOCK)
 
@@ -264,14 +295,18 @@ class RoutingContext:
     def can_serve(self, server: str) -> bool:
         return self.has_block(server) and self.offers_method(server)
 
-    # The record
+    # Reading the guard's snapshot of the nodes, and waiting. Whatever reads it raises OSError if HAProxy is down.
 
     def keep_in_record(self, servers: Iterable[str]) -> None:
-        """Have these servers in every further record, even of a large pool."""
+        """Have the guard include `servers` in all later snapshots. For a large pool it otherwise lists only a few
+        nodes."""
         self._named.update(servers)
 
     async def refresh(self, *, release: bool = False) -> Record:
-        """Raises OSError, as do all of the following."""
+        """Fetch a new snapshot of the nodes from the guard. Raises OSError.
+
+        With `release`, the guard first relaxes the client's floor (the newest block that the client has seen) by one
+        step."""
         return await self._read(replace(self._query(), release=release))
 
     async def any_node_has(self, block: int) -> bool:
@@ -279,8 +314,10 @@ class RoutingContext:
         return any(node.has(Flag.HAS_BLOCK) for node in record.by_block)
 
     def delays(self, seconds: float, *, shortest: float = 0.0) -> Iterator[float]:
-        """The `pause` before each look of a wait that lasts this long, or until the request has waited `MAX_WAIT` in all.
-        Two looks are at least `shortest` apart."""
+        """Yield the seconds to sleep before each poll of a wait loop.
+
+        - `seconds`: the length of the wait. It ends earlier if the request has waited `MAX_WAIT` in total.
+        - `shortest`: the minimum delay between two polls."""
         end = min(self.gateway.now() + seconds, self._deadline)
         for look, scheduled in enumerate(chain(LOOK_DELAYS, repeat(LOOK_DELAYS[-1]))):
             delay = max(scheduled, shortest) if look else scheduled
@@ -291,13 +328,16 @@ class RoutingContext:
             yield min(delay, left) if delay else 0.0
 
     async def pause(self, seconds: float) -> None:
+        """Sleep, and then refresh the snapshot of the nodes. A pause of 0 seconds does neither."""
         if seconds:
             await self.gateway.sleep(seconds)
             await self.refresh()
             self._count_waiting()
 
     def _count_waiting(self) -> None:
-        """A referral that never waits costs nothing, or the many parts of a split request would use its budget up."""
+        """Add the time that this decision has taken to the request's total wait.
+
+        Only decisions that wait call this, or the many parts of a split request would use up `MAX_WAIT`."""
         self.waited_ms = round(1000 * (MAX_WAIT - self._deadline + self.gateway.now()))
 
     def _query(self) -> RecordQuery:
@@ -325,7 +365,8 @@ class RoutingContext:
         return asked
 
     async def probe(self, server: str, height: int | None) -> bool:
-        """Like `ask`, unless the node has just been asked. True if it has that block."""
+        """Ask a node for the block at `height`, and return True if it has that block. Return False without asking if
+        the same probe was sent within `PROBE_INTERVAL`."""
         probes = self.recent.probes
         key = (self.referral.pool, server)
         now = self.gateway.now()
@@ -338,7 +379,8 @@ class RoutingContext:
         return (await self.ask(server, height)).height == height
 
     async def find_own_node(self) -> None:
-        """Find out which node load balancing gives the request, by asking for its head. No other third party may serve it."""
+        """In a pool with third parties, set `own` to the node that load balancing gives the client, by sending a head
+        request in the client's name. No other third party may serve the request."""
         if not self.record.text.has_third_parties or self.referral.pinned or self.own:
             return
         client = self.referral.affinity or str(random.getrandbits(30))
@@ -347,13 +389,15 @@ class RoutingContext:
             self.own = OwnNode(response.server_id, asked.height or 0, response.server)
 
     async def balanced_server(self) -> str:
-        """Where load balancing sends the client; "" if unknown. `find_own_node` would follow its last transaction."""
+        """Find the server to which load balancing sends the client; "" if unknown. Unlike `find_own_node`, this ignores
+        which node took the client's last transaction."""
         client = {CLIENT: self.referral.affinity or str(self.turn), BALANCED: "1"}
         _, response = await self._ask(client, None, PROBE_TIMEOUT)
         return response.server if response else ""
 
     async def read(self, node: Mapping[str, str], request: NodeRequest, timeout: float) -> Response | None:
-        """Send a cheap read to the node that these headers choose, and report a server that does not respond."""
+        """Send a cheap read, with retries, to the node that the headers in `node` select. Return None if no attempt
+        gets a response; a named server is then reported to the guard as unreachable."""
         pool = self.referral.pool
         deadline = self.gateway.now() + timeout / 2
         response = None
@@ -392,7 +436,8 @@ class RoutingContext:
 
 
 def _is_from(node: Mapping[str, str], request: NodeRequest, response: Response) -> bool:
-    """False for the gateway's own response, and for that of a node to which HAProxy has failed over."""
+    """True if the response comes from the requested node, and not from the gateway itself or a node to which HAProxy
+    has failed over."""
     is_clients_error = HTTPStatus.BAD_REQUEST <= response.status < HTTPStatus.INTERNAL_SERVER_ERROR
     has_responded = response.status == HTTPStatus.OK or (request.target != "/" and is_clients_error)
     return has_responded and bool(response.server) and node.get(SERVER, response.server) == response.server

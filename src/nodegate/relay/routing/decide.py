@@ -1,4 +1,5 @@
-"""From a referral to its instruction: each cause has one policy."""
+"""The entry point for routing decisions: runs the policy for the cause of HAProxy's referral, and returns the
+instruction for HAProxy."""
 
 from __future__ import annotations
 
@@ -30,13 +31,14 @@ from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
 
 HURRIED_WAIT = 0.4
-"""Seconds, while HAProxy inspects a response for at most two."""
+"""Seconds to wait for a node to catch up, in a lane where HAProxy stops inspecting a response after two seconds."""
 
 TRANSACTION_TIMEOUT = 10.0
 
 
 async def decide(ctx: RoutingContext) -> Instruction:
-    """Raises OSError if HAProxy does not respond."""
+    """Decide what HAProxy is to do with a request or response that it has referred. Raises OSError if HAProxy does not
+    respond."""
     _note_refused_connection(ctx)
     policy = _POLICIES[ctx.referral.cause]
     try:
@@ -49,7 +51,8 @@ async def decide(ctx: RoutingContext) -> Instruction:
 
 
 def _note_refused_connection(ctx: RoutingContext) -> None:
-    """If the last attempt was meant for another node, that has just died. HAProxy records no refused connection."""
+    """Record a failed attempt if the request was steered to one node, but another has responded. The intended node has
+    just died, and HAProxy does not record refused connections."""
     referral = ctx.referral
     if referral.server and referral.steered_to not in {"", referral.server}:
         ctx.attempts.append(Attempt(referral.steered_to, RetryReason.FAILED))
@@ -85,13 +88,16 @@ async def _after_fault(ctx: RoutingContext) -> Instruction | None:
 
 
 async def _after_lookup(ctx: RoutingContext) -> Instruction | None:
-    """The first of these policies that applies and has an instruction decides."""
+    """Handle a response that has not found the requested item, by trying several ways to search other nodes in turn.
+    Return None to accept the response."""
     referral = ctx.referral
-    # A retry would drop the parts that this result has. Only the guard knows who has taken a new transaction, though.
+    # A retry would drop the parts that this result has, so the relay's executor merges the responses instead. Newly
+    # sent transactions are the exception: only the guard knows which node has taken them.
     if referral.may_be_old and history.is_left_to_executor(ctx) and not is_error(ctx.text):
         return None
     is_first_miss = not ctx.discarded_as(RetryReason.BEHIND)
-    # What a retried lookup finds counts as new enough, which holds only if the first node had the client's floor.
+    # The guard accepts a retried lookup's result as new enough. That is safe only if the first node had the newest
+    # block that the client has seen.
     lacks_floor = any(node.server == referral.server and not node.has_floor for node in ctx.record.by_floor)
     has_asked_highest = referral.needs_heads and not is_first_miss and heads.covers_pool(ctx)
     is_open = referral.lacks_old_item or not (has_asked_highest and referral.may_be_old)
@@ -112,7 +118,8 @@ async def _ask_highest(ctx: RoutingContext) -> Instruction | None:
     if not server:
         return None
     can_serve = server == ctx.referral.server or ctx.members[server].has(Flag.LEAST_PRUNED)
-    if can_serve and history.unable_servers(ctx):  # one of those may be higher still
+    # A node that cannot serve the call may be higher still, so the chosen server has to catch up with it first.
+    if can_serve and history.unable_servers(ctx):
         return await history.ask_after_catching_up(ctx, server)
     return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(server)))
 
@@ -131,6 +138,7 @@ async def _after_range(ctx: RoutingContext) -> Instruction | None:
 
 
 async def _after_older(ctx: RoutingContext) -> Instruction:
+    """Handle a response that may be older than a block that the client has seen: recheck, retry or refuse it."""
     referral = ctx.referral
     # Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
     if not referral.is_rechecked and await floors.close_reads(ctx, referral.server):
@@ -138,11 +146,13 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
     if not faults.may_retry(ctx, RetryReason.OLDER):
         return steps.refuse(floors.no_floor(ctx))
     if not ctx.responder.is_trusted and not faults.has_discarded_response(ctx.attempts):
-        ctx.own = OwnNode(ctx.responder.id, 0, referral.server)  # load balancing has chosen it
+        # No response was discarded before, so load balancing has chosen this third party as the client's own node.
+        ctx.own = OwnNode(ctx.responder.id, 0, referral.server)
     if lookups.has_found_more(ctx):
         return await lookups.settle_branches(ctx)
     if ctx.unindexed and floors.best_node(ctx) is None:
-        # The nodes that were slow or late at the check of their logs may have the floor, so they are checked again.
+        # The nodes that the log index check has excluded may have the client's newest block, so the retry checks them
+        # again.
         return await steps.take(ctx, Step(RetryReason.OLDER, refusal=floors.no_floor(ctx)))
     node = await floors.await_floor(ctx, HURRIED_WAIT if referral.is_hurried else MAX_WAIT)
     if node is None:
@@ -156,7 +166,8 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
 
 
 async def _after_resent_transaction(ctx: RoutingContext) -> Instruction | None:
-    """An error such as "nonce too low" may also concern another transaction, so the node is asked for this one."""
+    """Ask the node that has rejected a resent transaction whether it already has that transaction. An error such as
+    "nonce too low" does not tell, because it may concern another one."""
     referral = ctx.referral
     if not referral.transaction_lookup:
         return None

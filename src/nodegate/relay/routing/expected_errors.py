@@ -1,8 +1,8 @@
 """Recognises the requests for which correct nodes lack the data. A third party could invent a result for those.
 
-For example, a pool has only third parties' nodes, and its head is block 1,000. A client asks for a balance at block 2,000, and
-its node returns "header not found". Every correct node would, so only a liar could return a result, and the call is not
-retried. The same error for block 999 is unexpected, so another node gets that call."""
+For example, a pool has only third parties' nodes, and its head is block 1,000. A client asks for a balance at block
+2,000, and its node returns "header not found". Every correct node would, so only a liar could return a result, and the
+call is not retried. The same error for block 999 is unexpected, so another node gets that call."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.ports import Gateway
 
 RECENT_STATE = 120
-"""Blocks whose state every correct node has. Geth keeps 128, and may be ahead of its pool."""
+"""Number of recent blocks whose state every correct node has. Geth keeps 128, and may be ahead of its pool."""
 
 
 def is_lack_expected(referral: Referral, decision: Decision, gateway: Gateway) -> bool:
-    """True if the request names a block after the pool's head, or old state that no node is confirmed to have. Old state
-    is not recognised in a request that is too large for a referral."""
+    """True if the request names a block after the pool's head, or old state that no node is confirmed to have. Old
+    state is not recognised in a request that is too large for HAProxy to keep its body."""
     heights = parse_heights(referral.heights)
     if heights.head is None or decision.allowed is None:
         return False
@@ -30,7 +30,8 @@ def is_lack_expected(referral: Referral, decision: Decision, gateway: Gateway) -
     def lanes(assumed: Heights) -> list[str]:
         return [call.decision.call.lane for call in gateway.calls_in(referral, assumed)]
 
-    # The guard knows each method's block. It gives a call for old state another lane if only some nodes have that.
+    # Only the guard knows which argument names a call's block. So it validates the calls again as if only archive nodes
+    # had more than the recent state. A call that moves to another lane reads old state.
     only_recent = Retention(
         old=max(heights.head - RECENT_STATE, heights.state.old), first=heights.state.first
     )

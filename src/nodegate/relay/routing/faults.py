@@ -1,8 +1,8 @@
 """Policy: after a node's fault, which node gets the request next, and whether any does.
 
-For example, node A responds to `eth_getBalance` with "missing trie node". B and C have not been tried, and only C is known to
-have the newest block that the client has seen, so C gets the call. If C fails in the same way, B gets it. After three such
-nodes the client gets the error, because the call is then more likely at fault than the nodes."""
+For example, node A responds to `eth_getBalance` with "missing trie node". B and C have not been tried, and only C is
+known to have the newest block that the client has seen, so C gets the call. If C fails in the same way, B gets it.
+After three such nodes the client gets the error, because the call is then more likely at fault than the nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.record import Node
 
 MAX_NODES = {
-    RetryReason.INTERNAL: 2,  # the call may be what crashes them
+    # This limit is lower, because the call itself may be crashing the nodes.
+    RetryReason.INTERNAL: 2,
     RetryReason.MISSING: 3,
     RetryReason.PRUNED: 3,
     RetryReason.UNSUPPORTED: 3,
@@ -24,13 +25,15 @@ MAX_NODES = {
     RetryReason.BEHIND: 3,
     RetryReason.ELSEWHERE: 6,
 }
-"""Nodes that may fail one request for the same reason."""
+"""By retry reason, the number of nodes that may fail one request in that way before the relay stops retrying."""
 
 MAX_OLDER = 4
-"""Responses to one request that may be discarded as older. They do not count as retries: none may reach the client."""
+"""Maximum retries of one request after responses that were older than a block that the client has seen. The pool's
+`retries` does not limit them, because a stale response must never reach the client."""
 
 TRANSPORT = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID})
-"""These say nothing about the call, so only the pool's `retries` limits them, and any node may get the next attempt."""
+"""Retry reasons for a missing, truncated or invalid response. They say nothing about the call, so only the pool's
+`retries` limits them, and any node may get the next attempt."""
 
 BLAMELESS = frozenset(
     {
@@ -41,22 +44,22 @@ BLAMELESS = frozenset(
         RetryReason.UNSUPPORTED,
     }
 )
-"""A retry after these is no error of the node."""
+"""Retry reasons that do not count as an error of the node."""
 
 
 def allows_another(attempts: Sequence[Attempt], retries: int) -> bool:
-    """Whether an attempt may follow these discarded ones."""
+    """True if the retry limits allow another attempt after the discarded `attempts`. `retries` is the lane's limit."""
     reason = attempts[-1].reason
     older = sum(each.reason is RetryReason.OLDER for each in attempts)
     if reason is RetryReason.OLDER:
         return older <= MAX_OLDER
-    # If the node that a retry was meant for is dead, HAProxy may return to the first one. That is no further node.
+    # Distinct servers are counted, because HAProxy may return to the first node if a retry's target is dead.
     alike = {each.server for each in attempts if each.reason is reason}
     return len(attempts) - older <= retries and len(alike) < MAX_NODES.get(reason, len(alike) + 1)
 
 
 def may_retry(ctx: RoutingContext, reason: RetryReason) -> bool:
-    """Whether an attempt may follow if the present response is discarded for this reason."""
+    """True if the retry limits would allow another attempt after discarding the current response for `reason`."""
     return allows_another([*ctx.attempts, Attempt(ctx.referral.server, reason)], ctx.referral.retries)
 
 
@@ -74,15 +77,18 @@ def candidates(
 
 
 def is_worth_waiting(ctx: RoutingContext, fault: RetryReason) -> bool:
-    """True if a node could get the attempt after this fault, once it is found to have the range's last block and its logs."""
-    # This may be a provider's lagging backend. The check for older responses then repeats the request at the same node.
+    """True if a retry is allowed after `fault`, and another node could take it once that node has the requested blocks
+    and logs."""
+    # Missing data may come from a lagging backend of a provider. The later check for stale responses repeats the
+    # request at the same node instead.
     if fault is RetryReason.MISSING:
         return False
     return may_retry(ctx, fault) and bool(_others(ctx, may_return=fault not in BLAMELESS))
 
 
 def may_hide_results(ctx: RoutingContext) -> bool:
-    """True for a batch that HAProxy has retried, but whose last node may fail other calls than the earlier ones did."""
+    """True if HAProxy has retried a whole batch, so that the last node's response may have errors for calls that
+    earlier nodes served."""
     is_in_lane = not ctx.referral.has_executor and not ctx.referral.referred
     return is_in_lane and ctx.decision.is_batch and ctx.referral.is_whole and has_retried_calls(ctx.attempts)
 
@@ -105,7 +111,8 @@ def _others(ctx: RoutingContext, *, may_return: bool, takes_third_party: bool = 
 
 
 def node_after(ctx: RoutingContext, fault: RetryReason) -> Node | None:
-    """The node for the attempt after the present response, which has this fault."""
+    """Choose the node for a retry after the current response has failed with `fault`; None if no retry or no node is
+    left."""
     if not may_retry(ctx, fault):
         return None
     nodes = candidates(ctx)

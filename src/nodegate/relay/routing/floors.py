@@ -1,14 +1,15 @@
 """Policy: a client's request waits briefly for a node that has everything that the client has seen.
 
-For example, a wallet has seen block 100 in a notification, and asks for its balance. The guard last saw nodes A and B at
-block 99, so it cannot choose. The relay asks the wallet's own node A for block 100, then B too. Neither has it yet. At the next
-look B has it, and gets the call. If no node gets the block within five seconds, the wallet gets an error instead of an old balance.
+For example, a wallet has seen block 100 in a notification, and asks for its balance. The guard last saw nodes A and B
+at block 99, so it cannot choose. The relay asks the wallet's own node A for block 100, then B too. Neither has it yet.
+At the next look B has it, and gets the call. If no node gets the block within five seconds, the wallet gets an error
+instead of an old balance.
 
 - The *floor* is the newest block that the client has seen: here, block 100.
-- An *open read* is a response that named no block, such as that balance. B may have had block 101 by then. So before another
-  node serves the wallet, B is asked for its head. That *closes* the read, and raises the floor.
-- A *ticket* records the floor, the open reads and the time at which an attempt starts. The response is checked against what its
-  node was known to have at that time. So what the relay learns counts only once the attempt has a new ticket.
+- An *open read* is a response that named no block, such as that balance. B may have had block 101 by then. So before
+  another node serves the wallet, B is asked for its head. That *closes* the read, and raises the floor.
+- A *ticket* records the floor, the open reads and the time at which an attempt starts. The response is checked against
+  what its node was known to have at that time. So what the relay learns counts only once the attempt has a new ticket.
 
 `guard/chain/floors.zig` has the rule. This module gathers the evidence that the guard lacks."""
 
@@ -21,25 +22,29 @@ from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext
 from nodegate.relay.routing.record import Node
 
 MAX_ASKS = 3
-"""Nodes per look."""
+"""Maximum number of nodes to probe in one poll."""
 
 CLOSE_ROUNDS = 2
-"""How often the nodes with open reads are asked. A second round is needed if the first has revealed a reorg, or has raised
-the floor so that another node is chosen."""
+"""Maximum rounds of asking the nodes that a client has read from for their heads. A second round is needed if the first
+reveals a reorg, or a newer block that changes the choice of node."""
 
 RELEASE_STEPS = 3
-"""See `Floor.release` in floors.zig."""
+"""Number of steps in which the guard gives up the client's floor (the newest block that the client has seen) if no node
+has it. See `Floor.release` in floors.zig."""
 
 _PATIENT_LOOKS = 2
-"""The first looks ask only for the floor's block. Later ones also ask for heads, and may give up a floor that no node has."""
+"""Number of initial polls that ask nodes only for the client's floor (the newest block that the client has seen). Later
+polls also ask for heads, and may give up a floor that no node has."""
 
 
 def no_floor(ctx: RoutingContext) -> str:
+    """The error message for a client that has seen a block which no usable node has."""
     return f"no node has caught up with block {ctx.record.height}, which you have seen, try again soon"
 
 
 def usable_nodes(ctx: RoutingContext) -> list[Node]:
-    """The lane's nodes that may serve the request: the client's own and those for a detour, unless it is pinned."""
+    """List the reachable nodes that may serve the request: the client's own, and those to which it may be diverted. A
+    pinned request can use only its pinned node."""
     pinned = ctx.referral.pinned
     return [
         node
@@ -65,8 +70,10 @@ def has_working_node(ctx: RoutingContext) -> bool:
 
 
 def best_node(ctx: RoutingContext) -> Node | None:
-    """A node that has the floor: the client's own, else one that it has just read from, else one that is not a backup. One
-    that has failed the request comes last."""
+    """Choose a node that has the client's floor (the newest block that the client has seen); None if none has it.
+
+    The client's own node comes first, then one that it has just read from, then one that is neither a backup nor
+    deprioritised. A node that has failed the request comes last."""
     if (home := home_of(ctx)) and home.has_floor:
         return home
     having = [node for node in ctx.rotated(usable_nodes(ctx)) if node.has_floor]
@@ -78,7 +85,10 @@ def best_node(ctx: RoutingContext) -> Node | None:
 
 
 async def close_reads(ctx: RoutingContext, chosen: str = "") -> bool:
-    """Ask the nodes with open reads for their heads, except `chosen`, which cannot have gone back. True if there were any."""
+    """Ask the nodes that the client has read from at an unknown height for their heads, to bound what the client has
+    seen. Return True if any node was asked.
+
+    The server `chosen` for the request is skipped, because it cannot be behind its own earlier responses."""
     servers = [node.server for node in ctx.record.by_floor if node.is_open and node.server != chosen]
     for server in servers:
         if (await ctx.ask(server)).height is None:
@@ -87,7 +97,8 @@ async def close_reads(ctx: RoutingContext, chosen: str = "") -> bool:
 
 
 async def with_floor(ctx: RoutingContext, servers: Sequence[str]) -> list[str]:
-    """Those of the servers that have the floor. They are asked if none is known to."""
+    """Return the `servers` that have the client's floor (the newest block that the client has seen). If none is known
+    to have it, probe a few first."""
     if not ctx.ticket:
         return list(servers)
 
@@ -107,8 +118,10 @@ async def with_floor(ctx: RoutingContext, servers: Sequence[str]) -> list[str]:
 
 
 async def renew_ticket(ctx: RoutingContext, server: str) -> bool:
-    """For an attempt at this server. True if it has the floor."""
-    if not usable_nodes(ctx):  # the request has no ticket, or the pool no heights
+    """Prepare an attempt at `server` by updating the ticket, the guard's note of what the client has seen. Return True
+    if the server has caught up with the client."""
+    # Monotonic reads do not apply to the request, or the guard knows no heights for the pool.
+    if not usable_nodes(ctx):
         return True
     await close_reads(ctx, server)
     ctx.ticket = ctx.record.ticket
@@ -116,10 +129,11 @@ async def renew_ticket(ctx: RoutingContext, server: str) -> bool:
 
 
 async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | None:
-    """A node with the floor, if there is one in time. Renews the ticket.
+    """Wait up to `seconds` for a node that has the client's floor (the newest block that the client has seen), and
+    update `ctx.ticket`. Return None if no node catches up.
 
-    After `SHORT_WAIT`, any such node will do, even one that has failed the request. The wait then goes on only while the
-    floor is held, and no longer releases it: waiting must not turn an error into an older result."""
+    After `SHORT_WAIT`, even a node that has failed the request will do. The wait then goes on only while the guard
+    insists on the floor, and no longer relaxes it: waiting must not turn an error into an older result."""
     short_end = ctx.gateway.now() + SHORT_WAIT
     node = None
     for look, delay in enumerate(ctx.delays(seconds)):
@@ -127,7 +141,7 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
         await ctx.pause(delay)
         is_overdue = ctx.gateway.now() >= short_end
         needs_home = not is_overdue and _needs_home(ctx)
-        # If the floor is an orphan, only a higher head shows that a node has passed it.
+        # If the client's newest block was orphaned, only a higher head shows that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
         if look == _PATIENT_LOOKS and node is None and _may_have_left_third_party(ctx):
             ctx.invited = ctx.invited or await ctx.balanced_server()
@@ -151,12 +165,14 @@ def _is_home(ctx: RoutingContext, node: Node) -> bool:
 
 
 def _needs_home(ctx: RoutingContext) -> bool:
-    """Read-your-writes: other nodes may lack the client's write, so they serve only if its own does not catch up."""
+    """True if the request should wait for the client's own node, because other nodes may lack the client's recent write
+    (read-your-writes)."""
     return ctx.record.is_writing and home_of(ctx) is not None
 
 
 def _may_have_left_third_party(ctx: RoutingContext) -> bool:
-    """A payment makes a trusted node the client's home, even one that lacks what the client's own node has shown."""
+    """True if the client may have been moved from a third party to a trusted node. Sending a transaction does that,
+    even if the trusted node lacks blocks that the third party has shown."""
     if not ctx.record.text.has_third_parties or not ctx.referral.affinity or ctx.referral.pinned:
         return False
     home = home_of(ctx)
@@ -170,7 +186,10 @@ def _is_final(ctx: RoutingContext, node: Node, *, needs_home: bool) -> bool:
 
 
 def _servers_to_ask(ctx: RoutingContext, look: int, *, only_preferred: bool) -> list[str]:
-    """The client's own node, or those that load balancing may choose. Others only if none has the floor."""
+    """Choose the servers to probe in poll number `look`, among those not known to have caught up with the client.
+
+    None are needed if the client's own node has caught up. With `only_preferred`, only that node is probed, or if the
+    client has none, only nodes that are neither backups nor deprioritised."""
     home = home_of(ctx)
     if home and look == 0 and _is_futile_to_ask(ctx, home):
         return []
@@ -181,9 +200,9 @@ def _servers_to_ask(ctx: RoutingContext, look: int, *, only_preferred: bool) -> 
 
 
 def _is_futile_to_ask(ctx: RoutingContext, home: Node) -> bool:
-    """True if another node can serve at once, while a long round trip would probably find the client's own still behind.
+    """True if the client's own node is distant and probably still behind, while another node can serve at once.
 
-    That one is asked again after the client's next pause, or the few trusted nodes would collect all clients."""
+    The own node is probed again after the client's next pause, or the few trusted nodes would collect all clients."""
     if ctx.record.is_writing or home.server not in ctx.distant:
         return False
     other = best_node(ctx)
@@ -191,19 +210,21 @@ def _is_futile_to_ask(ctx: RoutingContext, home: Node) -> bool:
 
 
 def _holders(ctx: RoutingContext) -> list[Node]:
-    """The nodes that have the floor, and are not known to be dead."""
+    """The nodes that have the client's floor (the newest block that the client has seen), and are not known to be
+    dead."""
     return [node for node in ctx.record.by_floor if node.has_floor and node.is_reachable]
 
 
 def _absent_holders(ctx: RoutingContext) -> list[str]:
-    """The few nodes that alone have the floor, but are down in the lane. The guard insists on their block until it learns
-    that they are dead, which a probe shows."""
+    """The servers that have the client's floor (the newest block that the client has seen) but are down in the lane, if
+    only a few nodes have it. The guard insists on that block until a probe shows that they are dead."""
     holders = _holders(ctx)
     return [node.server for node in holders if not node.is_up] if len(holders) <= MAX_ASKS else []
 
 
 async def _probe_all(ctx: RoutingContext, servers: Sequence[str], height: int | None) -> None:
-    """Concurrent reports may overtake each other, so the record is read once more."""
+    """Probe servers concurrently for a block, or for their heads if `height` is None. The guard's snapshot is refreshed
+    afterwards, because the probes' own updates may arrive out of order."""
     before = ctx.record
     await asyncio.gather(*(ctx.probe(server, height) for server in servers))
     if len(servers) > 1 or (servers and ctx.record is before):
@@ -212,7 +233,8 @@ async def _probe_all(ctx: RoutingContext, servers: Sequence[str], height: int | 
 
 async def _best_after_closing(ctx: RoutingContext) -> Node | None:
     node = best_node(ctx)
-    # Load balancing is then about to choose the client's node, so no read may stay open.
+    # If the client has no node yet and all have caught up, load balancing may choose any. So every node that the client
+    # has read from must be asked for its head.
     is_balanced = home_of(ctx) is None and all_have_floor(ctx)
     for _ in range(CLOSE_ROUNDS):
         if not await close_reads(ctx, node.server if node and not is_balanced else ""):
@@ -222,7 +244,10 @@ async def _best_after_closing(ctx: RoutingContext) -> Node | None:
 
 
 async def _best_after_release(ctx: RoutingContext) -> Node | None:
-    # The floor belongs to all of the client's calls. A node that only lacks this call's index still has it for the others.
+    """Relax the client's floor (the newest block that the client has seen) step by step until a node satisfies it, and
+    return that node. Return None if the floor must stay."""
+    # All of the client's calls share the floor. It must not be lowered just because the trusted node that has it lacks
+    # the index for this one call.
     if any(node.is_up and node.is_trusted and ctx.lacks_state(node.server) for node in _holders(ctx)):
         return None
     for _ in range(RELEASE_STEPS):

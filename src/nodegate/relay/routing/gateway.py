@@ -36,7 +36,8 @@ LOG_CHECK_TIMEOUT = 10.0
 
 
 class HaproxyGateway:
-    """Implements `ports.Gateway`. `calls` is the client for that frontend."""
+    """Implements `ports.Gateway` over HAProxy's sockets. `calls` is the HTTP client for the frontend that takes
+    clients' requests back from the relay."""
 
     def __init__(self, paths: Paths, calls: Client, budget: MemoryBudget, guards: Pools) -> None:
         self._calls = calls
@@ -100,7 +101,8 @@ class HaproxyGateway:
             except (OSError, OverBudget):
                 return None
             with response:
-                if PICK in response.headers:  # the lane has no further node
+                # HAProxy returns this header if the lane has no node left for the request.
+                if PICK in response.headers:
                     return None
                 fits = response.rest is None and len(response.body) <= referral.max_reply_bytes
                 start = bytes(response.body[: referral.max_reply_bytes])
@@ -130,7 +132,7 @@ class HaproxyGateway:
 
 
 async def _exchange(client: Client, method: str, target: str, fields: Fields, body: bytes) -> Response:
-    """Raises OSError."""
+    """Send an HTTP request, and read its whole response. Raises OSError."""
     reply, text = await exchange(client, method, target, fields, body)
     return _response(reply.status, reply.headers, text, is_whole=True)
 

@@ -1,4 +1,4 @@
-"""Serves the referrals of HAProxy's lanes."""
+"""The HTTP handler for referrals, in which HAProxy asks the relay for a routing decision."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from nodegate.relay.routing.decide import decide
 from nodegate.relay.routing.gateway import HaproxyGateway
 
 MAX_BYTES = 16 * 2**20
-"""For the referrals in flight. It is apart from the clients' memory budget, so that these cannot prevent a failover."""
+"""Memory limit for all routing decisions in flight. It is separate from the clients' memory budget, so that clients
+cannot prevent a failover."""
 
 OVERHEAD_BYTES = 16_384
-"""Counted for each: its task, its connections and its record."""
+"""Estimated fixed memory of one routing decision: its task, its connections and its snapshot of the nodes."""
 
 
 class Referrals:
@@ -29,7 +30,8 @@ class Referrals:
         self._gateway.close()
 
     async def handle(self, request: Request) -> None:
-        """Without an instruction, the lane does what it can by itself."""
+        """Respond to HAProxy's request for a routing decision. After an error status, HAProxy falls back to its own
+        simpler rules."""
         size = OVERHEAD_BYTES + 2 * (request.content_length or 0)
         if self._used_bytes + size > MAX_BYTES:
             return await request.respond(HTTPStatus.TOO_MANY_REQUESTS, {})

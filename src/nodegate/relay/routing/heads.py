@@ -1,10 +1,10 @@
-"""Policy: what a node has not found, the highest one may have. See `compare_heads` in the policy.
+"""Policy: retry a "not found" at the node with the highest head. See `compare_heads` in the policy.
 
-A page of events or a list of coins names no height, so the guard cannot know that its node is ahead. And on a chain with
-several blocks a second, the probes' heights are too old to tell.
+A page of events or a list of coins names no height, so the guard cannot know that its node is ahead. And on a chain
+with several blocks a second, the probes' heights are too old to tell.
 
-For example, Bitcoin node A announces a block over ZeroMQ, and the client asks for it at node B, which returns "Block not found".
-The relay asks all nodes for their heads. A is one block higher than the others, so it gets the call."""
+For example, Bitcoin node A announces a block over ZeroMQ, and the client asks for it at node B, which returns "Block
+not found". The relay asks all nodes for their heads. A is one block higher than the others, so it gets the call."""
 
 from __future__ import annotations
 
@@ -14,32 +14,35 @@ from nodegate.haproxy.contract.referrals import Flag
 from nodegate.relay.routing.context import PROBE_INTERVAL, HeadsRound, RoutingContext
 
 MAX_ASKED = 8
-"""Nodes in one round. In a larger pool, those that the guard knows to be ahead come first."""
+"""Maximum number of nodes that are asked for their heads at once. In a larger pool, nodes that the guard knows to be
+ahead come first."""
 
 HEAD_TIMEOUT = 0.5
 
 
 def covers_pool(ctx: RoutingContext) -> bool:
-    """True if one round asks all nodes that could get a retry."""
+    """True if the pool is small enough for one round of head requests to reach all trusted primaries."""
     return len(_servers(ctx)) <= MAX_ASKED
 
 
 async def highest(ctx: RoutingContext, lacking: str) -> str:
-    """The server for a retry after `lacking` has not found something; "" if there is no other.
+    """Choose the server with the highest head, for a retry after the server `lacking` has not found an item; "" if no
+    retry is possible.
 
-    That may be `lacking` itself, which may have got the block since its response."""
+    The result may be `lacking` itself, which may have got the block since its response."""
     servers = [each for each in _servers(ctx) if ctx.offers_method(each) and not ctx.has_failed(each)]
     if ctx.referral.is_paid or not ctx.referral.retries or servers in ([], [lacking]):
         return ""
     heights = await current_heights(ctx)
     top = max((heights[server] for server in servers if server in heights), default=None)
     best = [server for server in servers if top is not None and heights.get(server) == top]
-    # The item may be old instead, so among equals the least-pruned node saves an attempt.
+    # The missing item may be pruned rather than new, so among equally high nodes the least-pruned one saves an attempt.
     return min(best, key=lambda each: (each == lacking, ctx.holdings_of(each).ranks), default="")
 
 
 async def current_heights(ctx: RoutingContext) -> dict[str, int]:
-    """The nodes' heights by server, as of now or later. Referrals that wait together share one round of calls."""
+    """Ask the nodes for their heads, and return the heights by server. Concurrent callers share one round of requests,
+    which starts no earlier than their calls."""
     now = ctx.gateway.now()
     shared = ctx.recent.heads.setdefault(ctx.referral.pool, HeadsRound())
     async with shared.lock:
@@ -56,8 +59,10 @@ async def current_heights(ctx: RoutingContext) -> dict[str, int]:
 
 
 def _servers(ctx: RoutingContext) -> list[str]:
-    """The trusted primaries, those that are known to be ahead first. Other requests share the round, so a node that has
-    failed this one is among them. HAProxy's states count, because the guard learns of a node's return a little later."""
+    """List the servers to ask for their heads: the trusted primaries, beginning with those known to be ahead.
+
+    A node that has failed this request is included, because other requests share the results. HAProxy's server states
+    decide which are up, because the guard learns of a node's return a little later."""
     nodes = [
         node for node in ctx.members.values() if node.is_up and node.is_trusted and not node.has(Flag.BACKUP)
     ]

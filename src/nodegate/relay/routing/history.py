@@ -1,10 +1,11 @@
-"""Policy: an empty, short or "not found" result counts only from a node that has the data, so such a node is asked.
+"""Policy: an empty, short or "not found" result from a pruned node is checked at a node that keeps more history.
 
-For example, a client asks for a transaction of last year by its hash. Its own node A keeps only one week, and responds with
-"not found". The call then goes to node B, which keeps everything. If B lacks it too, the client gets "not found". If B is
-down, it gets an error. A is asked first because a hash does not show its age, and A knows best what its client has just sent.
+For example, a client asks for a transaction of last year by its hash. Its own node A keeps only one week, and responds
+with "not found". The call then goes to node B, which keeps everything. If B lacks it too, the client gets "not found".
+If B is down, it gets an error. A is asked first because a hash does not show its age, and A knows best what its client
+has just sent.
 
-`common/model/holdings.py` has the rule, and `requests/gaps.py` finds what a response may lack."""
+`common/model/holdings.py` has the rule, and `requests/results/gaps.py` finds what a response may lack."""
 
 from __future__ import annotations
 
@@ -35,24 +36,26 @@ NOT_CAUGHT_UP = "the nodes with the oldest data have not caught up with block {}
 TOO_LARGE = "the response from a node with longer history is too large, request less data at once"
 
 MAX_NAMED = 16
-"""Of the nodes that have more, those whose state is looked up."""
+"""Maximum number of nodes with more history whose server state the relay requests from HAProxy."""
 
 _LATE_LOOK = 5
-"""The look, after 0.4 seconds, from which on a node is more than a moment behind."""
+"""The number of the poll, about 0.4 seconds into a wait, at which the relay checks whether a lagging node can already
+serve a full page."""
 
 _LACKING = (RetryReason.BEHIND, RetryReason.PRUNED)
 
 
-# A response that its lane has referred
+# Reviewing a response in which HAProxy suspects missing old data
 
 
 async def review(ctx: RoutingContext) -> Instruction | None:
-    """The instruction for a response that may lack old data; None if it counts. Raises Unavailable."""
+    """Decide what to do with a response that may lack old data; return None to accept it. Raises Unavailable."""
     referral = ctx.referral
     if ctx.text.startswith(b'{"trytes"'):
         return None if referral.referred else await iri_transactions.complete(ctx)
     gaps = _gaps(ctx, referral.server, referral.status, ctx.text, is_whole=referral.is_whole)
-    if ctx.rules.fill:  # only an executor sends a transaction again for its changes
+    # Only the relay's executor can resend a transaction to fill in the fields that its result lacks.
+    if ctx.rules.fill:
         return await steps.hand_over(ctx, RetryReason.BEHIND) if gaps.reason else None
     if not gaps.counts and gaps.need != STATE_INDEX:
         if is_left_to_executor(ctx):
@@ -72,7 +75,8 @@ async def review(ctx: RoutingContext) -> Instruction | None:
 
 
 async def find_indexes(ctx: RoutingContext) -> Instruction | None:
-    """The instruction after all untried trusted nodes have failed a call for want of indexes. Raises Unavailable."""
+    """Retry a call at a node with indexes, after the trusted nodes have failed it for lack of them. Return None if that
+    cannot help. Raises Unavailable."""
     need = STATE_INDEX if ctx.rules.state_index else Need((Data.INDEXES,))
     has_indexes = INDEXES_FEATURE in ctx.holdings_of(ctx.referral.server).features
     if has_indexes or not (ctx.rules.history or ctx.rules.state_index):
@@ -83,9 +87,11 @@ async def find_indexes(ctx: RoutingContext) -> Instruction | None:
 
 
 async def _fetch_more(ctx: RoutingContext, own: Gaps, *, is_optional: bool) -> Instruction | None:
-    """Ask the nodes that have more, even if they are behind. The present response stays unless theirs is better.
+    """Send the call to nodes with more history, even lagging ones, and deliver a better response. Return None to keep
+    the current one.
 
-    Raises Unavailable if none with the data responds, unless that `is_optional`."""
+    - `own`: what the current response may lack.
+    - `is_optional`: keep the current response if no node with the data responds, instead of raising Unavailable."""
     asked = [ctx.referral.server]
     ctx.discard(RetryReason.BEHIND)
     servers = await _candidates(ctx, own.need, asked, only_trusted=is_optional)
@@ -109,7 +115,8 @@ async def _fetch_more(ctx: RoutingContext, own: Gaps, *, is_optional: bool) -> I
 
 
 async def _fetch_from(ctx: RoutingContext, server: str) -> Response | None:
-    """The response of this server or its equal. The lane of the least-pruned nodes does not wait for the client's floor."""
+    """Send the request to `server`, or to the least-pruned nodes' lane if the server is in it. That lane does not wait
+    for nodes to catch up with the client."""
     if _is_in_history_lane(ctx, server):
         return await steps.execute(ctx, Advice(lane=HISTORY_LANE))
     return await steps.execute(ctx, Advice(), None, **{PICK: named_pick(server)})
@@ -124,14 +131,16 @@ def _gaps(ctx: RoutingContext, server: str, status: int, text: bytes, *, is_whol
     if referral.form != "rest":
         found = ctx.gateway.classify(referral.pool, status, text)
         return ctx.query.gaps(server, status, text, found, is_whole=is_whole)
-    if referral.may_hide_gap and status == HTTPStatus.OK:  # it asks for a list of `oldest_first`
+    # The request reads a list that starts at the oldest item (`oldest_first`), which a pruned node shortens silently.
+    if referral.may_hide_gap and status == HTTPStatus.OK:
         return Gaps(is_in_doubt=True, need=HISTORY, counts=ctx.query.has(HISTORY, server))
     body = text if referral.verb == "POST" else b""  # only GraphQL says "not found" in its body
     return ctx.query.gaps(server, status, body, Classification(outcome=CallOutcome.OK))
 
 
 async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
-    """The gaps that remain once the whole response is read, and its doubts are looked into."""
+    """Check a response's suspected gaps by further reads from its node and an archive node, and return the gaps that
+    remain."""
     referral = ctx.referral
     node = partial(_read, ctx, referral.server)
 
@@ -144,7 +153,8 @@ async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
 
     text = ctx.text
     if not referral.is_whole and ctx.rules.is_partial:
-        # The lane sees only one buffer. A node does not regain what it has pruned, so a second response shows the gaps.
+        # HAProxy has passed on only the start of the response, so the relay fetches it again. A node does not regain
+        # pruned data, so the second response shows the same gaps.
         text = await node(referral.body or b"")
         whole = _gaps(ctx, referral.server, referral.status, text, is_whole=True)
         if not text or whole.worth is not Worth.RESULT:
@@ -153,7 +163,7 @@ async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
     return await ctx.gateway.doubts(referral.pool).cleared(ctx.query, gaps, text, node, archive)
 
 
-# The attempts of an executor, which has found the gaps itself and keeps the best response
+# Choosing nodes for the executor (the relay's retry loop), which finds gaps itself and keeps the best response
 
 
 def is_left_to_executor(ctx: RoutingContext) -> bool:
@@ -161,12 +171,14 @@ def is_left_to_executor(ctx: RoutingContext) -> bool:
 
 
 def has_gaps(ctx: RoutingContext) -> bool:
-    """True if the executor has discarded the last response for that reason."""
+    """True if the executor (the relay's retry loop) has discarded the last response because data was missing from
+    it."""
     return is_left_to_executor(ctx) and ctx.attempts[-1].reason in _LACKING
 
 
 async def select_first(ctx: RoutingContext) -> bool:
-    """Set `ctx.next_server` for a page that may begin before its client's node's data. Raises Unavailable."""
+    """Route the first attempt at a page that may begin before the oldest data of the client's own node. Return True if
+    `ctx.next_server` was set to a node with more history. Raises Unavailable."""
     if not ctx.query.begins_early:
         return False
     home = floors.home_of(ctx)
@@ -174,7 +186,8 @@ async def select_first(ctx: RoutingContext) -> bool:
 
 
 async def select_next(ctx: RoutingContext) -> bool:
-    """Set `ctx.next_server` to a node that may have what the earlier ones lack; False if none does. Raises Unavailable."""
+    """Set `ctx.next_server` to a node that may have what the earlier responses lack. Return False if there is none.
+    Raises Unavailable."""
     asked = ctx.discarded_as(*_LACKING)
     is_first_miss = len(asked) == 1 and ctx.attempts[-1].reason is RetryReason.BEHIND
     if ctx.rules.compare_heads and is_first_miss and (server := await heads.highest(ctx, asked[0])):
@@ -184,7 +197,8 @@ async def select_next(ctx: RoutingContext) -> bool:
     need = _open_need(ctx)
     if await _choose(ctx, need, asked):
         return True
-    # A list may have old items that only one node has, and new ones that this node lacks. It is then asked again.
+    # A list may have old items that only one node keeps, and new ones that the same node has yet to get. That node is
+    # asked again once it has caught up.
     having = [server for server in asked if need.data and ctx.query.has(need, server)]
     if not having or having == asked or _is_just_sent(ctx):
         return False
@@ -193,9 +207,10 @@ async def select_next(ctx: RoutingContext) -> bool:
 
 
 def refuse_gaps(ctx: RoutingContext) -> None:
-    """Raise Unavailable if no attempt is left, and a node has data that the executor's responses may lack.
+    """After the last attempt, raise Unavailable if some node has old data that all responses so far may lack.
 
-    The best one passes if each node has only a part of that data, or the node that has all does not offer the method."""
+    The best response is accepted if each node has only a part of the data, or the node that has all does not offer the
+    method."""
     need = _open_need(ctx)
     if not need.data or _is_just_sent(ctx):
         return
@@ -205,15 +220,17 @@ def refuse_gaps(ctx: RoutingContext) -> None:
 
 
 def _open_need(ctx: RoutingContext) -> Need:
-    """The data for which the executor still needs a node."""
+    """The kinds of old data that the responses so far may lack, as the executor (the relay's retry loop) has reported
+    them."""
     return ctx.query.need._replace(data=tuple(map(Data, parse_advice(ctx.referral.tried).need)))
 
 
-# Lookups by hash in a pool of unequal nodes: see `haproxy/config/retries/pruned.py`
+# Lookups by hash in a pool where some nodes are pruned: see `haproxy/config/retries/pruned.py`
 
 
 async def find_old_item(ctx: RoutingContext) -> Instruction | None:
-    """The instruction for a pruned node's "not found"; None if that counts."""
+    """Retry or refuse a lookup that a pruned node has not found. Return None to accept the "not found", if the nodes
+    asked so far have all of the pool's history."""
     asked = [ctx.referral.server, *ctx.discarded_as(RetryReason.BEHIND)]
     if ctx.query.has(HISTORY, *asked):
         return None
@@ -227,8 +244,8 @@ async def find_old_item(ctx: RoutingContext) -> Instruction | None:
 
 
 async def await_history(ctx: RoutingContext) -> Instruction | None:
-    """Ask a least-pruned node again once it has caught up with the nodes that cannot serve the call. None unless its
-    response is in doubt for that reason."""
+    """Repeat a lookup at a least-pruned node once it has caught up with the pruned nodes, which may have shown the
+    item's block to the client. Return None if lag cannot explain the "not found"."""
     referral = ctx.referral
     if not referral.lookups:
         return None
@@ -250,7 +267,8 @@ def unable_servers(ctx: RoutingContext) -> list[str]:
 
 
 async def ask_after_catching_up(ctx: RoutingContext, server: str) -> Instruction:
-    """Send the call to `server` once it is as high as the `unable_servers` are now. Raises Unavailable."""
+    """Send the call to `server` once it has reached the current height of the nodes that lack the data for the call.
+    Raises Unavailable."""
     await _wait_for_height(ctx, server, unable_servers(ctx))
     reason = RetryReason.PRUNED if ctx.referral.fault == RetryReason.PRUNED else RetryReason.BEHIND
     return await steps.take(ctx, Step(reason, Advice(server), NO_HISTORY))
@@ -261,25 +279,28 @@ def _member_discarded_as(ctx: RoutingContext, *reasons: RetryReason) -> str:
     return next((node.server for node in nodes if node and node.has(Flag.LEAST_PRUNED)), "")
 
 
-# Choosing a node that has more
+# Choosing a node with more history
 
 
 def _is_just_sent(ctx: RoutingContext) -> bool:
-    """True if the call asks only for new transactions. A new cursor or object may still lead to old data."""
+    """True if the call asks only for transactions recently sent through this gateway, which no node has pruned. Calls
+    for pages or current objects are excluded, because they may still lead to old data."""
     return ctx.referral.is_just_sent and not ctx.rules.cursor and not ctx.query.reaches_head
 
 
 async def _candidates(
     ctx: RoutingContext, need: Need, asked: Collection[str], *, only_trusted: bool
 ) -> list[str]:
-    """The best servers that are up and have more than the `asked` ones. Trusted ones come first."""
+    """List the servers that are up and keep more of the needed data than those already `asked`. Trusted ones come
+    first, and among equals the least pruned."""
     members = ctx.gateway.members(ctx.referral.pool)
     primaries = {server for node, server in members.servers.items() if node not in members.backups}
 
     def order(server: str) -> tuple[object, ...]:
         own = ctx.holdings[server]
         ranks = [own.rank(data) for data in (*need.data, *ctx.query.need.data)]
-        turn = hash((ctx.referral.client, server))  # it keeps a client at one of several equal nodes
+        # Hashing keeps a client at the same one of several equal nodes.
+        turn = hash((ctx.referral.client, server))
         return own.claim is not Claim.TRUSTED, ranks, server not in primaries, turn
 
     more = (each for each in nodes_with_more(need, asked, ctx.holdings) if not ctx.has_failed(each))
@@ -296,17 +317,21 @@ async def _candidates(
 
 
 async def _choose(ctx: RoutingContext, need: Need, asked: Collection[str]) -> bool:
-    """Set `ctx.next_server` to a server that has more than the `asked` ones; False if none serves. Raises Unavailable."""
+    """Set `ctx.next_server` to a server that keeps more of the needed data than those already `asked`. Return False if
+    none is up. Raises Unavailable."""
     servers = (await _candidates(ctx, need, asked, only_trusted=_is_just_sent(ctx)))[: floors.MAX_ASKS]
-    # HAProxy takes an attempt elsewhere, without a record, if its node has just died.
+    # HAProxy silently redispatches an attempt whose node has just died. So after several attempts, the relay first
+    # checks which servers respond.
     if len(ctx.attempts) > 2:
         servers = [server for server in servers if (await ctx.ask(server)).height is not None]
     return await go_to(ctx, *servers)
 
 
 async def go_to(ctx: RoutingContext, *servers: str) -> bool:
-    """Set `ctx.next_server` to the first of these servers whose response cannot be older than the client's floor: no other node
-    could replace it. False if all are down. Raises Unavailable."""
+    """Set `ctx.next_server` to the first of `servers` that is recent enough for the client, waiting if necessary. No
+    other node could replace a stale response from them.
+
+    Return False if all are down. Raises Unavailable if none catches up."""
     for look, delay in enumerate(ctx.delays(MAX_WAIT)):
         await ctx.pause(delay)
         if not (nodes := [node for node in map(ctx.record.nodes.get, servers) if node and node.is_up]):
@@ -324,7 +349,8 @@ async def go_to(ctx: RoutingContext, *servers: str) -> bool:
 
 
 async def _has_full_page(ctx: RoutingContext, server: str) -> bool:
-    """True if the call is for an ascending page that ends before the server's head. New blocks do not change that one."""
+    """True if the call is for an ascending page that ends before the server's head. New blocks cannot change a full
+    page."""
     if not ctx.rules.cursor or ctx.query.is_descending:
         return False
     text = await _read(ctx, server, ctx.referral.body or b"")

@@ -16,7 +16,8 @@ from nodegate.relay.routing.context import RoutingContext
 
 
 async def complete(ctx: RoutingContext) -> Instruction | None:
-    """The instruction for a response to `getTrytes`; None if no other node adds a transaction."""
+    """Fill in the transactions that a response to `getTrytes` lacks from other nodes. Return None if no node adds
+    any."""
     referral = ctx.referral
 
     async def fetch(body: bytes, pick: str) -> Fetched | None:
@@ -29,7 +30,7 @@ async def complete(ctx: RoutingContext) -> Instruction | None:
     transactions = await completed(json_object(referral.body or b""), referral.text, picks, fetch, trust)
     if transactions is None:
         return None
-    # The first node's transactions stay, which no other node vouches for.
+    # The merged response keeps the first node's transactions, so it is not attributed to any other node.
     text = to_bytes(json_object(referral.text) | {"trytes": transactions})
     return Instruction(
         action=Action.RESPOND, status=HTTPStatus.OK, headers="content-type: application/json\n", text=text

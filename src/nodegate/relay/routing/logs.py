@@ -1,10 +1,11 @@
 """Policy: a call for logs avoids the nodes that have a new block, but have not yet indexed all of its logs.
 
-For example, block 100 has five logs. Node A has the block, but returns only three of them so far, and B returns all five. A
-call for the logs up to `latest` goes to B. If B imports block 101 meanwhile, its response may have only a part of that block's
-logs. The response is then discarded, and the call is repeated once block 101 has been checked.
+For example, block 100 has five logs. Node A has the block, but returns only three of them so far, and B returns all
+five. A call for the logs up to `latest` goes to B. If B imports block 101 meanwhile, its response may have only a part
+of that block's logs. The response is then discarded, and the call is repeated once block 101 has been checked.
 
-`subscriptions/log_index.py` checks the nodes. The response is checked again, because a reorg or a new block may come between."""
+`subscriptions/log_index.py` checks the nodes. The response is checked again, because a reorg or a new block may come
+between."""
 
 from __future__ import annotations
 
@@ -29,26 +30,29 @@ from nodegate.relay.subscriptions.log_index import NodeIndex
 NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon"
 
 MAX_NODES = 16
+"""Maximum number of nodes in one log index check."""
 
 HASH_CHARACTERS = 18
-"""Of a hash in an advice."""
+"""Length of the block hash prefix that is passed to the next attempt, in `Advice.head_hash`."""
 
 MIN_DELAY = 0.1
-"""Seconds between two checks, each of which costs the nodes several calls."""
+"""Minimum seconds between two log index checks of a waiting request. Each check costs the nodes several calls."""
 
 PREFERRED_LOOKS = 4
-"""Until nodes in reserve and backups are checked too: 0.4 s."""
+"""Number of polls (about 0.4 s) after which the log indexes of deprioritised and backup nodes are checked too."""
 
 NODE_TIMEOUT = 2.0
 
 REUSE = 0.1
-"""Seconds for which a check holds for further requests, unless a late node was seen."""
+"""Seconds for which other requests may reuse a log index check, unless a node was seen indexing late."""
 
 REPEATABLE_REUSE = 10.0
-"""The same for a range with a fixed end, if the executor can repeat it. An outdated check then costs only that repeat."""
+"""Seconds for which a log index check is reused for a range with a fixed last block, if the relay can retry the call.
+An outdated check then costs only one retry."""
 
 FIXED, REORG, NEW = "fixed", "reorg", "new"
-"""What can change a range's last block after the check: nothing, a reorg, or also a new block."""
+"""Values of `Check.end`, which says what can change a range's last block after the log index check: nothing, a reorg,
+or also a new block."""
 
 States = Mapping[str, NodeIndex]
 
@@ -60,15 +64,17 @@ _USABLE = frozenset({IndexState.INDEXED, IndexState.UNKNOWN})
 
 
 class Check(NamedTuple):
-    """The nodes' `states` for `block`, which is a number, a hash or `LATEST`. `end` is `FIXED`, `REORG` or `NEW`, or the
-    block's hash if the call names one."""
+    """The result of the log index check before an attempt, against which the response is verified."""
 
     block: str
+    """The block that was checked: a hex number, a hash or `LATEST`."""
     end: str
+    """What can change the range's last block (`FIXED`, `REORG` or `NEW`), or the block's hash if the call names one."""
     states: dict[str, NodeIndex]
+    """Whether each checked node had indexed the block's logs, by server name."""
 
 
-# Before the attempt
+# Before the attempt: choosing a node that has indexed the logs
 
 
 async def leave_to_balancing(ctx: RoutingContext) -> bool:
@@ -85,7 +91,8 @@ async def leave_to_balancing(ctx: RoutingContext) -> bool:
 
 
 async def await_logs(ctx: RoutingContext) -> None:
-    """While some node is late, set `ctx.next_server` to one that is not. Raises Unavailable."""
+    """Wait until a node has indexed the requested logs, and set `ctx.next_server` to it if other nodes have not. Raises
+    Unavailable."""
     if (last := _last_block(ctx)) is None:
         return
     block, end = last
@@ -99,7 +106,8 @@ async def await_logs(ctx: RoutingContext) -> None:
 
 
 def _last_block(ctx: RoutingContext) -> tuple[str, str] | None:
-    """`Check.block` and `Check.end` for the request; None if its blocks are old."""
+    """Return the block whose logs must be indexed for the request, and what can still change it, as in `Check`. Return
+    None if the blocks are too old to need a check."""
     body = ctx.referral.body or b""
     height = ctx.required_block
     is_open = ctx.decision.is_batch and (b'"blockHash"' in body or _OPEN_RANGE.search(body))
@@ -124,7 +132,9 @@ def _block_hash(ctx: RoutingContext) -> str:
 
 
 async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) -> str | None:
-    """None if the request can go; otherwise the block to wait for, since `LATEST` moves on."""
+    """Check the nodes' log indexes once, and choose a node if necessary. Return None if the request can be sent, or
+    else the block to check next. `LATEST` is replaced by a height where possible, so that the wait does not chase the
+    head."""
     servers = _servers_to_check(ctx, takes_any=takes_any)
     if not servers or await _stays_with_own_node(ctx, block, end):
         return None
@@ -152,7 +162,8 @@ async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) 
 
 
 async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
-    """True if `ctx.next_server` is set to a node that has the floor and the logs, but whose check a nearer node has cut short."""
+    """Recheck a distant node whose log index check was cut short by a nearer node's response. If it has the logs and
+    has caught up with the client, set `ctx.next_server` to it and return True."""
     slow = (server for server, index in check.states.items() if index.state is IndexState.SLOW)
     distant = [server for server in slow if server in ctx.distant]
     servers = await floors.with_floor(ctx, distant) if distant else []
@@ -163,7 +174,8 @@ async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
 
 
 def _servers_to_check(ctx: RoutingContext, *, takes_any: bool) -> list[str]:
-    """A node that is not preferred may get the request too, if only it has the logs or the client's floor."""
+    """List the servers whose log indexes to check. A backup or deprioritised node may be the only one with the logs or
+    the client's newest block, so they are included if `takes_any` is set or the request was already routed to them."""
     chosen = {ctx.next_server, *ctx.discarded_as(RetryReason.OLDER)}
     preferred = [node.server for node in lane_nodes(ctx)]
     others = (node.server for node in lane_nodes(ctx, takes_any=True) if node.server not in preferred)
@@ -172,8 +184,8 @@ def _servers_to_check(ctx: RoutingContext, *, takes_any: bool) -> list[str]:
 
 
 async def _stays_with_own_node(ctx: RoutingContext, block: str, end: str) -> bool:
-    """True if the request goes to a node that is known in advance, and that has the logs. In a large pool or one with third
-    parties, the few other nodes that would be checked are then spared a check for each call."""
+    """True if the request goes to a node that is known in advance, and that has the logs. In a large pool or one with
+    third parties, the few other nodes that would be checked are then spared a check for each call."""
     server = ctx.own.server if ctx.own else _chosen_server(ctx)
     node = ctx.record.nodes.get(server)
     if node is None or not node.is_up or ctx.next_server not in {"", server}:
@@ -182,7 +194,8 @@ async def _stays_with_own_node(ctx: RoutingContext, block: str, end: str) -> boo
 
 
 async def _has_logs(ctx: RoutingContext, server: str, block: str, end: str) -> bool:
-    """Check this server alone. A positive result is kept for the check of the response."""
+    """Check one server's log index, and return True if the server may take the call. A positive result is stored for
+    verifying the response."""
     block = end if block == LATEST and _is_hash(end) else block
     states = await _check(ctx, block, end, [server])
     if states is None or not (_indexed(ctx, states) or _is_uncheckable(ctx, server, states)):
@@ -192,13 +205,15 @@ async def _has_logs(ctx: RoutingContext, server: str, block: str, end: str) -> b
 
 
 def _is_uncheckable(ctx: RoutingContext, server: str, states: States) -> bool:
-    """True if the block has no evidence of its logs, and nothing suggests that another node would be safer."""
+    """True if the server's log index cannot be verified for this block, and nothing suggests that another node would be
+    safer."""
     has_no_evidence = all(index.state is IndexState.UNKNOWN for index in states.values())
     return has_no_evidence and ctx.has_block(server) and not _has_late_nodes(ctx)
 
 
 def _chosen_server(ctx: RoutingContext) -> str:
-    """In a large pool, the node that the request is about to go to; none for a client that is new, or spread over the nodes."""
+    """In a large pool, the node that the request is about to go to; none for a client that is new, or spread over the
+    nodes."""
     if not _has_unchecked_nodes(ctx):
         return ""
     home_id = ctx.record.text.home_id if ctx.referral.affinity else 0
@@ -209,7 +224,7 @@ def _chosen_server(ctx: RoutingContext) -> str:
 async def _check(
     ctx: RoutingContext, block: str, end: str, servers: Sequence[str]
 ) -> dict[str, NodeIndex] | None:
-    """Like `_states`, unless these nodes have just been checked."""
+    """Return each server's log index state for a block, reusing a recent check if possible; None if the check fails."""
     checks = ctx.recent.log_checks.setdefault(ctx.referral.pool, {})
     last = checks.get(tuple(servers))
     if last and _is_about(last, block) and not _has_late_nodes(ctx):
@@ -224,14 +239,17 @@ async def _check(
 
 
 def _is_about(check: LogCheck, block: str) -> bool:
-    """True if the check was for this block, or for heads that turned out to be it."""
+    """True if a cached check covers `block`: it named that block, or it asked for the heads and all nodes were at that
+    height."""
     heights = {hex(index.height) for index in check.states.values()}
     return check.block == block or (check.block == LATEST and heights == {block})
 
 
 def _reuse_seconds(ctx: RoutingContext, block: str, end: str, states: States) -> float:
-    """If all nodes have indexed the block with its number, only a reorg can change that. The response's check finds it, and
-    the executor then repeats the request."""
+    """Seconds for which this request may reuse a cached log index check.
+
+    The time is long if all nodes had indexed the numbered block. Only a reorg can change that, and the check of the
+    response then triggers a retry."""
     if ctx.attempts:
         return 0.0
     if not _is_first_of_executor(ctx) or end != REORG or not states:
@@ -262,11 +280,11 @@ def _has_unchecked_nodes(ctx: RoutingContext) -> bool:
     return ctx.record.text.lane_size > MAX_NODES and not ctx.record.text.has_third_parties
 
 
-# After the attempt
+# After the attempt: checking that the response has all logs
 
 
 async def find_gap(ctx: RoutingContext) -> Advice | None:
-    """None if the response has all logs; otherwise the advice for a repeat."""
+    """Check whether the response may lack logs. Return None if it is complete, or else the hints for a retry."""
     if not ctx.indexed:
         return None
     check = msgspec.json.decode(ctx.indexed, type=Check)
@@ -278,7 +296,7 @@ async def find_gap(ctx: RoutingContext) -> Advice | None:
 
 
 async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | None:
-    """The state of the responding node when it had the request; None if that cannot be known."""
+    """The responding node's log index state at the time of the request; None if that cannot be known."""
     server = ctx.referral.server
     block = check.block
     index = check.states.get(server)
@@ -291,10 +309,12 @@ async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | N
         if (states := await _states(ctx, block, [server])) is None:
             return None
         index = states.get(server, NodeIndex(IndexState.SLOW))
-        if index.state is IndexState.INDEXED and _has_executor(ctx):  # perhaps only since its response
+        # The node may have finished indexing only after it responded.
+        if index.state is IndexState.INDEXED and _has_executor(ctx):
             return None
     if index.state is IndexState.SLOW and not _has_late_nodes(ctx):
-        # The check may be about to find the first late node. If it finds the logs instead, they may be newer than the response.
+        # The node's check had timed out, and a second one may reveal that it indexes late. If the logs are there now,
+        # the node may still have indexed them after it responded.
         states = await _states(ctx, block, [server]) or {}
         if _indexed(ctx, states) and _is_strict(ctx):
             return None
@@ -304,7 +324,8 @@ async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | N
 async def _gap_since(ctx: RoutingContext, check: Check, index: NodeIndex) -> Advice | None:
     server = ctx.referral.server
     if check.end != NEW and not index.hash.startswith(parse_advice(ctx.referral.tried).head_hash):
-        return Advice()  # the range was meant to end at a head, which a reorg or a rewind has removed
+        # The range was meant to end at a head that a reorg or a rewind has since removed.
+        return Advice()
     if index.state is not IndexState.INDEXED:
         is_unchecked = server not in check.states and bool(_indexed(ctx, check.states))
         is_doubted = (
@@ -321,18 +342,21 @@ async def _gap_since(ctx: RoutingContext, check: Check, index: NodeIndex) -> Adv
     if check.end == NEW:
         if gap := await _late_new_block(ctx, index.height):
             return gap
-    elif index.height < int(check.block, 16):  # the last height had no block, but a reorg may have filled it
+    # The range's last height had no block at the check, but a reorg may have filled it.
+    elif index.height < int(check.block, 16):
         now = (await _states(ctx, check.block, [server]) or {}).get(server)
         if now is None or now.hash != index.hash:
             return Advice()
-    # This also shows the guard which branch the logs are from, if they are too long for it to see.
+    # Fetching the block detects a reorg since the check. It also tells the guard which branch the logs are from, if the
+    # response was too long for the guard to read.
     body = (await ctx.ask(server, index.height, NODE_TIMEOUT)).body
     is_same_block = not _has_late_nodes(ctx) if body is None else index.hash.lower().encode() in body.lower()
     return None if is_same_block else Advice()
 
 
 def _may_have_lacked_block(ctx: RoutingContext, check: Check, index: NodeIndex | None) -> bool:
-    """For a call by hash, of which only the heads were checked. A slow node's head is unknown."""
+    """True if the node may have lacked the block that the call names by hash, given a check of only the nodes' heads. A
+    node whose check timed out has an unknown head, which may be the highest."""
     if index is None or index.state is not IndexState.INDEXED:
         return True
     if index.height >= _newest(check.states) and not _has_slow_node(check.states):
@@ -342,16 +366,18 @@ def _may_have_lacked_block(ctx: RoutingContext, check: Check, index: NodeIndex |
 
 
 async def _late_new_block(ctx: RoutingContext, height: int) -> Advice | None:
-    """The advice if the node may have added a part of the logs of a block that it imported after the check of `height`.
-    Adding none of them is correct, unless the client has seen that block."""
+    """Return hints for a retry if the response may have only some logs of a block that the node imported after its
+    check at `height`; otherwise None. Omitting that block entirely is correct, unless the client has seen it."""
     server = ctx.referral.server
     seen = ctx.record.text.seen
     if (newest := _newest_in_response(ctx)) is not None and max(newest, seen) <= height:
         return None
     if (states := await _states(ctx, LATEST, [server])) is None:
-        return Advice()  # the relay has died, perhaps before it could find the first late node
+        # The relay's main process has died, perhaps before it could notice that a node indexes late.
+        return Advice()
     _, head, head_hash = states.get(server, NodeIndex(IndexState.SLOW))
-    # The first late index may be complete again by now, and so stay unknown.
+    # A new head is suspect even if no node is known to index late: the index may have caught up unnoticed since the
+    # response.
     if head == height or not _is_strict(ctx):
         return None
     if head < seen or not _is_hash(head_hash):
@@ -367,11 +393,14 @@ def _newest_in_response(ctx: RoutingContext) -> int | None:
     return max((int(digits, 16) for digits in _BLOCK_NUMBER.findall(text)), default=0)
 
 
-# Both
+# Helpers for the checks before and after the attempt
 
 
 async def _states(ctx: RoutingContext, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
-    """A late node makes the checks stricter for all clients, so a third party does not count as one."""
+    """Check each server's log index for a block, and note in `ctx.log_check` whether a trusted node is late. Return
+    None if the check fails.
+
+    Third parties are not noted, because a late node makes the checks stricter for all clients."""
     states = await ctx.gateway.log_states(ctx.referral.pool, block, servers)
     if states is None:
         return None
@@ -388,7 +417,8 @@ def _has_late_nodes(ctx: RoutingContext) -> bool:
 
 
 def _is_strict(ctx: RoutingContext) -> bool:
-    """True if a response that may lack logs is discarded. Before any node has been late, that must not cause an error."""
+    """True if a response is to be discarded on the mere suspicion that it lacks logs. Until a node has been seen
+    indexing late, that happens only if a retry can follow."""
     if _has_late_nodes(ctx) or _is_first_of_executor(ctx):
         return True
     # A batch's ranges cannot be made to end at a checked block, so each repeat could meet a newer one.
@@ -400,7 +430,8 @@ def _has_slow_node(states: States) -> bool:
 
 
 def _has_executor(ctx: RoutingContext) -> bool:
-    """True if discarding the response costs only a repeat."""
+    """True if the executor (the relay's retry loop) can retry the request at any node, so that discarding the response
+    causes no error."""
     return ctx.referral.has_executor and not ctx.referral.pinned
 
 

@@ -1,8 +1,9 @@
-"""Policy: what one node has not found, another one may have. `guard/failover/sightings.zig` names those nodes.
+"""Policy: retry a lookup that found nothing at nodes that may have the item. `guard/failover/sightings.zig` names those
+nodes.
 
-For example, a shop asks node A for a receipt that a wallet has just got from node B, and A returns `null`. The guard knows that
-B has returned this receipt, so the call goes there. If A returns the transaction as pending instead, that is a usable result.
-It is replaced only if B has the transaction in a block."""
+For example, a shop asks node A for a receipt that a wallet has just got from node B, and A returns `null`. The guard
+knows that B has returned this receipt, so the call goes there. If A returns the transaction as pending instead, that is
+a usable result. It is replaced only if B has the transaction in a block."""
 
 from __future__ import annotations
 
@@ -23,29 +24,31 @@ UNDECIDED = "the nodes disagree on what you have asked for, try again soon"
 TOO_LARGE = "only another node has this block yet, and its response is too long for a retry, try again soon"
 
 MAX_COMPARED = 2
-"""Nodes whose responses are compared with the present one."""
+"""Maximum number of other nodes whose responses are fetched and compared with the current one."""
 
 _MIN_HASH_LENGTH = 43
-"""32 bytes in base64; an EVM address is shorter."""
+"""Minimum characters of an argument that counts as a hash: 32 bytes in base64; an EVM address is shorter."""
 
 _FIRST_ARGUMENT = re.compile(rb'"params"\s*:\s*(?:\[\s*|\{[^{}]*?:\s*)"([\w+/=]+)"')
 _SIGNS_OF_PRUNING = (re.compile(rb'"result"\s*:\s*\[\s*\]'), re.compile(rb'"error"\s*:\s*\{'))
 
 
 async def search(ctx: RoutingContext) -> Instruction | None:
-    """The instruction for a response that lacks something; None if no node has more."""
+    """Look at other nodes for the items that a response lacks. Return None to accept the response, if no node has
+    more."""
     referral = ctx.referral
     by_id = {str(node.id): node for node in ctx.members.values()}
     named = referral.alternatives.split()
     nodes = [by_id[number] for number in named if number in by_id]
     if not referral.is_usable:
         has_died = any(number not in by_id for number in named) or any(_is_dead(ctx, node) for node in nodes)
-        # Any other node may have got the dead one's block since it was last seen.
+        # If a node that may have had the item is dead, all others are tried: they may have got its block meanwhile.
         others = [node for node in ctx.members.values() if has_died and not _is_dead(ctx, node)]
         nodes += [node for node in others if node not in nodes and node.server != referral.server]
         if node := _next_in_lane(ctx, nodes):
             return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(node.server)))
-    if referral.referred:  # the first trip compares
+    # The relay has sent this request for another routing decision, which compares the responses itself.
+    if referral.referred:
         return None
     for node in [node for node in nodes if _is_worth_comparing(ctx, node)][:MAX_COMPARED]:
         if instruction := await _replace_if_better(ctx, node):
@@ -69,8 +72,12 @@ def _next_in_lane(ctx: RoutingContext, nodes: list[Node]) -> Node | None:
 
 
 def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
-    """A usable response must be kept unless another is better. A new block may reach a pruned node first, which is outside
-    the lane of a lookup by hash. And a batch that was retried for one lookup may have lost the results of others."""
+    """True if the relay should fetch this node's response and compare it with the current one. A plain retry does not
+    do in three situations:
+
+    - The current response is usable, and must be kept unless the other is better.
+    - The node is pruned and outside the lookup's lane, but may have got a new block first.
+    - The node has already served the batch, and the retry for one lookup may have lost its results for others."""
     if (
         not node.has(Flag.IN_POOL)
         or node.has(Flag.BACKUP)
@@ -86,7 +93,8 @@ def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
 
 
 def _may_leave_lane(ctx: RoutingContext) -> bool:
-    """True if any node can serve each call, or it is a lookup by hash that may be about a new block."""
+    """True if a node outside the request's lane may serve it: each call either suits any node, or is a lookup by hash
+    that may concern a new block."""
     calls = [(call.decision, call.text) for call in ctx.gateway.calls_in(ctx.referral)]
     for decision, text in calls or [(ctx.decision, b"")]:  # a REST request has no calls
         lane = decision.call.lane
@@ -98,7 +106,8 @@ def _may_leave_lane(ctx: RoutingContext) -> bool:
 
 
 async def _replace_if_better(ctx: RoutingContext, node: Node) -> Instruction | None:
-    # A real receipt has the grade of a preconfirmed one until its node has shown the block.
+    # The guard grades a receipt as merely preconfirmed until it knows that the node has its block, so the node is asked
+    # for its head first.
     if ctx.referral.is_usable:
         await ctx.ask(node.server)
     advice = Advice(node.server, "" if node.is_up else HEAVY_LANE)
@@ -115,7 +124,8 @@ async def _replace_if_better(ctx: RoutingContext, node: Node) -> Instruction | N
 
 
 def _is_better(ctx: RoutingContext, response: Response) -> bool:
-    """True if it has something more than the present response. What its node lacks of a batch, the executor has added."""
+    """True if `response` has a more complete result than the current response for some lookup, and no more errors or
+    empty lists. In a batch, the relay has already filled in what the node lacks."""
     own = ctx.referral.grades
     grades = response.headers.get(GRADES, own)
     if not steps.is_result(response) or not any(map(str.__gt__, grades, own)):
@@ -125,7 +135,7 @@ def _is_better(ctx: RoutingContext, response: Response) -> bool:
     return all(theirs <= ours for theirs, ours in counts)
 
 
-# A result from another branch
+# Results from a node on another fork of the chain
 
 
 def has_found_more(ctx: RoutingContext) -> bool:
@@ -135,9 +145,11 @@ def has_found_more(ctx: RoutingContext) -> bool:
 
 
 async def settle_branches(ctx: RoutingContext) -> Instruction:
-    """The responding node has found more than the others, but may lack the client's floor. It is then on another branch.
-    If that is the newer one, the client follows it, and if it is the older one, its result is an orphan. While nobody can
-    tell, either response may be wrong, so the request waits."""
+    """Decide on a result that only a node without the client's newest block has found. That node may be on another
+    fork.
+
+    If its fork is the newer one, the client follows it. If it is the older one, the result is an orphan. While nobody
+    can tell, either response may be wrong, so the request waits."""
     finder = ctx.referral.server
     again = Step(RetryReason.OLDER, Advice(finder), UNDECIDED)
     is_first = Attempt(finder, RetryReason.OLDER, ctx.found) not in ctx.attempts

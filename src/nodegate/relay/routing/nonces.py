@@ -1,6 +1,7 @@
 """Policy: a pending nonce counts the client's own transactions, and is never below that of a block that it has seen.
 
-Only the client's own node is sure to know the former, and only a node with that block the latter. So the greater one counts.
+Only the client's own node is sure to know the former, and only a node with that block the latter. So the greater one
+counts.
 
 For example, a wallet sends the transaction with nonce 7 to node A, and gets its receipt in block 100 from node B. A has
 only block 98 and keeps no mempool, so it still returns 7 at `pending`. B returns 8, which the wallet gets.
@@ -25,7 +26,8 @@ from nodegate.relay.routing.steps import Step
 
 
 def is_pending_nonce(ctx: RoutingContext) -> bool:
-    """Whether the request is a pending nonce, or a batch of them. False on the further trip that fetches the second ones."""
+    """True if the request reads a nonce at `pending`, or is a batch of only such reads. False for the relay's own
+    request that fetches a second node's nonces."""
     allowed = ctx.decision.allowed
     if allowed is None or allowed.newest_block != PENDING_BLOCK or ctx.referral.referred:
         return False
@@ -34,9 +36,10 @@ def is_pending_nonce(ctx: RoutingContext) -> bool:
 
 
 async def take_greater(ctx: RoutingContext, server: str) -> Instruction:
-    """Compare the present response with that of this server, which has the client's floor.
+    """Fetch the pending nonce from `server`, which has caught up with the client, and deliver the greater of that and
+    the current response's.
 
-    A batch that is too long for a referral is refused. `LargeBatches` then sends it again in parts."""
+    A batch that is too long for HAProxy to keep is refused. `LargeBatches` then sends it again in parts."""
     step = Step(RetryReason.OLDER, Advice(server), floors.no_floor(ctx))
     ctx.discard(step.reason)
     response = await steps.execute(ctx, step.advice)
@@ -55,7 +58,8 @@ def _greater(own: bytes, other: bytes) -> bytes | None:
 
 
 def _greater_by_call(own: bytes, other: bytes) -> bytes | None:
-    """Like `_greater`, for the responses to a batch. A call keeps its error in `other`. None if one of them is no batch."""
+    """Merge two responses to a batch, taking the greater nonce for each call. An error in `other` is kept. Return None
+    if either response is not a batch."""
     own_ids = batch_ids(own)
     other_ids = batch_ids(other)
     if not own_ids or not other_ids:
@@ -71,7 +75,8 @@ def _greater_by_call(own: bytes, other: bytes) -> bytes | None:
 
 
 def _key(call_id: Raw) -> str:
-    """The same text for all spellings of an id. A faulty node's id may be a list, which could not be hashed."""
+    """Return a dictionary key that is the same for all spellings of a JSON-RPC id. It is a string, because a faulty
+    node's id may be an unhashable list."""
     return repr(id_key(str(call_id, "utf-8")))
 
 

@@ -1,4 +1,5 @@
-"""Everything outside that the routing policies need. Tests replace it, and so run in virtual time."""
+"""The interface through which the routing policies do I/O and read the clock. Tests replace it to run in virtual
+time."""
 
 from __future__ import annotations
 
@@ -18,7 +19,7 @@ from nodegate.relay.subscriptions.log_index import NodeIndex
 
 
 class NodeRequest(NamedTuple):
-    """One of the gateway's own cheap reads. Without a body, it is a GET."""
+    """A cheap read that the relay sends to a node on its own behalf. Without a body, it is a GET."""
 
     target: str = "/"
     body: bytes = b""
@@ -26,50 +27,55 @@ class NodeRequest(NamedTuple):
 
 
 class Response(NamedTuple):
-    """`start` is the body, or only its beginning unless it `is_whole`. `server_id` and `server` name the node.
-    `waited_ms` is how long an executor's request has waited for nodes by now."""
+    """The response to a request that the relay has sent through HAProxy."""
 
     status: int
     headers: Mapping[str, str]
     start: bytes
+    """The body, or only its beginning if `is_whole` is false."""
     is_whole: bool = True
     server_id: int = 0
     server: str = ""
+    """HAProxy's name for the node that has responded; "" if none has."""
     waited_ms: int = 0
+    """Total milliseconds for which the request has waited for lagging nodes."""
 
     @property
     def body(self) -> bytes | None:
-        """None if it is too large to replace a response."""
+        """The whole body, or None if it is too large for HAProxy to return in place of another response."""
         return self.start if self.is_whole else None
 
 
 class Gateway(Protocol):
-    """HAProxy, and through it the nodes."""
+    """The routing policies' access to HAProxy, the guard, the nodes and the clock."""
 
     def now(self) -> float:
-        """Monotonic seconds."""
+        """The time of a monotonic clock, in seconds."""
 
     async def sleep(self, seconds: float) -> None: ...
 
     async def read_record(self, query: RecordQuery) -> RecordText:
-        """Raises OSError."""
+        """Fetch the guard's current snapshot of the nodes and the client. Raises OSError."""
 
     async def call(
         self, pool: str, request: NodeRequest, node: Mapping[str, str], within: float
     ) -> Response | None:
-        """Send a request to the node that these headers choose. None if it fails, or takes over `within` seconds.
-        A distant node gets longer."""
+        """Send a request to the node that the headers in `node` select. Return None if it fails, or takes over `within`
+        seconds. A distant node gets extra time."""
 
     async def log_states(self, pool: str, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
-        """As `LogIndex.states`. None if the relay's main process, which makes the checks, does not respond."""
+        """Check whether each server has indexed a block's logs. Return None if the relay's main process, which makes
+        the checks, does not respond."""
 
     async def execute(self, referral: Referral, job: Job, advice: Advice) -> Response | None:
-        """Run the executor for the referred request. None if no node has responded."""
+        """Send the client's request again through the executor (the relay's retry loop). Return None if no node has
+        responded."""
 
     def classify(self, pool: str, status: int, body: bytes) -> Classification: ...
 
     def calls_in(self, referral: Referral, heights: Heights | None = None) -> Sequence[BatchCall]:
-        """The calls of the referred request, each with its own decision for these `heights`; by default the pool's."""
+        """Split the request into its calls, each with the guard's decision on it. `heights` replaces the pool's real
+        heights in that validation."""
 
     def policy_of(self, pool: str) -> str: ...
 

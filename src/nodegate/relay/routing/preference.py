@@ -1,11 +1,13 @@
-"""Policy: a call with `prefer_trusted` waits briefly for a trusted node, and returns to its client's own if those fail it.
+"""Policy: a call with `prefer_trusted` waits briefly for a trusted node, and returns to its client's own if those fail
+it.
 
-For example, a wallet has read a coin at its own node V, a volunteer's, and asks for a dry run. The relay asks V for its head,
-and waits until the trusted node T has that checkpoint. If that takes too long, T gets the call anyway: V may have invented its
-lead to attract the call. Only if T is still behind and does not know the coin, or if it fails, V gets the call.
+For example, a wallet has read a coin at its own node V, a volunteer's, and asks for a dry run. The relay asks V for its
+head, and waits until the trusted node T has that checkpoint. If that takes too long, T gets the call anyway: V may have
+invented its lead to attract the call. Only if T is still behind and does not know the coin, or if it fails, V gets the
+call.
 
-`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, and after a lost connection.
-It also replaces a node that has no free slot."""
+`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, and after a lost connection. It also
+replaces a node that has no free slot."""
 
 from __future__ import annotations
 
@@ -19,16 +21,19 @@ from nodegate.relay.routing import faults, floors, steps
 from nodegate.relay.routing.context import PROBE_INTERVAL, RoutingContext
 
 CATCH_UP_WAIT = 1.4
-"""Seconds: as long as any client waits for a block that only a third party has shown."""
+"""Seconds to wait for a trusted node to catch up with the client. Any other request waits equally long for a block that
+only a third party has shown."""
 
 _NOT_TAKEN = frozenset(
     {RetryReason.INTERNAL, RetryReason.ELSEWHERE, RetryReason.REFUSED, RetryReason.UNSUPPORTED}
 )
-"""Faults that say nothing about the chain. Where a trusted node finds data missing, a third party must not invent it."""
+"""Faults of a trusted node after which a third party may get the call. They say nothing about the chain: where a
+trusted node finds data missing, a third party must not invent it."""
 
 
 async def select_first(ctx: RoutingContext) -> Instruction | None:
-    """The instruction for the first attempt of a third party's client; None if the usual selection applies."""
+    """Choose a trusted node for the first attempt of a `prefer_trusted` call whose client normally uses a third party.
+    Return None if the usual selection applies."""
     referral = ctx.referral
     has_other_needs = referral.required or referral.logs_method or referral.may_hide_gap
     if referral.cause is not Cause.UNDECIDED or ctx.attempts or has_other_needs or not _applies(ctx):
@@ -43,14 +48,15 @@ async def select_first(ctx: RoutingContext) -> Instruction | None:
 
 
 async def fall_back(ctx: RoutingContext) -> Instruction | None:
-    """The instruction for a trusted node's fault after which no other trusted node is left; None if the client gets it."""
+    """Retry a `prefer_trusted` call at the client's own node after the last trusted node has failed it. Return None to
+    pass the error to the client."""
     referral = ctx.referral
     if referral.fault not in _NOT_TAKEN or not _applies(ctx) or not ctx.responder.is_trusted:
         return None
     if len(ctx.attempts) >= referral.retries or faults.candidates(ctx):
         return None
     own = await ctx.balanced_server()
-    # A kind without heads has no call with which to find that node.
+    # The client's own node is found by a head request. Some kinds have none, so any untried node is taken.
     if not own and referral.fault == RetryReason.ELSEWHERE:
         own = next((node.server for node in faults.candidates(ctx, takes_third_party=True)), "")
     if own in {"", referral.server} or ctx.is_tried(own):
@@ -65,15 +71,17 @@ def _applies(ctx: RoutingContext) -> bool:
 
 
 def _trusted(ctx: RoutingContext) -> list[str]:
-    """A few of the trusted servers that are not on standby. Those that are known to have the floor come first."""
+    """List a few trusted servers that are neither backups nor deprioritised, beginning with those known to have caught
+    up with the client."""
     nodes = [node for node in floors.usable_nodes(ctx) if node.is_trusted and node.is_preferred]
     ranked = sorted(ctx.rotated(nodes), key=lambda node: not node.has_floor)
     return [node.server for node in ranked if ctx.offers_method(node.server)][: floors.MAX_ASKS]
 
 
 async def _caught_up(ctx: RoutingContext) -> str:
-    """A trusted server that has the client's floor in time, else any; "" if none responds."""
-    # The floor keeps rising if the client reads on at its own node.
+    """Wait for a trusted server to catch up with the client, and return it. After `CATCH_UP_WAIT`, return any trusted
+    server, or "" if none responds."""
+    # The target height is fixed now, because the client may keep seeing newer blocks at its own node.
     height = ctx.record.height
     for delay in ctx.delays(CATCH_UP_WAIT, shortest=PROBE_INTERVAL):
         await ctx.pause(delay)

@@ -7,7 +7,8 @@ from nodegate.relay.jsonrpc import encode_call, to_bytes
 from nodegate.relay.routing.ports import NodeRequest, Response
 
 _HEADER_PREFIX = "@"
-"""A field with it is a header of the response, as in `guard/chain/shown_block.zig`."""
+"""Marks the name of a height field as a response header instead of a JSON field, as in
+`guard/chain/shown_block.zig`."""
 
 _EMPTY_GRPC_MESSAGE = bytes(5)
 _GRPC_HEADERS = (("content-type", "application/grpc"), ("te", "trailers"))
@@ -20,8 +21,10 @@ def form_headers(referral: Referral) -> tuple[tuple[str, str], ...]:
 
 
 def block_requests(referral: Referral, height: int | None) -> tuple[list[NodeRequest], str, str]:
-    """The requests for a block, by default the head; the field with its height; and what that proves. A policy with the
-    table `monotonic` can only ask for the head."""
+    """Build the requests that ask a node for the block at `height`, or for its head if that is None.
+
+    Return the requests to try in turn, the response field with the height, and what a response proves: "head" for the
+    node's head, or "present" for a block that it has. A policy with the table `monotonic` can only ask for the head."""
     if referral.head_field:
         requests = [_head_request(referral, name) for name in referral.head_requests.split()]
         return requests, referral.head_field, "head"
@@ -33,7 +36,7 @@ def block_requests(referral: Referral, height: int | None) -> tuple[list[NodeReq
 
 
 def evidence_in(response: Response, field: str) -> bytes:
-    """The text in which the guard finds the field."""
+    """Return the part of a response from which the guard reads the height `field`: the body, or one header line."""
     if not field.startswith(_HEADER_PREFIX):
         return response.body or b""
     header = field.removeprefix(_HEADER_PREFIX)

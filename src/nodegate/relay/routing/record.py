@@ -1,4 +1,4 @@
-"""The record of a pool's nodes, as it concerns one request. The guard keeps it. Pure."""
+"""Parses the *record*: the guard's snapshot of a pool's nodes, and of what one client has seen. Pure."""
 
 from __future__ import annotations
 
@@ -11,17 +11,20 @@ from nodegate.haproxy.contract.referrals import Flag, RecordText
 
 
 class Node(Struct, frozen=True, kw_only=True):
-    """`id` and `server` are HAProxy's. The fields from `is_preferred` on are known only for a node with a height."""
+    """One node in the guard's snapshot. The boolean fields are filled in only if the guard knows the node's height."""
 
     id: int
+    """HAProxy's numeric id of the node's server."""
     server: str
     flags: str = ""
     is_preferred: bool = False
-    """It is no backup."""
+    """True if the node is neither a backup nor deprioritised."""
     has_floor: bool = False
+    """True if the node is known to have the newest block that the client has seen."""
     is_open: bool = False
-    """The client has an open read there."""
+    """True if the client has read from this node at a height that the guard does not know yet."""
     is_home: bool = False
+    """True if this is the client's own node under sticky sessions."""
     is_reachable: bool = False
     is_on_newest_branch: bool = False
 
@@ -38,19 +41,25 @@ class Node(Struct, frozen=True, kw_only=True):
 
 
 class Record(Struct, frozen=True, kw_only=True):
-    """`ticket` is for an attempt that starts now. `height` is that of the client's floor. The floor `is_held` for a few
-    seconds after the client has seen it, and the client `is_writing` for a few seconds after a write."""
+    """The guard's snapshot of a pool's nodes and of one client."""
 
     text: RecordText
     nodes: Mapping[str, Node]
     by_floor: tuple[Node, ...]
+    """The nodes that the guard has compared with what the client has seen."""
     by_block: tuple[Node, ...]
+    """The nodes that the guard has listed for a request that needs a certain block or its logs."""
     ticket: str = ""
+    """The guard's note of what the client has seen, for checking the response to an attempt that starts now."""
     height: int = 0
+    """The height of the client's floor (the newest block that the client has seen)."""
     is_held: bool = False
+    """True for a few seconds after the client has seen its newest block. Meanwhile the guard insists on a node with
+    that block."""
     is_fresh: bool = False
-    """The client has seen the floor within the last second."""
+    """True if the client has seen its newest block within the last second."""
     is_writing: bool = False
+    """True for a few seconds after the client has sent a write."""
 
 
 def parse_record(text: RecordText) -> Record:

@@ -1,8 +1,8 @@
-"""Selects the node for an attempt, the first one or a repeat, if the guard cannot do so from its record alone.
+"""Selects the node for an attempt, the first one or a repeat, if the guard cannot do so from what it already knows.
 
-For example, a client that has seen block 100 asks for the logs of blocks 90 to 100. `blocks` waits for a node with block 100,
-`floors` for one with everything else that the client has seen, and `logs` for one that has indexed that block. If the executor
-repeats the call, the same happens again among the nodes that have not failed it."""
+For example, a client that has seen block 100 asks for the logs of blocks 90 to 100. `blocks` waits for a node with
+block 100, `floors` for one with everything else that the client has seen, and `logs` for one that has indexed that
+block. If the executor repeats the call, the same happens again among the nodes that have not failed it."""
 
 from __future__ import annotations
 
@@ -12,15 +12,17 @@ from nodegate.relay.routing import blocks, faults, floors, history, logs
 from nodegate.relay.routing.context import RoutingContext, Unavailable
 
 MIN_TRANSPORT_ATTEMPTS = 3
-"""Even if the lane has fewer nodes: the only one may just have closed an idle connection."""
+"""Attempts that a request may get after connection failures even if no untried node is left. A lane's only node may
+just have closed an idle connection."""
 
 
 class Exhausted(Exception):
-    """No attempt is left for a request that the executor repeats."""
+    """No retry or no node is left for a request that the relay is retrying."""
 
 
 async def select(ctx: RoutingContext) -> None:
-    """Set `ctx.next_server`, unless load balancing may choose. Raises Unavailable and Exhausted."""
+    """Choose the node for the next attempt, waiting for one if necessary, and store it in `ctx.next_server`. That stays
+    empty if load balancing may choose. Raises Unavailable and Exhausted."""
     referral = ctx.referral
     is_repeat = bool(ctx.attempts) and not referral.pinned
     advised = parse_advice(referral.tried).server if is_repeat else ""
@@ -54,7 +56,8 @@ async def select(ctx: RoutingContext) -> None:
 
 
 async def _select_by_gaps(ctx: RoutingContext) -> bool:
-    """True if the policy `history` has chosen the node."""
+    """Choose a node with more history if the request needs one, and return True if one was chosen. Raises Unavailable
+    and Exhausted."""
     if not ctx.attempts:
         return ctx.referral.may_hide_gap and await history.select_first(ctx)
     if not history.has_gaps(ctx):
@@ -65,15 +68,18 @@ async def _select_by_gaps(ctx: RoutingContext) -> bool:
 
 
 async def _route_by_floor(ctx: RoutingContext) -> None:
-    if not ctx.record.text.lane_size:  # HAProxy's own error says more
+    # For a lane without nodes, HAProxy's own error is more helpful.
+    if not ctx.record.text.lane_size:
         return
     if ctx.record.text.has_third_parties:
         if floors.home_of(ctx) is None:
             await ctx.find_own_node()
-        if not floors.usable_nodes(ctx):  # load balancing chooses, and the response is checked
+        # With no node to wait for, load balancing chooses one, and the guard checks the response afterwards.
+        if not floors.usable_nodes(ctx):
             return
     node = await floors.await_floor(ctx)
-    if not floors.usable_nodes(ctx):  # none responds, which HAProxy is about to find out
+    # No node has responded to the probes. HAProxy will find that out too, and return its own error.
+    if not floors.usable_nodes(ctx):
         return
     if node is None:
         raise Unavailable(floors.no_floor(ctx))
@@ -88,7 +94,8 @@ async def _route_by_floor(ctx: RoutingContext) -> None:
 async def _route_repeat(ctx: RoutingContext) -> None:
     has_discarded = faults.has_discarded_response(ctx.attempts)
     if not has_discarded:
-        await ctx.find_own_node()  # the next one on the ring, if the first has died
+        # If the client's node has died, the next one on the hash ring has become its own.
+        await ctx.find_own_node()
     if (server := await _with_floor_elsewhere(ctx)) and ctx.can_serve(server):
         ctx.next_server = server
         return
@@ -105,10 +112,12 @@ async def _route_repeat(ctx: RoutingContext) -> None:
 
 
 async def _with_floor_elsewhere(ctx: RoutingContext) -> str:
-    """A server that has the floor and has not failed the request, if there is one in time."""
+    """Wait for a server that has caught up with the client and has not failed the request; "" if there is none in
+    time."""
     if not ctx.ticket or not floors.has_working_node(ctx):
         return ""
-    # Routing by height knows what else the request needs, such as the block for a lookup deep in a batch.
+    # The server already chosen comes first, because that choice reflects other needs, such as the block for a lookup
+    # deep in a batch.
     if (
         ctx.next_server
         and not ctx.has_failed(ctx.next_server)

@@ -1,12 +1,13 @@
-"""Makes the further attempt that a policy asks for.
+"""Carries out the retry that a routing policy has chosen.
 
-A request that is in the executor is repeated only there. Any other takes the cheapest way that reaches its node. HAProxy's
-own retry streams a response of any size, but stays in its lane and tier, and avoids the node that has just responded. An
-executor that is started for the referral reaches any node, but Lua can pass on only one buffer of its response.
+A request that came from the executor (the relay's retry loop) is repeated only there. Any other takes the cheapest way
+that reaches its node. HAProxy's own retry streams a response of any size, but stays in its lane and tier, and avoids
+the node that has just responded. An executor that is started for the referral reaches any node, but Lua can pass on
+only one buffer of its response.
 
-For example, node A fails a call, and `faults` chooses B. If the call came over a WebSocket, its executor sends it to
-B. If it came as an ordinary HTTP request, HAProxy retries it at B. If B is a backup, which that retry cannot reach, the relay
-fetches B's response, and the lane returns that in place of A's."""
+For example, node A fails a call, and `faults` chooses B. If the call came over a WebSocket, its executor sends it to B.
+If it came as an ordinary HTTP request, HAProxy retries it at B. If B is a backup, which that retry cannot reach, the
+relay fetches B's response, and the lane returns that in place of A's."""
 
 from __future__ import annotations
 
@@ -45,31 +46,37 @@ from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.record import Node
 
 _UNLIMITED = AccountLimits(SECOND_TRIP, SECOND_TRIP, SECOND_TRIP)
-"""The request has passed its account's limits on its first trip."""
+"""Account limits for a request that the relay sends again. HAProxy has already applied the real limits to the
+original."""
 
 _CLIENTS_HEADERS = frozenset({NODE, RULE})
 
 
 class Step(NamedTuple):
-    """Discard the present response for `reason`, and follow the `advice`. `refusal` is the error for the client if that
-    fails; without one, it gets the present response."""
+    """A retry that a routing policy has chosen."""
 
     reason: RetryReason
+    """Why the current response is discarded."""
     advice: Advice = Advice()
+    """Hints for the retry, such as its server and lane."""
     refusal: str = ""
+    """The error message for the client if the retry fails. If empty, the client gets the current response."""
 
 
 async def take(ctx: RoutingContext, step: Step) -> Instruction:
+    """Discard the current response, and retry the request in the cheapest way that reaches the chosen node."""
     referral = ctx.referral
     ctx.discard(step.reason)
     if ctx.is_repeated_by_executor:
         return _repeat(ctx, step)
     node = ctx.members.get(step.advice.server)
-    # A lane without a hash chooses the next node itself. That will do after a fault, since it is another one.
+    # Without sticky sessions, HAProxy's retry cannot be steered to a particular node. That suffices after a fault,
+    # where any other node will do.
     is_exact = referral.is_sticky or step.reason not in {RetryReason.BEHIND, RetryReason.OLDER}
     if node and node.server != referral.server and is_exact and _can_retry_at(ctx, node):
         return _retry(ctx, step, node)
-    is_too_large = referral.can_retry and not referral.is_whole  # another node's response would be too
+    # If this response exceeds HAProxy's buffer, another node's would too, and only HAProxy's own retry can stream it.
+    is_too_large = referral.can_retry and not referral.is_whole
     response = None if is_too_large and node and node.has(Flag.BALANCED) else await execute(ctx, step.advice)
     if response and response.body is not None and not step.refusal and not is_result(response):
         return Instruction()
@@ -77,14 +84,16 @@ async def take(ctx: RoutingContext, step: Step) -> Instruction:
 
 
 async def hand_over(ctx: RoutingContext, reason: RetryReason) -> Instruction | None:
-    """Have an executor fetch the present response to a batch again, and repeat its failed calls one by one."""
+    """Send the request to the same node again through the executor (the relay's retry loop), which can retry a batch's
+    failed calls one by one. Return None to keep the current response."""
     ctx.discard(reason)
     response = await execute(ctx, Advice(ctx.referral.server))
     return _respond(ctx, response) if response and response.body is not None and is_result(response) else None
 
 
 def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instruction:
-    """Replace the present response, which is already discarded, with this one from the executor."""
+    """Build the instruction that replaces the discarded response with `response`. If that is missing or too large, ask
+    for a retry instead."""
     if response and response.body is not None:
         return _respond(ctx, response)
     server = response.server if response else step.advice.server
@@ -92,7 +101,8 @@ def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instr
     if node and _can_retry_at(ctx, node) and not ctx.is_repeated_by_executor:
         if node.server != ctx.referral.server:
             return _retry(ctx, step, node)
-        # The attempt after a detour returns here. It must not reach a third party.
+        # HAProxy's retry avoids the node that has just responded, so the request can return to it only by way of
+        # another node. That must not be a third party.
         if others := faults.candidates(ctx, may_return=True):
             return _retry(ctx, step, others[0])
         if not ctx.record.text.has_third_parties:
@@ -103,7 +113,9 @@ def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instr
 async def execute(
     ctx: RoutingContext, advice: Advice, body: bytes | None = None, **headers: str
 ) -> Response | None:
-    """Run the executor for the request, or for the same with another `body`. Its attempts are those of `ctx`."""
+    """Send the request again through the executor (the relay's retry loop), free of charge and optionally with another
+    `body`. The earlier attempts count towards the retry limit. Return None if it cannot be resent, or no node
+    responds."""
     referral = ctx.referral
     if referral.body is None or not referral.is_repeatable:
         return None
@@ -127,17 +139,17 @@ async def execute(
 
 
 def is_result(response: Response) -> bool:
-    """False for the gateway's own errors, and for a node that is unavailable."""
+    """True unless the response is one of the gateway's own errors, or says that the node is unavailable."""
     return RULE not in response.headers and response.status not in UNAVAILABLE_STATUSES
 
 
 def refuse(message: str) -> Instruction:
-    """Replace the present response with an error, which is final."""
+    """Build the instruction that replaces the current response with an error, without a further retry."""
     return Instruction(action=Action.REPEAT, refusal=message)
 
 
 def with_variables(ctx: RoutingContext, instruction: Instruction) -> Instruction:
-    """The instruction, with what has been chosen for the next attempt."""
+    """Copy the routing state that HAProxy must keep for the next attempt from `ctx` into the instruction."""
     return replace(
         instruction,
         ticket=ctx.ticket,
@@ -156,13 +168,15 @@ def _tried(ctx: RoutingContext) -> str:
 
 
 def _retry(ctx: RoutingContext, step: Step, node: Node) -> Instruction:
-    # HAProxy avoids the present node, so a retry that misses it is no sign of its death.
+    # HAProxy's retry avoids the node that has just responded. If that node is the target, missing it must not be taken
+    # for its death.
     is_steered = ctx.referral.is_sticky and node.server != ctx.referral.server
     instruction = Instruction(
         action=Action.RETRY,
         server_id=node.id,
         steered_to=node.server if is_steered else "-",
-        ahead="" if node.is_trusted else node.server,  # or its lane would refuse it as a stray
+        # HAProxy refuses a third party's response to a retry, unless the relay has named that node.
+        ahead="" if node.is_trusted else node.server,
         tried=_tried(ctx),
         is_blameless=step.reason in faults.BLAMELESS,
     )
@@ -179,7 +193,7 @@ def _respond(ctx: RoutingContext, response: Response) -> Instruction:
     fields = ((name.lower(), text) for name, text in response.headers.items())
     lines = (f"{name}: {text}\n" for name, text in fields if _is_for_client(name))
     answered = response.headers.get(ANSWERED, "")
-    # The lane names the attempts of the executor too.
+    # The response's header also lists the attempts that were discarded while the relay fetched it.
     further = parse_responder(answered).tried
     return Instruction(
         action=Action.RESPOND,
@@ -197,7 +211,8 @@ def _is_for_client(header: str) -> bool:
 
 
 def _request_headers(ctx: RoutingContext) -> dict[str, str]:
-    """A lane keeps the client's headers only where they can change the response."""
+    """Build the headers for sending the request again. HAProxy keeps the client's headers only where they can change
+    the response; otherwise the protocol's defaults are used."""
     referral = ctx.referral
     pairs = (line.partition(": ") for line in referral.headers.split("\r\n") if line)
     given = [(name, text) for name, _, text in pairs] or list(form_headers(referral))
