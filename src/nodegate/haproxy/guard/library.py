@@ -14,7 +14,7 @@ from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.haproxy.contract.decision import BatchCall, Decision, parse_batch
 
 FILE = Path(__file__).with_name(f"libguard-{platform.machine()}.so")
-"""Built with nodegate (`scripts/build_guard.py`)."""
+"""The guard's shared library for this architecture, which `scripts/build_guard.py` builds."""
 
 MAX_DECISION_BYTES = 16_384
 
@@ -28,7 +28,7 @@ class GuardUnavailable(Exception):
 
 
 class InvalidPolicy(Exception):
-    """The program is not a complete policy."""
+    """The guard cannot load a compiled policy, because it is malformed or incomplete."""
 
 
 class _Slice(ctypes.Structure):
@@ -85,7 +85,7 @@ def content() -> bytes:
 
 @cache
 def load() -> ctypes.CDLL:
-    """The library. Raises GuardUnavailable."""
+    """Load the guard's shared library, once per process. Raises GuardUnavailable."""
     try:
         return ctypes.CDLL(str(FILE))
     except OSError as error:
@@ -130,8 +130,8 @@ def refresh_keys(file: Path) -> None:
 
 
 def key_refusal(secret: str, pool: str, origin: str, guard: Guard | None = None) -> str:
-    """The rule that now refuses this use of an API key, which is stored or in the policy of `guard`; empty if it is
-    allowed. Raises GuardUnavailable."""
+    """Check an API key for a pool and an origin, and return the name of the rule that refuses it, or "" if it is
+    allowed. The key may be a stored one, or defined in the policy of `guard`. Raises GuardUnavailable."""
     policy = None if guard is None else guard._policy
     rule = ctypes.create_string_buffer(32)
     strings = (_slice(text.encode(errors="replace")) for text in (secret, pool, origin))
@@ -148,7 +148,8 @@ class Guard:
     """A loaded policy that validates requests. Thread-safe."""
 
     def __init__(self, name: str, parts: Iterable[str]) -> None:
-        """`parts` are the JSON strings from `guard_entries`, in order. Raises InvalidPolicy, GuardUnavailable."""
+        """Load a compiled policy into the guard. `parts` are the JSON strings from `guard_entries`, in order. Raises
+        InvalidPolicy, GuardUnavailable."""
         self._policy: int | None = None
         self._library = _library()
         self._policy = self._library.guard_load(_slice(name.encode()), _slice("\n".join(parts).encode()))
@@ -170,8 +171,10 @@ class Guard:
         size: int | None = None,
         peer: str = "",
     ) -> Decision:
-        """Validate a request. `size` is the body's size as far as it is known; `body` may be only its beginning.
-        `peer` is the connection's address; without it the network rules are skipped."""
+        """Validate an HTTP request, and return the guard's decision.
+
+        - `size`: the body's size as far as it is known; `body` may be only its beginning.
+        - `peer`: the connection's address; without it the network rules are skipped."""
         request = _request(headers, body, heights, peer)
         request.verb, request.target = _slice(method.encode()), _slice(target)
         request.size = -1 if size is None else size
@@ -190,6 +193,7 @@ class Guard:
         heights: Heights | None = None,
         peer: str = "",
     ) -> tuple[BatchCall, ...]:
+        """Split a body into its calls, and validate each one separately."""
         request = _request(headers, body, heights, peer)
         return parse_batch(self._invoke(self._library.guard_calls, request, MAX_BATCH_DECISION_BYTES), body)
 
@@ -210,15 +214,16 @@ class Guard:
         )
 
     def may_lack(self, responses: bytes) -> bool:
-        """False if none of these JSON-RPC responses is an error, or lacks anything. They may be cut off at both ends."""
+        """True if any of the JSON-RPC responses may be an error or lack data. The text may be cut off at both ends."""
         return bool(self._library.guard_may_lack(self._policy, _slice(responses)))
 
     def is_miss(self, method: str, response: bytes) -> bool:
-        """True if `method` is a lookup, and the response has not found its item, or not in a block."""
+        """True if `method` looks up an item, and the response says that the item is unknown or not yet in a block."""
         return bool(self._library.guard_is_miss(self._policy, _slice(method.encode()), _slice(response)))
 
     def transaction(self, method: str, body: bytes) -> str | None:
-        """The hash of the transaction in a call of `method`, `-` if it is unknown. None if the call is not resent."""
+        """Return the hash of the transaction that a call submits, or `-` if the hash is unknown. Return None if the
+        method may not be resent."""
         out = ctypes.create_string_buffer(_HASH_CHARS)
         length = self._library.guard_transaction(self._policy, _slice(method.encode()), _slice(body), out)
         return out.raw[:length].decode() or None

@@ -3,16 +3,16 @@
 const clients = @import("client.zig");
 const Validator = @import("validator.zig").Validator;
 
-/// Browsers send one of these with every request from a page. Sec-Fetch-Mode is no evidence: Node.js's fetch sends it
-/// too.
+/// Headers that reveal a browser, which sends one of them with every request from a page. Sec-Fetch-Mode is no
+/// evidence: Node.js's fetch sends it too.
 const browser_headers = [_][]const u8{ "origin", "sec-fetch-site" };
 const proxy_headers = [_][]const u8{
     "forwarded",        "via",            "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip",
     "cf-connecting-ip", "true-client-ip", "x-client-ip",     "cdn-loop",
 };
 
-/// A privileged API key always grants access. An address does not if the request may come from a web page or through a
-/// proxy.
+/// True if the client may call restricted methods. A privileged API key always grants access. A trusted address does
+/// unless the request may come from a web page, and a local address only if it has not passed a proxy either.
 pub fn allowsRestricted(self: *const Validator) bool {
     if (self.client.is_privileged) return true;
     if (hasAny(self, &browser_headers)) return false;

@@ -24,7 +24,8 @@ fn checkArg(self: *Validator, method: *const Method, rule: *const policies.Arg, 
         .string, .quantity, .decimal, .block, .duration => true,
         else => rule.single,
     };
-    // An escaped string matches no option, and the rule's own message says more.
+    // Strings with escapes are refused, because the guard does not decode them. A rule with `one_of` refuses them
+    // below, with a more helpful message.
     if (value.kind == .escaped and inspects_string and rule.one_of == null) {
         return self.reason.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.label } });
     }
@@ -51,7 +52,8 @@ fn matchesFields(self: *const Validator, rule: *const policies.Arg, value: *cons
 }
 
 fn matchesArg(self: *const Validator, rule: *const policies.Arg, value: *const Value) bool {
-    if (rule.single and value.kind != .array) { // treated as a one-item list
+    // With `single`, a value that is not a list is checked as a list of one item.
+    if (rule.single and value.kind != .array) {
         const item = &rule.item;
         if (item.type != .any and item.type != .array) return false;
         if (item.shortest != null or item.longest != null or item.atoms != null) return false;
@@ -124,12 +126,13 @@ pub fn rangeLength(self: *Validator, method: *const Method, root: ?*const Value)
     const end = try rangeEnd(self, method, try self.lookup(root, range.end));
     if (start.open and end.open) return 0;
     if (start.block == null or end.block == null) return self.refuse("range-open", method.name);
-    verify(start.block.? >= 0 and end.block.? >= 0); // so the difference cannot overflow
+    // Neither height is negative, so the difference cannot overflow.
+    verify(start.block.? >= 0 and end.block.? >= 0);
     const blocks = @max(0, end.block.? - start.block.?);
     return if (blocks > range.max) self.refuse("range-size", range.say) else blocks;
 }
 
-/// `rangeLength` of the JSON-RPC call in `text`; 0 if its method has no range.
+/// Parse the JSON-RPC call in `text`, and return the length of its block range; 0 if its method has no range.
 pub fn rangeLengthOfCall(self: *Validator, text: []const u8) Error!i64 {
     _ = try self.parse(text);
     const call = &self.values[0];
@@ -139,6 +142,8 @@ pub fn rangeLengthOfCall(self: *Validator, text: []const u8) Error!i64 {
     return rangeLength(self, method, self.field(call, "params"));
 }
 
+/// Validate a call's arguments, and return its cost in compute units. `ignored_field` names a field of `root` that is
+/// not an argument.
 pub fn price(self: *Validator, method: *const Method, root: ?*const Value, ignored_field: []const u8) Error!i64 {
     if (root != null and !method.open) try refuseUnknown(self, method, root.?, ignored_field);
     for (method.args) |*rule| try checkArg(self, method, rule, try self.lookup(root, rule.path));

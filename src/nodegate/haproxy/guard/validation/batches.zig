@@ -14,22 +14,24 @@ const Error = json.Error;
 
 const group_width = 5;
 const max_part_calls = contract.max_part_calls;
-/// A batch seldom needs more sets of nodes than all of them, and those with old state, old blocks and old receipts.
-/// Pending nonces are a further group.
+/// Maximum number of sub-batches that collect calls at the same time. Five usually suffice: calls for any node, for old
+/// state, old blocks and old receipts, and pending nonces.
 const max_open_groups = 5;
-/// The relay can compare two nodes' pending nonces only for a batch that HAProxy has kept whole.
+/// Maximum size of a batch of pending nonce reads. The relay can compare two nodes' nonces only if HAProxy has kept the
+/// whole body.
 const max_nonce_batch_bytes = contract.max_buffered_body_bytes;
 
 /// Calls of a batch that are sent to a node together. They all need the same `nodes`; see `Call.nodes`.
 const Group = struct { number: i64, nodes: []const u8, calls: i64 = 0, cost: i64 = 0, bytes: usize = "[".len };
 
-/// Numbers the groups of a batch's calls. No group reaches across a call that goes alone.
+/// Assigns a batch's calls to numbered groups (sub-batches). A call that must be sent alone closes all open groups.
 pub const Groups = struct {
     last_number: i64 = 0,
     open: [max_open_groups]Group = undefined,
     open_count: usize = 0,
 
-    /// The number of the next call's group. `length` is that of its text.
+    /// Assign the next call to a group, and return the group's number. `length` is the size of the call's JSON in
+    /// bytes.
     fn add(self: *Groups, validator: *const Validator, call: Call, length: usize) i64 {
         if (!call.isBatchable() or validator.client.hasMethodAllowlist()) return self.addAlone();
         const policy = validator.policy;
@@ -44,7 +46,8 @@ pub const Groups = struct {
         group.calls += 1;
         group.cost += call.cost;
         verify(group.calls <= max_part_calls);
-        verify(group.calls == 1 or group.cost <= policy.cost); // a group is a valid batch
+        // Each group must stay within the policy's cost limit for a batch.
+        verify(group.calls == 1 or group.cost <= policy.cost);
         if (call.method.idem) return group.number;
         // A later read must not join a group that runs before this write.
         self.open[0] = group.*;
@@ -102,7 +105,8 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
     verify(at == items.next);
     if (split) return writeSplit(self);
     verify(totals.count == items.count); // no call reaches a node unchecked
-    // The relay tries a batch of more calls whole, and splits it only if the nonces have to be compared.
+    // An oversized batch of pending nonces is split, unless it exceeds `max_part_calls`. The relay tries those whole,
+    // and splits them only if the nonces have to be compared.
     const is_too_long = totals.lead.?.isPendingNonce() and self.text.len > max_nonce_batch_bytes;
     if (is_too_long and items.count <= max_part_calls) return writeSplit(self);
     try self.writeAllowed(&totals);
@@ -130,7 +134,8 @@ pub fn calls(self: *Validator, request: Request) void {
 
 fn writeCall(self: *Validator, text: []const u8, source: []const u8, value: ?*const Value) void {
     const offset = @intFromPtr(source.ptr) - @intFromPtr(text.ptr);
-    verify(offset + source.len <= text.len); // the relay cuts the call out of its own copy of the body
+    // The offsets must lie within the body, because the relay uses them to cut the call out of its own copy.
+    verify(offset + source.len <= text.len);
     const out = &self.out;
     const mark = out.used;
     out.fixed(group_width, 0);

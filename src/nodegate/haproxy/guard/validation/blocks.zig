@@ -15,46 +15,55 @@ const Error = json.Error;
 const Method = policies.Method;
 const Path = policies.Path;
 
+/// A pool's retention of one kind of data: only some nodes have it for blocks below `old`, and none below `first`.
 pub const Past = extern struct { old: i64 = 0, first: i64 = 0 };
-/// As `Past.old`: some node ignores the block parameter, so the lane takes even the newest fixed blocks.
+/// Special value of `Past.old`: some node ignores the block parameter, so every read at a fixed block is routed like a
+/// read of old data.
 const all_blocks = 1 << 53;
-/// The history that a pool's nodes have. `head` and `final` (the newest finalised block) are -1 if unknown, and
-/// `cacheable` (the newest block for the persistent cache) while that is not in use.
+/// A pool's current heights, and how much history its nodes keep.
 pub const Heights = extern struct {
+    /// The height of the pool's head; -1 if unknown.
     head: i64 = -1,
     state: Past = .{},
     blocks: Past = .{},
     receipts: Past = .{},
+    /// The newest finalised block; -1 if unknown.
     final: i64 = -1,
+    /// The newest block that the persistent cache may store; -1 while that cache is not in use.
     cacheable: i64 = -1,
-    /// The nodes may be on different branches, so no height shows which of them has a block with some hash.
+    /// True if the nodes may be on different forks, so that their heights do not show which of them has a given block
+    /// hash.
     is_contested: bool = false,
 };
 
-/// Routing constraints of a call: a `lane` if only some nodes have the old blocks, and the `newest` block it needs.
-/// `may_be_missing`: no node is sure to have its block. It may then need a retry or get an error, so it leaves a batch.
+/// The routing constraints that follow from the blocks which a call reads.
+///
+/// - `lane`: the lane to use if only some nodes have the old blocks.
+/// - `newest`: the newest block that the call needs.
+/// - `may_be_missing`: no node is sure to have the block. The call may need a retry, so it is split from its batch.
 pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0, may_be_missing: bool = false };
 
-// The special values of `newest`, above `any_block`. A batch has the greatest value of its calls.
-/// The call reads pending state, which only the node that took a transaction is sure to have.
+/// Special value of `Blocks.newest`: the call reads pending state, which only the node that took a transaction is sure
+/// to have.
 pub const pending = contract.pending_block;
-/// Added to the last block of a range: a node without that block would silently cut the range short.
+/// Offset that marks `Blocks.newest` as mandatory. It is added to the last block of a range, because a node without
+/// that block would silently cut the range short.
 pub const required = contract.required_block;
 const max_block = any_block - 1;
 
 comptime {
-    // A batch takes the greatest value of its calls, so the order is that of strictness.
+    // A batch takes the greatest `newest` of its calls, so a stricter special value must be greater.
     assert(any_block < pending);
     assert(pending < required);
 }
 
-/// Some nodes may still lack blocks this close to the head.
+/// Number of blocks below the pool's head that some nodes may still lack.
 const recent_blocks = 128;
 
-/// No height is this long, in any encoding.
+/// Minimum length of a string that counts as a hash. No height is this long, in any encoding.
 pub const min_hash_bytes = 32;
 
-/// The height in an argument, as the policy's chain writes it.
+/// Parse an argument as a block height, in hex or decimal as the policy says; null if it is not a height.
 pub fn heightOf(self: *const Validator, value: *const Value) ?i64 {
     if (!self.policy.decimal) return compare.quantity(value);
     const number = switch (value.kind) {
@@ -83,13 +92,14 @@ pub fn namesOtherBlock(self: *Validator, method: *const Method, root: ?*const Va
 pub fn readsFinality(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
     if (method.height == null or self.heights.final < 0 or self.policy.decimal) return false;
     const path = method.block orelse return false;
-    if (path.parts.len != 1 or path.parts[0].index != 0) return false; // where the relay expects the tag
+    // The relay expects the block tag in the first positional argument.
+    if (path.parts.len != 1 or path.parts[0].index != 0) return false;
     const value = try self.lookup(root, path) orelse return false;
     return value.is("finalized") or value.is("safe");
 }
 
-/// The argument that identifies a block or transaction by number, tag or hash. Of an object (EIP-1898) it is the field
-/// that geth reads: in any case, and not null.
+/// Return the argument that identifies a block or transaction by number, tag or hash. For an EIP-1898 object, return
+/// the field that geth reads: `blockNumber` or `blockHash`, ignoring case and null values.
 pub fn blockAt(self: *Validator, path: ?Path, root: ?*const Value) Error!?*const Value {
     const value = try self.lookup(root, path orelse return null) orelse return null;
     if (value.kind != .object) return value;
@@ -103,7 +113,8 @@ pub fn blockAt(self: *Validator, path: ?Path, root: ?*const Value) Error!?*const
     return null;
 }
 
-/// The argument that replaces a method's range of blocks with the hash of one.
+/// Return the block hash that a call gives instead of a range, such as a log filter's `blockHash`; null if there is
+/// none.
 pub fn hashInsteadOfRange(self: *Validator, method: *const Method, root: ?*const Value) Error!?*const Value {
     const range = if (method.range) |*range| range else return null;
     return self.lookup(root, range.unless orelse return null);
@@ -128,18 +139,21 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
         const may_be_pruned = method.hash_lookup and lane != null;
         needed.may_be_missing = needed.newest == any_block and (self.heights.is_contested or may_be_pruned);
     }
-    verify(needed.newest >= 0 and needed.newest <= required + max_block); // it fits into the decision's field
+    // The value must fit into the decision's fixed-width field.
+    verify(needed.newest >= 0 and needed.newest <= required + max_block);
     return needed;
 }
 
-/// A pruned node would leave out old matches without an error. A search is never refused, since it names no one block.
+/// Return the routing constraints of an event search, from the heights in its query. A pruned node would leave out old
+/// matches without an error. A search is never refused, since it names no one block.
 noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
     const query = try self.lookup(root, method.receipts orelse method.blocks orelse return .{}) orelse return .{};
     const past = if (method.receipts != null) self.heights.receipts else self.heights.blocks;
     const bound = search.heightBound(query.text, method.search_height.?);
     const is_recent = self.heights.head >= 0 and bound.lowest > self.heights.head - recent_blocks;
     const named = if (bound.is_exact and is_recent) @min(bound.lowest, max_block) else 0;
-    // Nodes go on pruning between two probes, so only the newer half of what they all had is safe.
+    // Nodes go on pruning between two probes, so only the newer half of the blocks that all of them had is safe to read
+    // anywhere.
     const safe = past.old + @divFloor(@max(0, self.heights.head - past.old), 2);
     if (past.old <= past.first or bound.lowest >= safe) return .{ .newest = named };
     const lane = if (method.receipts != null) self.policy.receipts_lane else self.policy.blocks_lane;
@@ -147,8 +161,8 @@ noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*cons
     return .{ .lane = method.old_lane orelse lane, .newest = if (reaches_head) any_block else named };
 }
 
-/// The same for a REST request, whose block is a segment of its path. Only numbers are routed: "not found" is ambiguous
-/// for them, while a request for a hash can simply be retried.
+/// Return the routing constraints of a REST request, whose block is a segment of its path. Only numbers are routed:
+/// "not found" is ambiguous for them, while a request for a hash can simply be retried.
 pub fn blocksOfPath(self: *Validator, method: *const Method) Error!Blocks {
     const path = method.blocks orelse return .{};
     var segments = std.mem.splitScalar(u8, self.path, '/');
@@ -192,7 +206,8 @@ fn historyLane(
     return null;
 }
 
-/// The lane of a log range that starts at the genesis block. A node that has more blocks than logs would omit the rest.
+/// Return the lane for a log range that starts at the genesis block; null if any node will do. A node that keeps fewer
+/// logs than blocks would silently omit the oldest logs.
 fn laneFromGenesis(self: *Validator, method: *const Method, start: ?*const Value) Error!?[]const u8 {
     const value = start orelse return null;
     if (method.range == null or isHash(self, value)) return null;

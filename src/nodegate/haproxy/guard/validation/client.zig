@@ -21,7 +21,7 @@ const max_address_bytes = 45;
 const v4_mapped_prefix = @as([10]u8, @splat(0)) ++ @as([2]u8, @splat(0xff));
 
 pub const Address = struct {
-    /// IPv4 uses the last four bytes.
+    /// The address in network byte order. IPv4 uses the last four bytes.
     bytes: [16]u8,
     v4: bool,
 
@@ -29,7 +29,7 @@ pub const Address = struct {
         return .{ .bytes = @as([12]u8, @splat(0)) ++ bytes, .v4 = true };
     }
 
-    /// IPv4-mapped addresses become IPv4.
+    /// Create an address from IPv6 bytes. IPv4-mapped addresses become IPv4.
     pub fn fromV6(bytes: [16]u8) Address {
         if (std.mem.eql(u8, bytes[0..12], &v4_mapped_prefix)) return fromV4(bytes[12..].*);
         return .{ .bytes = bytes, .v4 = false };
@@ -118,7 +118,7 @@ pub const Network = struct {
     address: Address,
     bits: u8,
 
-    /// Such as `10.0.0.0/8`.
+    /// Parse a network in CIDR notation, such as `10.0.0.0/8`; null if it is invalid.
     pub fn parse(text: []const u8) ?Network {
         const slash = std.mem.indexOfScalar(u8, text, '/') orelse return null;
         const address = Address.parse(text[0..slash]) orelse return null;
@@ -130,7 +130,8 @@ pub const Network = struct {
         if (self.address.v4 != address.v4) return false;
         const start: usize = if (address.v4) 12 else 0;
         const full_bytes = start + self.bits / 8;
-        verify(full_bytes <= address.bytes.len); // `parse` limits the bits
+        // `Network.parse` has limited the prefix length to the size of the address.
+        verify(full_bytes <= address.bytes.len);
         if (!std.mem.eql(u8, self.address.bytes[start..full_bytes], address.bytes[start..full_bytes])) return false;
         const rest: u3 = @intCast(self.bits % 8);
         if (rest == 0) return true;
@@ -139,6 +140,7 @@ pub const Network = struct {
     }
 };
 
+/// Return the prefix length of the most specific network that contains `address`, or -1 if none does.
 pub fn longestPrefix(networks: []const Network, address: Address) i16 {
     var found: i16 = -1;
     for (networks) |*network| if (network.bits > found and network.contains(address)) {
@@ -147,32 +149,35 @@ pub fn longestPrefix(networks: []const Network, address: Address) i16 {
     return found;
 }
 
-/// Callback with a client's network, whether the key that it sent is wrong, and how many wrong ones it may send in a
-/// minute: is this attempt admitted?
+/// A callback that limits the guessing of API keys, and returns true to admit an attempt. Its arguments are the
+/// client's network, whether the key is wrong, and the number of wrong keys allowed per minute.
 pub const AdmitGuess = *const fn ([]const u8, bool, i64) bool;
 
 pub const Client = struct {
     address: AddressString = .{},
-    /// The address as it is counted: see `Address.network`.
+    /// The address under which limits count the client: its IPv4 address, or its IPv6 /64.
     network: AddressString = .{},
     trusted: bool = false,
     admit_guess: ?AdmitGuess = null,
-    /// Set only if the key is valid for this request. Anybody could send one that is not, at its owner's expense.
+    /// The client's API key, only if it is valid for this request. Otherwise anybody could send a refused key at its
+    /// owner's expense.
     key: ?*const key_table.Key = null,
-    /// For the access log, also if the key is refused.
+    /// The API key's name for the access log. It is set even if the key is refused.
     key_name: []const u8 = "-",
-    /// The key as it was sent.
+    /// The API key's secret, as the client has sent it.
     secret: ?[]const u8 = null,
-    /// Defined if there is a `key`.
+    /// The rate and concurrency limits of the API key. Undefined while `key` is null.
     key_limits: policies.AccountLimits = undefined,
     /// The key's method allowlist.
     methods: ?[]const []const u8 = null,
-    /// Methods that no `*` of the allowlist matches.
+    /// Methods that the API key's allowlist must name explicitly, because wildcards do not match them.
     reserved: []const []const u8 = &.{},
-    /// The key opens restricted methods. A stored one, which may be any customer's, does so only if it lists methods.
+    /// True if the API key grants access to restricted methods. A stored key, which may be any customer's, does so only
+    /// if it has a method allowlist.
     is_privileged: bool = false,
 
-    /// `peer` is the connection's address; without it, network rules are skipped.
+    /// Determine the client's address behind trusted proxies, and apply the network allowlists and denylists. `peer` is
+    /// the connection's address; without it, nothing is checked.
     pub fn identify(
         self: *Client,
         policy: *const policies.Policy,
@@ -192,8 +197,8 @@ pub const Client = struct {
         if (rules.allowed.len > 0 and @max(trusted, allowed) < 0) return reason.refuse("network-not-allowed", .none);
     }
 
-    /// Find and check the API key: `in_url`, or else one in the headers. A CORS `preflight` needs none, because
-    /// browsers send no headers with it.
+    /// Find and check the API key. A key from the URL (`in_url`) takes precedence over the headers. A CORS preflight
+    /// needs no key, because browsers send no credentials with it.
     pub fn authenticate(
         self: *Client,
         policy: *const policies.Policy,
@@ -265,7 +270,8 @@ pub const Client = struct {
     }
 };
 
-/// True if the policy or the gateway requires a key. The relay names no pool: HAProxy has checked its requests.
+/// True if the policy or the gateway requires an API key for `pool`. The relay passes an empty name to skip the
+/// gateway's requirement, which HAProxy has already checked.
 fn requiresKey(policy: *const policies.Policy, pool: []const u8) bool {
     if (policy.client.key_required) return true;
     const keyless_pools = policy.client.keyless_pools orelse return false;

@@ -8,9 +8,9 @@ const eql = std.mem.eql;
 const verify = @import("../assertions.zig").verify;
 
 const max_name_bytes = 64;
-/// `0x` and the digits of a 64-bit number.
+/// Maximum length of a hex quantity: `0x` and the digits of a 64-bit number.
 const max_quantity_bytes = 18;
-/// `0x` and the digits of 32 bytes.
+/// Length of a hash in hex: `0x` and the digits of 32 bytes.
 const hash_bytes = 66;
 
 pub fn containsIgnoreCase(names: []const []const u8, target: []const u8) bool {
@@ -32,7 +32,8 @@ pub fn matchesPath(rule: policies.Target, path: []const u8) bool {
     return rule.rest or parts.next() == null;
 }
 
-/// Atoms match greedily, without backtracking.
+/// True if all of `text` matches a pattern of atoms (character classes with repeat counts). Atoms match greedily,
+/// without backtracking.
 pub fn matchesAtoms(atoms: policies.Atoms, text: []const u8) bool {
     var at: usize = 0;
     for (atoms) |*atom| {
@@ -49,7 +50,8 @@ pub fn matchesAnyGlob(globs: []const policies.Glob, text: []const u8, anchored: 
     return false;
 }
 
-/// A glob is a sequence of substrings, matched in order and ignoring case.
+/// True if `text` contains the glob's literal parts in order, ignoring case. If `anchored` is set, the glob must match
+/// the whole text.
 pub fn matchesGlob(parts: policies.Glob, text: []const u8, anchored: bool) bool {
     if (anchored and parts.len == 1) return json.eqlIgnoreCase(text, parts[0]);
     var at: usize = 0;
@@ -87,7 +89,7 @@ pub fn isTag(value: *const Value) bool {
     return false;
 }
 
-/// geth also accepts 0X.
+/// True if `text` starts with 0x, or with 0X, which geth also accepts.
 inline fn hasHexPrefix(text: []const u8) bool {
     verify(text.len >= "0x".len);
     return text[0] == '0' and std.ascii.toLower(text[1]) == 'x';
@@ -118,7 +120,7 @@ fn isText(value: *const Value) bool {
     return value.kind == .string or value.kind == .escaped;
 }
 
-/// In nanoseconds. `ms` must precede its prefix `m`.
+/// The units of a Go duration, each with its length in nanoseconds. `ms` must precede its prefix `m`.
 const time_units = [_]struct { []const u8, u64 }{
     .{ "ns", 1 },                .{ "us", std.time.ns_per_us }, .{ "ms", std.time.ns_per_ms },
     .{ "s", std.time.ns_per_s }, .{ "m", std.time.ns_per_min }, .{ "h", std.time.ns_per_hour },
@@ -179,7 +181,8 @@ pub fn matchesItem(rule: *const policies.Item, value: *const Value) bool {
     if (!has_type) return false;
     if (rule.shortest == null and rule.longest == null and rule.atoms == null) return true;
     if (value.kind != .string and rule.type != .text) return false;
-    verify(isText(value)); // so it has two quotes
+    // The value must be a string, because the next line subtracts its two quotes.
+    verify(isText(value));
     const length = rawText(value).len - 2;
     if (rule.shortest) |min| if (length < min) return false;
     if (rule.longest) |max| if (length > max) return false;

@@ -27,10 +27,11 @@ const Span = struct { start: u32 = 0, end: u32 = 0 };
 
 pub const Headers = struct {
     block: []const u8 = "",
-    /// For each `bucket`, the span of the lines whose names are in it. Most lookups are for absent headers.
+    /// An index into `block`: for each hash bucket of header names, the span from its first to its last line. It speeds
+    /// up lookups of absent headers, which are the most common.
     spans: [bucket_count]Span = @splat(.{}),
-    /// Some header must not reach nodes because it describes the client or a proxy in between. X-Forwarded-For does not
-    /// count: it is always rewritten.
+    /// True if HAProxy must remove a header before forwarding, such as one that describes the client or a proxy.
+    /// X-Forwarded-For does not count: it is always rewritten.
     needs_stripping: bool = false,
     has_traceparent: bool = false,
 
@@ -83,13 +84,13 @@ pub const Headers = struct {
     pub fn acceptsOpaqueEncoding(self: *const Headers) bool {
         var found = self.values("accept-encoding");
         while (found.next()) |value| {
-            // Of the common codings, only these two have a b or an s.
+            // Of the common codings, only br and zstd have a b or an s.
             for (value) |char| if (char | 0x20 == 'b' or char | 0x20 == 's') return true;
         }
         return false;
     }
 
-    /// The values of one header.
+    /// Iterate over the values of all headers called `name`, which must be in lower case.
     pub fn values(self: *const Headers, name: []const u8) Values {
         return .{ .lines = self.lines(name), .name = name };
     }
@@ -124,7 +125,7 @@ pub const Values = struct {
     }
 };
 
-/// Compares bytewise, because most strings differ in their first bytes.
+/// True if `text` starts with `prefix`. It compares bytewise, because most strings differ in their first bytes.
 fn startsWith(text: []const u8, prefix: []const u8) bool {
     if (text.len < prefix.len) return false;
     for (prefix, text[0..prefix.len]) |expected, char| if (expected != char) return false;

@@ -34,14 +34,16 @@ pub const Reason = struct {
 
 pub const Kind = enum(u8) { null, true, false, integer, inexact, large, string, escaped, array, object };
 
-/// `text` is a string's content without quotes, or the source of any other value. A container's items follow it in the
-/// array; `next` is the index after the last of them.
+/// One parsed JSON value. A container's items follow it directly in the array of values.
 pub const Value = struct {
     kind: Kind,
     count: u32 = 0,
+    /// The array index after this value and all of its descendants.
     next: u32 = 0,
     number: i64 = 0,
+    /// The value's source text. A string without escapes has its quotes removed.
     text: []const u8 = "",
+    /// The field name, if the value is in an object.
     name: []const u8 = "",
 
     pub inline fn is(self: *const Value, text: anytype) bool {
@@ -70,7 +72,8 @@ pub const Scratch = struct {
     values: []Value,
     slots: []Slot,
     stamp: u64 = 0,
-    document: u64 = 0, // first stamp of the current document; its slots stay occupied until the next parse
+    /// The stamp (serial number) of the current document's first object. Slots with a lower stamp count as free.
+    document: u64 = 0,
     seed: u64,
     last: LastParse = .{},
     /// Buffer for the decoded request path.
@@ -87,11 +90,13 @@ pub const Scratch = struct {
         large: u32 = 0,
     };
 
-    /// The kernel provides the pages on first use, filled with zeros.
+    /// Allocate parser memory for up to `max_values` JSON values. The kernel provides the pages on first use, filled
+    /// with zeros.
     pub fn init(max_values: usize) !Scratch {
         // Each value takes at most one slot, so the table stays half empty and probing always ends.
         const slots = std.math.ceilPowerOfTwoAssert(usize, 2 * max_values + 2);
-        // One more, because `isDuplicate` stores a field's name before the limit on values is checked.
+        // The array has one spare entry, because `isDuplicate` stores a field's name before the limit on values is
+        // checked.
         const values = try allocZeroed(Value, max_values + 1);
         const seed = @intFromPtr(values.ptr) *% 0x9E3779B97F4A7C15;
         return .{ .values = values, .slots = try allocZeroed(Slot, slots), .seed = seed };
@@ -154,7 +159,7 @@ pub const Scanner = struct {
         return self.scratch.values[0..self.used];
     }
 
-    /// What all users of a parse rely on: following `next` from a container's first item visits exactly its items.
+    /// Assert the invariant of a parse: following `next` from a container's first item visits exactly its items.
     fn verifyValues(self: *const Scanner) void {
         const values = self.scratch.values[0..self.used];
         assert(values.len <= self.max_values);
@@ -258,7 +263,7 @@ pub const Scanner = struct {
         }
     }
 
-    /// Consume a closing bracket (true) or a comma (false).
+    /// Consume the character after a container's item. Return true for the closing bracket, and false for a comma.
     fn closes(self: *Scanner, bracket: u8) Error!bool {
         self.skipSpace();
         const found = self.byte();
@@ -279,7 +284,7 @@ pub const Scanner = struct {
         return self.text[start..][0..length];
     }
 
-    /// Check `name` against the object's first `count` fields, ignoring case.
+    /// True if one of the object's first `count` fields is already called `name`, ignoring case.
     fn isDuplicate(self: *Scanner, index: u32, count: u32, name: []const u8, stamp: u64) Error!bool {
         const values = self.scratch.values;
         if (count < max_linear_fields) {
@@ -297,12 +302,14 @@ pub const Scanner = struct {
                 at = values[at].next;
             }
         }
-        values[self.used].name = name; // the value about to be parsed
+        // The hash table refers to names by their value's index, so the name is stored before its value is parsed.
+        values[self.used].name = name;
         return self.insertName(self.used, name, stamp);
     }
 
     fn insertName(self: *Scanner, index: u32, name: []const u8, stamp: u64) bool {
-        verify(stamp >= self.scratch.document); // otherwise the slot would count as free
+        // A slot with a stamp from before this document would count as free.
+        verify(stamp >= self.scratch.document);
         var hash = self.scratch.seed ^ stamp;
         for (name) |char| hash = std.math.rotl(u64, (hash ^ std.ascii.toLower(char)) *% 0x9FB21C651E98DF25, 23);
         const slots = self.scratch.slots;

@@ -10,9 +10,12 @@ const Network = @import("client.zig").Network;
 const Value = json.Value;
 
 pub const RefusalTemplate = struct { rule: []const u8, status: i64, code: i64, say: []const u8 };
-/// One step of a path: `name` or one of its `synonyms` in an object, or `index` in a list.
+/// One step of the path to an argument: the field `name` or one of its `synonyms` in an object, or the position `index`
+/// in a list.
 pub const Part = struct { name: []const u8, index: ?u32, synonyms: []const []const u8 = &.{} };
 pub const Path = struct { parts: []const Part, label: []const u8 };
+/// One element of a string pattern: a character class with its minimum and maximum repeats. A `max` of 0 means no
+/// limit.
 pub const Atom = struct { chars: [256]bool, min: usize, max: usize };
 pub const Atoms = []const Atom;
 pub const Glob = []const []const u8;
@@ -36,7 +39,7 @@ pub const Arg = struct {
     item: Item,
 };
 pub const Price = struct { path: Path, units: i64 };
-/// An argument with the JSON texts that it may have.
+/// The condition that the argument at `path` has one of the JSON values in `one_of`.
 pub const Condition = struct { path: Path, one_of: ?[]const []const u8 };
 pub const Range = struct { start: Path, end: Path, unless: ?Path, max: i64, split: ?i64, units: ?i64, say: []const u8 };
 pub const Rest = struct { http: []const []const u8, query: bool, target: Target };
@@ -49,80 +52,91 @@ pub const Method = struct {
     class: []const u8,
     rank: i64,
     lane: []const u8,
+    /// True if the method is idempotent, so that a call may be retried.
     idem: bool,
+    /// The method's timeout, in milliseconds.
     ms: i64,
     cached_for: contract.CachedFor,
     cache: i64,
     final: bool,
     stale: i64,
-    /// Where the response names its block; see `shown_block.read`.
+    /// The response fields that hold the block's height and hash; see `shown_block.read`.
     height: ?[]const u8,
-    /// The result's field that must repeat the first argument. Empty if the result must be the chain id.
+    /// The result's field that must equal the call's first argument. Empty if the result must be the chain id.
     subject: ?[]const u8,
     block: ?Path,
     state: ?Path,
     blocks: ?Path,
     receipts: ?Path,
-    /// The argument in `blocks` or `receipts` is a query with this name for the height; see `search.zig`.
+    /// For a search method, the name of the height in its query, such as `tx.height`. The query is the argument at
+    /// `blocks` or `receipts`; see `search.zig`.
     search_height: ?[]const u8,
-    /// Instead of `height`, for a result that has only a block's hash; see `shown_block.bareHash`.
+    /// The response field with a block's hash, for a result that has no height; see `shown_block.bareHash`.
     bare_hash: ?[]const u8,
-    /// With a hash, it may start at a pruned node; see config/retries/pruned.py.
+    /// True if a call by hash may try a pruned node first; see config/retries/pruned.py.
     hash_lookup: bool,
-    /// The method that a call counts as if it satisfies that one's arguments too.
+    /// The name of another method entry, which applies instead if a call also satisfies that entry's argument rules.
     variant: ?[]const u8,
     is_variant: bool,
     encoded_slash: bool,
-    /// REST: the factor from the number in the segment `blocks` to a block.
+    /// For REST, the factor that converts the number in the path, such as an epoch, to a block height.
     epoch_length: i64,
-    /// Only the nodes that report this serve it, if there are any.
+    /// A feature that the method needs. If any nodes report the feature, only they serve the method.
     feature: ?[]const u8,
-    /// The lane for old blocks, if the method needs a feature and so cannot use the pool's.
+    /// The method's own lane for old blocks. It has one if it needs a feature, which the pool's least-pruned nodes may
+    /// lack.
     old_lane: ?[]const u8,
     persist: ?Path,
     persist_if: []const Condition,
     persist_depth: i64,
-    /// "Not found" is retried on a node that is ahead. `lookup_ids` are the arguments with ids that a write creates.
+    /// True if a "not found" from this method is retried on a node that is ahead.
     lookup: bool,
+    /// The arguments with ids that a write creates, such as transaction hashes.
     lookup_ids: []const Path,
     /// Texts that mean "not found" within a result.
     not_found: ?[]const []const u8,
-    /// A miss is referred to the relay even if no node is known to be ahead.
+    /// True if the relay compares the nodes' heads after a "not found", even if no node is known to be ahead.
     compare_heads: bool,
-    /// The relay reads the whole response if one of these arguments is true, or if the list is empty.
+    /// Boolean arguments that make the relay read the whole response if one of them is true. An empty list means
+    /// always, and null never.
     held_if: ?[]const Path,
-    /// Its arguments may be given by name, where the policy allows that.
+    /// True if the method's arguments may be given by name, where the policy allows that.
     takes_names: bool,
     null_is_missing: ?enum { always, @"known-block" },
-    /// A hundred of its results fit into HAProxy's buffer.
+    /// True if the method's results are so small that a hundred fit into HAProxy's buffer.
     small: bool,
-    /// Its result at `pending` counts a client's transactions; see relay/routing/nonces.py.
+    /// True if the method returns an account's nonce, which at `pending` counts unconfirmed transactions; see
+    /// relay/routing/nonces.py.
     nonce: bool,
-    /// A signed transaction that may be sent to a second node; see `failover/transactions.zig`.
+    /// True if the method submits a signed transaction that may be sent to a second node; see
+    /// `failover/transactions.zig`.
     resend: bool,
     transaction_hash: ?enum { ethereum, bitcoin, cometbft },
     transaction: ?Path,
-    /// The JSON text of its result, in which `{hash}` stands for that hash.
+    /// The JSON result to return for a resent transaction that the node already has. `{hash}` stands for the
+    /// transaction's hash.
     result_template: ?[]const u8,
     transaction_lookup: ?[]const u8,
     rates: Rates,
     batch: bool,
     /// Number of nodes that receive each call at once.
     nodes: i64,
-    /// The relay stores its validator registrations, or sends it to a node that has them.
+    /// True if the method submits validator registrations, which the relay stores, or needs a node that has them.
     registrations: bool,
-    /// Number of nodes that must agree. An API key's quorum applies if the method is `comparable`.
+    /// Number of nodes that must agree on the response.
     quorum: i64,
+    /// True if responses from different nodes can be compared, so that an API key's quorum applies.
     comparable: bool,
     trusted_only: bool,
     prefer_trusted: bool,
-    /// REST: it prefers trusted nodes if its body has one of these.
+    /// Words in a REST request's body that make the request prefer trusted nodes.
     preferring_words: []const []const u8,
     cost: i64,
     items: []const Price,
     prices: []const Price,
     any: []const Path,
     any_say: []const u8,
+    /// True if the method accepts arguments that the policy does not list.
     open: bool,
     known: []const []const u8,
     args: []const Arg,
@@ -135,19 +149,19 @@ pub const Method = struct {
     gaps: []const Price,
     rest: ?Rest,
 
-    /// True if it returns blocks, transactions, receipts or logs.
+    /// True if the method returns blocks, transactions, receipts or logs.
     pub fn isChainData(self: *const Method) bool {
         return self.persist != null and self.height != null;
     }
 
-    /// True if a batch of its calls stays in a lane once the client's results are known to be small. The sizes of
-    /// blocks, logs and transactions depend on the chain, so that earlier results say nothing about the next.
+    /// True if the sizes of a client's earlier results decide whether a batch of this method needs buffering in the
+    /// relay. False for blocks, logs and transactions, whose sizes depend on the chain and cannot be predicted.
     pub fn isHeldBySize(self: *const Method) bool {
         const reads_chain = self.lookup or self.range != null or self.blockArgument() != null;
         return !self.small and (self.state != null or !reads_chain);
     }
 
-    /// The argument that names the block or transaction which it reads.
+    /// The path of the argument that names the block or transaction which the method reads.
     pub fn blockArgument(self: *const Method) ?Path {
         return self.state orelse self.blocks orelse self.receipts;
     }
@@ -167,15 +181,16 @@ const unlimited: *const [width]u8 = "9999999999";
 
 /// An account's limits on concurrent requests, and on units per 10 s and 1 m.
 pub const AccountLimits = struct {
-    /// The three numbers, formatted for the decision.
+    /// The limits on concurrency, units per 10 s and units per minute, as zero-padded digits for the decision.
     digits: [3 * width]u8 = (unlimited ++ unlimited ++ unlimited).*,
     per_10s: i64 = 0,
     per_1m: i64 = 0,
-    /// The lowest rate limit, which no request may exceed by itself, and how error messages describe it.
+    /// The most units that one request may cost, which is the lowest of the rate limits.
     max_cost: i64 = std.math.maxInt(i64),
+    /// How error messages describe the limit behind `max_cost`, such as "in 10 seconds".
     max_cost_scope: []const u8 = "",
 
-    /// The limits of a client with this key, if these are the policy's.
+    /// Return the policy's limits, overridden by the rate limits of an API key.
     pub fn withKey(self: *const AccountLimits, key: *const api_keys.Key) AccountLimits {
         var limits: AccountLimits = .{ .digits = self.digits };
         limits.per_10s = if (key.per_10s > 0) key.per_10s else self.per_10s;
@@ -201,8 +216,7 @@ pub const AccountLimits = struct {
 };
 pub const trusted: AccountLimits = .{};
 
-/// Network rules, and the limits for clients without an API key. A stored key must name a `reserved` method to call it.
-/// Unless `keyless_pools` is null, the gateway requires a key in all other pools.
+/// The policy's network rules, its API key requirements, and the limits for clients without a key.
 pub const Clients = struct {
     proxies: []const Network,
     denied: []const Network,
@@ -210,7 +224,9 @@ pub const Clients = struct {
     allowed: []const Network,
     local: []const Network,
     key_required: bool,
+    /// The pools that need no API key, if the gateway requires one in all others; otherwise null.
     keyless_pools: ?[]const []const u8,
+    /// Methods that a stored API key may call only if its allowlist names them explicitly.
     reserved: []const []const u8,
     ban_after: i64,
     numbers: AccountLimits,
@@ -247,31 +263,33 @@ pub const Policy = struct {
     denied: []const Glob,
     named: bool,
     jsonrpc_1: bool,
-    /// HAProxy removes the Authorization header.
+    /// True if clients send Basic credentials, as Bitcoin's do, so that HAProxy must remove the Authorization header.
     basic_auth: bool,
-    /// Responses end with a newline.
+    /// True if responses from the head cache must end with a newline, for the policy's `head.sized_responses`.
     sized: bool,
     batch: i64,
     /// Maximum calls sent to a node in one batch; 0 means no limit.
     split: i64,
     cost: i64,
-    /// Cache limits: entries and bytes.
+    /// Maximum number of entries in the head cache.
     answers: i64,
+    /// The head cache's size limit, in bytes.
     answer_bytes: i64,
     archive_lane: []const u8,
     blocks_lane: []const u8,
     receipts_lane: []const u8,
-    /// Null for EVM, whose nodes are asked with `block_call`.
+    /// How to ask a node for its head, for monotonic reads. Null for EVM, whose nodes are asked with `block_call`.
     monotonic: ?Monotonic,
     block_call: ?BlockCall,
     logs_method: ?[]const u8,
     /// Texts that mean "pruned" within a result.
     pruned_results: ?[]const []const u8,
-    /// Some method has `encoded_slash`.
+    /// True if any method allows `%2F` in its path.
     encoded_slashes: bool,
     /// Heights in arguments are JSON numbers or decimal strings, and hashes have any encoding.
     decimal: bool,
-    /// Its calls name blocks as those of EVM do, although it has the table `monotonic`.
+    /// True if calls name their blocks in arguments, as on EVM, although the policy has the table `monotonic` of other
+    /// chains.
     describes_blocks: bool,
     refusals: []const RefusalTemplate = &.{},
     headers: []const Header = &.{},
@@ -432,7 +450,7 @@ const Reader = struct {
         return out;
     }
 
-    /// The field `name` of the struct `T`. Some fields are hex-encoded, or derived from others.
+    /// Read the field `name` of the struct `T` from a JSON object. Some fields are hex-encoded, or derived from others.
     fn member(
         self: Reader,
         comptime T: type,
@@ -549,7 +567,7 @@ const Reader = struct {
         return out;
     }
 
-    /// `label` is the argument as error messages show it: `params[0].topics[1]`.
+    /// Read the path to an argument, and build its label for error messages, such as `params[0].topics[1]`.
     fn path(self: Reader, value: *const Value) Error!Path {
         const names = try self.list([]const u8, value, as);
         const parts = try self.allocator.alloc(Part, names.len);
@@ -571,7 +589,7 @@ const Reader = struct {
         return .{ .parts = parts, .label = label.items };
     }
 
-    /// An argument that a call may give by position or by name: `POSITION|NAME|SYNONYM…`.
+    /// Parse `POSITION|NAME|SYNONYM…`, which describes an argument that a call may give by position or by name.
     fn parameter(self: Reader, text: []const u8) Error!Part {
         var each = std.mem.splitScalar(u8, text, '|');
         const index = std.fmt.parseInt(u32, each.first(), 10) catch return error.Invalid;
@@ -582,7 +600,8 @@ const Reader = struct {
     }
 };
 
-/// Parse `source`, one JSON object per line. All of the policy's memory comes from `allocator`.
+/// Load a compiled policy from `source`, which has one JSON object per line. All of the policy's memory comes from
+/// `allocator`.
 pub fn load(allocator: std.mem.Allocator, name: []const u8, source: []const u8) Error!Policy {
     var reader: Reader = .{ .allocator = allocator };
     var base: ?Policy = null;

@@ -7,10 +7,11 @@ const compare = @import("compare.zig");
 /// The operators that give a lower bound, longest first. Go's JSON encoder escapes `>`.
 const operators = [_][]const u8{ "\\u003e=", "\\u003e", ">=", ">", "=" };
 
-/// A query matches nothing below `lowest`. `is_exact`: nor above it.
+/// The heights that a query can match: none below `lowest`, and if `is_exact` is set, none above it either.
 pub const Bound = struct { lowest: i64 = 0, is_exact: bool = false };
 
-/// What the conditions on `name` say. `query` is a JSON string's source.
+/// Derive the lowest height that a query can match from its conditions on the field `name`. `query` is the source text
+/// of a JSON string.
 pub fn heightBound(query: []const u8, name: []const u8) Bound {
     if (std.mem.find(u8, query, "\\u0027") != null) return .{}; // an escaped quote could hide where a string ends
     var bound: Bound = .{};
@@ -25,7 +26,7 @@ pub fn heightBound(query: []const u8, name: []const u8) Bound {
     return bound;
 }
 
-/// `condition` follows the name.
+/// Parse the operator and number that follow a field's name, such as `>=5`; null if they give no lower bound.
 fn boundOf(condition: []const u8) ?Bound {
     for (operators) |operator| {
         const operand = std.mem.cutPrefix(u8, std.mem.trimStart(u8, condition, " "), operator) orelse continue;

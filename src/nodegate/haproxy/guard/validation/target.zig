@@ -12,10 +12,11 @@ const Method = policies.Method;
 const eql = std.mem.eql;
 const verify = @import("../assertions.zig").verify;
 
-/// Stands for `%2F` in a decoded path, which has no other control characters.
+/// The placeholder byte for `%2F` in a decoded path, which can have no other control characters.
 const encoded_slash = 1;
 
-/// The next step: none, parsing the body, or applying the rules of a REST method.
+/// What remains after the request line and headers are validated: nothing, parsing the body, or applying the rules of a
+/// REST method.
 const Next = union(enum) { decided, body, method: *const Method };
 
 pub fn validate(self: *Validator, request: Request) Error!Next {
@@ -56,7 +57,8 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
     return if (rest) |method| .{ .method = method } else .body;
 }
 
-/// Policies other than REST list the paths that take a body.
+/// Refuse a path that the policy does not list, or a query string that it does not allow. REST policies match paths by
+/// method instead.
 fn checkFixedPath(self: *Validator, target: Target) Error!void {
     for (self.policy.paths) |path| {
         if (compare.matchesPath(path, target.path)) break;
@@ -64,8 +66,8 @@ fn checkFixedPath(self: *Validator, target: Target) Error!void {
     if (target.query and !self.policy.query) return self.refuse("query", "");
 }
 
-/// `GET /METHOD`, also below one of the policy's paths. Restricted methods are excluded, because a web page can send a
-/// GET that does not look like a browser's.
+/// Validate a call of the form `GET /METHOD`, also below one of the policy's paths, and hand it to the relay.
+/// Restricted methods are refused, because a web page can send a GET that does not look like a browser's.
 fn acceptUrlCall(self: *Validator, request: Request, path: []const u8) Error!Next {
     const prefix, const name = std.mem.cutScalarLast(u8, path, '/') orelse .{ "", path };
     try checkFixedPath(self, .{ .path = prefix, .query = false });
@@ -92,7 +94,7 @@ pub fn tunnelsTrustedOnly(policy: *const policies.Policy) bool {
     return policy.unlisted.?.trusted_only;
 }
 
-/// HAProxy strips any other protocol that a client offers.
+/// True if the Upgrade header offers WebSocket. HAProxy strips any other protocol that a client offers.
 fn wantsWebsocket(self: *const Validator) bool {
     var values = self.headers.values("upgrade");
     while (values.next()) |value| {
@@ -155,7 +157,8 @@ fn checkSegments(self: *Validator, path: []const u8) Error!void {
     }
 }
 
-/// A node may decode `%2F` before it routes, so the path must not lead to another method that way.
+/// Refuse `%2F` in a path unless the method allows it. A node may decode `%2F` before it routes, so the path must not
+/// lead to another method that way.
 noinline fn checkEncodedSlashes(self: *Validator, method: *const Method, path: []const u8) Error!void {
     if (std.mem.findScalar(u8, path, encoded_slash) == null) return;
     if (!method.encoded_slash) return self.refuse("path-encoding", "");

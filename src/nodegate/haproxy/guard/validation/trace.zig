@@ -4,7 +4,8 @@ const std = @import("std");
 const Headers = @import("headers.zig").Headers;
 const Output = @import("../decision.zig").Output;
 
-/// `VERSION-TRACE_ID-PARENT_ID-FLAGS`, where each `x` is a lower-case hexadecimal digit.
+/// The format of a `traceparent` header: `VERSION-TRACE_ID-PARENT_ID-FLAGS`, where each `x` is a lower-case hexadecimal
+/// digit.
 const layout = "xx-xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx-xxxxxxxxxxxxxxxx-xx";
 
 /// Write the log fields `trace` and `traceparent`, if the request has exactly one such header and that is valid. The
@@ -36,7 +37,7 @@ fn traceId(value: []const u8) ?[]const u8 {
     const parent_id = value[36..52];
     if (std.mem.eql(u8, version, "ff")) return null;
     if (std.mem.allEqual(u8, trace_id, '0') or std.mem.allEqual(u8, parent_id, '0')) return null;
-    // Later versions may append fields.
+    // Versions of Trace Context after 00 may append further fields.
     if (value.len > layout.len and (std.mem.eql(u8, version, "00") or value[layout.len] != '-')) return null;
     return trace_id;
 }

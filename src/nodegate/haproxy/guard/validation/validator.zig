@@ -42,31 +42,35 @@ const default_lane = "read";
 /// Lanes whose requests need further HAProxy rules to select a backend.
 const special_lanes = [_][]const u8{ "subscriptions", "issuer" };
 const max_id_bytes = 1024;
-/// Wallets poll in batches of up to this many calls, which are mostly hits of the head cache.
+/// Maximum calls in a fully cacheable batch that stays out of the relay. Wallets poll in batches up to this size, which
+/// mostly hit the head cache.
 const max_polling_calls = 8;
-/// A binary block ends with its nonce.
+/// Size of the proof-of-work nonce at the end of a block that is submitted in binary form.
 const nonce_bytes = 8;
 threadlocal var over_limit_text: [128]u8 = undefined;
 
-/// `headers` has the format that `Headers` parses. `size` is the body size known so far, and `body` may be only the
-/// part received; `size` is null if the body is known to be complete. `peer` is the connection's address. Without it
-/// the client is not identified, except by API key if `check_key` is set.
+/// An HTTP request to validate, with callbacks into the guard's shared state.
 pub const Request = struct {
     verb: []const u8 = "",
     target: []const u8 = "",
+    /// The header lines, in the format that `Headers` parses.
     headers: []const u8 = "",
     body: []const u8,
+    /// The body's size as far as it is known, since `body` may be only the part received. Null if `body` is complete.
     size: ?u64 = null,
+    /// The connection's source address. Without it, the network rules are skipped.
     peer: ?Address = null,
+    /// True to check the API key even though `peer` is null.
     check_key: bool = false,
     pool: []const u8 = "",
-    /// Callback: what does this pool know about the block or transaction with this hash?
+    /// Callback that takes a pool and a hash, and returns what the guard knows about that block or transaction.
     find_recent: ?*const fn ([]const u8, []const u8) Recent = null,
-    /// Callback for write requests, with the pool and the client.
+    /// Callback that is told the pool and the client's address of each allowed write.
     on_write: ?*const fn ([]const u8, []const u8) void = null,
-    /// Callback for state reads, with the method and its arguments: may the cache admit this call?
+    /// Callback that takes a state read's method and arguments, and returns true if the head cache may admit the call.
     is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
-    /// Callback for batches, with their number of calls: is the response expected to fit into HAProxy's buffer?
+    /// Callback that returns true if the response to a batch with the given number of calls is expected to fit into
+    /// HAProxy's buffer.
     are_small: ?*const fn (Batches, u64) bool = null,
     admit_guess: ?AdmitGuess = null,
 };
@@ -76,15 +80,15 @@ pub const Call = struct {
     cost: i64,
     uncached: bool = false,
     blocks: blocks.Blocks = .{},
-    /// Its route, unless the persistent cache takes it.
+    /// The relay's handler for the call, unless the persistent cache takes the call.
     route: Route = .node,
-    /// The persistent cache may have its result.
+    /// True if the persistent cache may have the call's result.
     finalized: bool = false,
-    /// Its result may have gaps that only the relay can see.
+    /// True if the call's result may lack parts, which only the relay can detect.
     may_have_gaps: bool = false,
-    /// Number of nodes that must agree on its response.
+    /// Number of nodes that must agree on the call's response.
     quorum: i64 = 1,
-    /// Its body may have one of its method's `preferring_words`.
+    /// True if the body may contain a word that makes the call prefer trusted nodes (`Method.preferring_words`).
     has_preferring_word: bool = false,
 
     fn trust(self: Call) TrustNeed {
@@ -92,20 +96,21 @@ pub const Call = struct {
         return if (self.method.prefer_trusted or self.has_preferring_word) .preferred else .none;
     }
 
-    /// True if it may be sent to a node in a batch with other calls.
+    /// True if the call may be sent to a node in a batch with other calls.
     pub fn isBatchable(self: Call) bool {
         const needs_own_checks = self.blocks.may_be_missing or self.may_have_gaps;
         return self.method.batch and self.route == .node and !needs_own_checks;
     }
 
-    /// True if the relay may have to compare its result with another node's; see relay/routing/nonces.py.
+    /// True if the call reads a nonce at `pending`, which the relay may have to compare with another node's; see
+    /// relay/routing/nonces.py.
     pub fn isPendingNonce(self: Call) bool {
         return self.method.nonce and self.blocks.newest == blocks.pending;
     }
 
-    /// A name for the nodes that can serve it; empty if all can. Calls that differ in this are not sent together: a
-    /// node may serve only one of them, and one must not fail because the other's nodes are down. Pending nonces
-    /// are sent only with each other.
+    /// Return a label for the set of nodes that can serve the call; empty if all can. Calls with different labels are
+    /// not sent together: a node may serve only one of them, and one must not fail because the other's nodes are down.
+    /// Pending nonces are sent only with each other.
     pub fn nodes(self: Call) []const u8 {
         if (self.isPendingNonce()) return self.method.name;
         return self.blocks.lane orelse self.method.feature orelse "";
@@ -114,6 +119,8 @@ pub const Call = struct {
 
 /// The combined requirements of a request's calls.
 pub const Totals = struct {
+    /// The call that represents the request in the decision: normally the most expensive one of the highest-ranking
+    /// class.
     lead: ?Call = null,
     /// The last call that reads pending state.
     pending: ?Call = null,
@@ -124,8 +131,9 @@ pub const Totals = struct {
     any_cached: bool = false,
     blocks: blocks.Blocks = .{},
     finalized: bool = false,
-    /// The first method that is not `small`, and whether there are others.
+    /// The request's first method whose results may be large.
     large: ?*const Method = null,
+    /// True if the request has a second method whose results may be large.
     has_other_large: bool = false,
     count: i64 = 0,
     trust: TrustNeed = .none,
@@ -137,11 +145,13 @@ pub const Totals = struct {
         if (self.all_cached) return self.count > max_polling_calls;
         const method = self.lead.?.method;
         if (self.count > 1 or method.range != null) return true;
-        // A recent block, or its receipts. All nodes have an old one, so HAProxy's own retry serves that.
+        // The relay also takes a read of a recent block or its receipts. All nodes have older blocks, so HAProxy's own
+        // retry suffices for those.
         return method.height != null and method.null_is_missing == .@"known-block" and self.blocks.newest > 0;
     }
 
-    /// Calls with a route of their own are never added to a batch, so the lead's route is that of all.
+    /// Return the relay's handler for the whole request. Calls with a special route are never batched, so the leading
+    /// call's route holds for all.
     fn route(self: *const Totals) Route {
         const own = self.lead.?.route;
         if (self.finalized and self.idempotent and own != .validator) return .finalized;
@@ -174,7 +184,7 @@ pub const Validator = struct {
     client: Client = .{},
     tally: Tally = .{},
     peer: ?Address = null,
-    /// The body is in HAProxy and has no Content-Length, so later rules check for trailers.
+    /// True if HAProxy has received a body without Content-Length, so that its later rules must check for trailers.
     may_have_trailers: bool = false,
     is_in_haproxy: bool = false,
     headers: Headers = .{},
@@ -202,7 +212,7 @@ pub const Validator = struct {
         self.checkBody(text) catch self.writeRefusal();
     }
 
-    /// Returns the request's target without the API key.
+    /// Identify the client, and check its address and API key. Return the request's target without the key.
     pub fn identify(self: *Validator, request: Request) Error![]const u8 {
         self.peer = request.peer;
         self.client.admit_guess = request.admit_guess;
@@ -255,7 +265,8 @@ pub const Validator = struct {
         });
     }
 
-    /// The word may be in the part of a large body that has not arrived yet.
+    /// True if the body contains one of `words`, or may contain one in a part that has not arrived yet. `size` is the
+    /// body's full size.
     fn mayHaveAny(words: []const []const u8, body: []const u8, size: u64) bool {
         for (words) |word| if (size > body.len or std.mem.indexOf(u8, body, word) != null) return true;
         return false;
@@ -304,7 +315,7 @@ pub const Validator = struct {
         self.out.put(&self.client.limits(self.policy).digits);
     }
 
-    /// Write the remaining lines: id, log fields, client, route and account.
+    /// Write the decision's lines after the first: id, log fields, client, route and account.
     fn writeTail(
         self: *Validator,
         method: []const u8,
@@ -343,13 +354,15 @@ pub const Validator = struct {
 
     /// Write a decision that neither refuses the request nor forwards it unchanged.
     pub fn writeOutcome(self: *Validator, outcome: Outcome) void {
-        verify(outcome != .refused and outcome != .allowed); // those have fields of their own
+        // Refused and allowed requests need further fields, which `writeRefusal` and `writeAllowed` write.
+        verify(outcome != .refused and outcome != .allowed);
         self.writePrefix(outcome);
         const trust: TrustNeed = if (outcome == .upgrade and target.tunnelsTrustedOnly(self.policy)) .only else .none;
         self.writeTail("-", "-", "-", 0, if (outcome == .split or outcome == .single) .batch else .node, trust);
     }
 
-    /// Hand a call in a URL to the relay. Its translation comes back, and is validated and charged then.
+    /// Write the decision that hands a call in a URL to the relay. The relay returns it as JSON-RPC, which is then
+    /// validated and charged.
     pub fn writeUrlCall(self: *Validator) void {
         self.writePrefix(.large);
         self.writeTail("-", "-", "-", 0, .url_call, .none);
@@ -359,7 +372,8 @@ pub const Validator = struct {
 
     pub fn firstChild(self: *const Validator, container: *const Value) usize {
         const index = (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value);
-        verify(index < self.values.len); // it is a value of the last parse
+        // The container must come from the most recent parse.
+        verify(index < self.values.len);
         return index + 1;
     }
 
@@ -400,7 +414,7 @@ pub const Validator = struct {
         return if (value.kind == .null) null else value;
     }
 
-    // ---- The body
+    // ---- Validation of the body
 
     fn resolveMethod(self: *Validator, found: ?*const Value) Error!*const Method {
         self.method_name = null;
@@ -456,7 +470,8 @@ pub const Validator = struct {
         const lead = totals.lead orelse call;
         const outranks = method.rank > lead.method.rank or (method.rank == lead.method.rank and call.cost > lead.cost);
         totals.lead = if (outranks) call else lead;
-        // A decision that names a nonce method and the pending block must stand for pending nonces only.
+        // The relay takes a nonce method with the pending block for a batch of only pending nonces. So if another call
+        // reads pending state, that call leads instead.
         if (call.blocks.newest == blocks.pending) totals.pending = call;
         if (totals.lead.?.method.nonce) totals.lead = totals.pending orelse totals.lead;
     }
@@ -465,7 +480,8 @@ pub const Validator = struct {
         const method = totals.lead.?.method;
         verify(totals.count > 0);
         verify(!method.deny);
-        verify(totals.count == 1 or totals.lead.?.route == .node); // see `Totals.route`
+        // Calls with a special route are never batched, which `Totals.route` relies on.
+        verify(totals.count == 1 or totals.lead.?.route == .node);
         if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome(.single);
         if (totals.cost > self.policy.cost) {
             if (totals.count > 1) return self.writeOutcome(.split);
@@ -506,7 +522,8 @@ pub const Validator = struct {
         if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
     }
 
-    /// Sizes are known by a batch's dearest method, so only that one may have results that are not `small`.
+    /// True if the client's earlier batches suggest that this batch's response fits into HAProxy's buffer. Sizes are
+    /// tracked by a batch's most expensive method, so all its other methods must have small results.
     noinline fn isKnownSmall(self: *const Validator, totals: *const Totals) bool {
         const are_small = self.are_small orelse return false;
         const method = totals.lead.?.method;
@@ -523,7 +540,8 @@ pub const Validator = struct {
     /// Refuse a request that costs more than a whole rate limit, so that waiting would not help.
     noinline fn refuseOverLimit(self: *Validator, totals: *const Totals) Error!void {
         const rule = contract.over_limit_rule;
-        // A body alone has no account, and the program of an earlier release lacks the rule.
+        // The check is skipped if the client is unknown, or the policy was compiled by an earlier release without this
+        // rule.
         if (self.client.address.length == 0 or self.policy.refusal(rule) == null) return;
         const limits = self.client.limits(self.policy);
         var text: Output = .{ .buffer = &over_limit_text };
@@ -537,7 +555,8 @@ pub const Validator = struct {
     }
 
     inline fn outcomeOf(self: *const Validator, route: Route, needs_rules: bool, other_lane: bool) Outcome {
-        if (route == .held) return .extra_rules; // config/relay/held.py may change it
+        // HAProxy's rules in config/relay/held.py decide whether the relay gets a read with a large response.
+        if (route == .held) return .extra_rules;
         // A large batch is in the relay already, and returns to HAProxy as a whole.
         if (route != .node and route != .large_batch) return .fan_out;
         if (needs_rules or self.client.key != null) return .extra_rules;
@@ -560,7 +579,8 @@ pub const Validator = struct {
         params: ?*const Value = null,
     };
 
-    /// A call's JSON-RPC members. Refuses one in another case, which some nodes would accept.
+    /// Return a call's JSON-RPC fields. Refuse a field name that differs only in letter case, which some nodes would
+    /// accept.
     fn membersOf(self: *Validator, call: *const Value) Error!Members {
         var members: Members = .{};
         var at = self.firstChild(call);
@@ -578,7 +598,7 @@ pub const Validator = struct {
         return members;
     }
 
-    /// The source of a call's id; empty if it has none that can be echoed.
+    /// Return the JSON text of a call's id; empty if it has none that can be echoed.
     pub fn idOf(self: *const Validator, call: *const Value) []const u8 {
         if (call.kind != .object) return "";
         const id = self.field(call, "id") orelse return self.missingId(call);
@@ -589,7 +609,8 @@ pub const Validator = struct {
         };
     }
 
-    /// A JSON-RPC 1.0 node responds to a call without an id as if that were null.
+    /// Return the stand-in for an absent id: `no_id` for a notification, `null` where JSON-RPC 1.0 is allowed, as its
+    /// nodes respond, and otherwise empty.
     fn missingId(self: *const Validator, call: *const Value) []const u8 {
         if (self.isNotification(call)) return contract.no_id;
         return if (self.policy.jsonrpc_1) "null" else "";
@@ -606,7 +627,8 @@ pub const Validator = struct {
         return version.is("2.0") and method.kind == .string;
     }
 
-    /// True if the response will be too large for HAProxy to fill its gaps from other nodes.
+    /// True if the call lists so many items that HAProxy cannot buffer the response to fill in missing ones from other
+    /// nodes.
     fn exceedsGapLimit(self: *Validator, method: *const Method, root: *const Value) Error!bool {
         for (method.gaps) |list| if (try self.lookup(root, list.path)) |value| {
             if (value.kind == .array and value.count > list.units) return true;
@@ -620,7 +642,8 @@ pub const Validator = struct {
         return try arguments.rangeLength(self, method, root) > range.split orelse return false;
     }
 
-    /// A state read that the cache would not serve is not looked up: it has no height that the cache could learn.
+    /// True for a state read that the head cache would not admit. It skips the cache entirely, since its response has
+    /// no height that the cache could learn either.
     fn isUnadmittedStateRead(self: *const Validator, method: *const Method, params: ?*const Value) bool {
         if (method.state == null or method.cache == 0) return false;
         const is_repeated = self.is_repeated orelse return false;
@@ -665,7 +688,7 @@ pub const Validator = struct {
         };
     }
 
-    /// Also true without any path.
+    /// True if one of the arguments at `paths` is `true`, or if `paths` is empty.
     noinline fn isAnyTrue(self: *Validator, paths: []const Path, params: ?*const Value) Error!bool {
         for (paths) |path| {
             const value = try self.lookup(params, path) orelse continue;
@@ -768,7 +791,8 @@ pub const Validator = struct {
         return scanner.large;
     }
 
-    /// A block submitted with a missing or zero nonce makes the node do proof of work, so it counts as another method.
+    /// Return the method whose rules apply to a REST request. A block submitted with a missing or zero nonce makes the
+    /// node do proof of work, so it counts as another method.
     fn blockSubmissionMethod(self: *Validator, posted: *const Method, request: Request) Error!*const Method {
         const other = posted.without_pow orelse return posted;
         if (try self.hasNonce(request.body)) return posted;
