@@ -1,6 +1,6 @@
-"""The record of a request's discarded attempts, which passes between a lane and the relay. Pure.
+"""The text format of a request's discarded attempts, which passes between HAProxy and the relay. Pure.
 
-It has the words `SERVER=REASON`, each possibly after `#FOUND`. The words of an `Advice` may follow the last one:
+Each `Attempt` is a word `SERVER=REASON`, possibly after `#FOUND`. The words of an `Advice` may follow the last one:
 `>SERVER ^LANE HEAD ~HASH !DATA,DATA`."""
 
 from __future__ import annotations
@@ -16,27 +16,35 @@ _ADVICE = re.compile(r"(?: >([^ =]+))?(?: \^([^ =]+))?(?: (\d+))?(?: ~(\w+))?(?:
 
 
 class Attempt(NamedTuple):
-    """`server` is HAProxy's name for the node. `found` is the sum of the grades of the response's lookups."""
+    """An attempt at a request that failed, or whose response was discarded."""
 
     server: str
+    """HAProxy's name for the node."""
     reason: RetryReason
     found: int = 0
+    """How completely the response found the requested items: the sum of their grades, from 0 (missing) to 3
+    (complete)."""
 
 
 class Advice(NamedTuple):
-    """For the next attempt: its `server`, and its `lane` if that is not the request's own. With `head`, a log range up to
-    `latest` was discarded, because its node had reached this block since its check. `head_hash` is the beginning of its hash."""
+    """Hints for a request's next attempt."""
 
     server: str = ""
+    """The server that should get the attempt; "" for any."""
     lane: str = ""
+    """The lane to use instead of the request's own."""
     head: int = 0
+    """The height at which a retried log range should end instead of `latest`; 0 for none. The node had reached this
+    block after its log index was checked."""
     head_hash: str = ""
+    """The beginning of the hash of the block at height `head`."""
     need: tuple[str, ...] = ()
-    """From the executor: the kinds of old data (`holdings.Data`) that its responses so far may lack."""
+    """The kinds of old data (`holdings.Data`) that the responses so far may lack. The relay's executor sets it."""
 
 
 class Responder(NamedTuple):
-    """The header `ANSWERED`: the id and the name of the server whose response it is, and the record of the earlier attempts."""
+    """The parsed header `ANSWERED`: the id and name of the server that has responded, and the attempts discarded
+    before."""
 
     id: int
     server: str
@@ -44,7 +52,7 @@ class Responder(NamedTuple):
 
 
 def parse_responder(header: str) -> Responder:
-    """Its `server` is empty if no node has responded."""
+    """Parse the header `ANSWERED`. The result's `server` is empty if no node has responded."""
     number, _, rest = header.partition(" ")
     server, _, tried = rest.partition(" ")
     return Responder(int(number) if number.isdecimal() else 0, server, tried)
@@ -61,12 +69,13 @@ def format_attempts(attempts: Iterable[Attempt]) -> str:
 
 def parse_advice(text: str) -> Advice:
     match = _ADVICE.search(text)
-    assert match is not None  # every part is optional
+    # The pattern always matches, because each of its parts is optional.
+    assert match is not None
     need = tuple(match[5].split(",")) if match[5] else ()
     return Advice(match[1] or "", match[2] or "", int(match[3] or 0), match[4] or "", need)
 
 
 def format_advice(advice: Advice) -> str:
-    """The text to append to the attempts."""
+    """Format the hints for the next attempt as a suffix for the text of `format_attempts`."""
     words = zip((">", "^", "", "~", "!"), (*advice[:-1], ",".join(advice.need)), strict=True)
     return "".join(f" {mark}{value}" for mark, value in words if value)

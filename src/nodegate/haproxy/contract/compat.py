@@ -38,6 +38,6 @@ def value_of(fields: Mapping[str, str], header: str) -> str:
 
 
 def for_any_relay(fields: Mapping[str, str]) -> dict[str, str]:
-    """`fields`, and the copies that the old relay needs."""
+    """Return the headers in `fields`, plus copies under the former names that a relay of release 0.4.0 requires."""
     copies = {FORMER_NAMES[name]: fields[name] for name in _REQUIRED_BY_OLD_RELAY if name in fields}
     return {**fields, **copies}

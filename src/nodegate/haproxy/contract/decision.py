@@ -29,50 +29,76 @@ from msgspec.structs import replace
 LINES = 6
 
 BATCH_ID = "["
-"""Stands for the id of a batch."""
+"""The placeholder that a decision has instead of a JSON-RPC id if the request is a batch."""
 
 NO_ID = "*"
 """Stands for the id of a notification: a call without an id, which expects no response."""
 
 
 SECOND_TRIP = 9_999_999_999
-"""Instead of the limit on concurrent requests: `unlimited` in the guard's `decision.zig`."""
+"""A concurrency limit that means "unlimited", for a request that the relay sends back after HAProxy has already counted
+it. It equals `unlimited` in the guard's `decision.zig`."""
 
 
 class Outcome(StrEnum):
-    """The first two letters of a decision."""
+    """The first two letters of a decision, which tell HAProxy where to send the request."""
 
-    ALLOWED = "ok"  # allowed, in the pool's main lane
-    OTHER_LANE = "ol"  # allowed, in another lane
-    FAN_OUT = "os"  # allowed, but for the relay: the `Route` says why
-    # Allowed, but its method is rate limited, it has a key or headers that no node gets, or no pool serves it.
+    ALLOWED = "ok"
+    """The request is allowed, and goes to the pool's main lane."""
+    OTHER_LANE = "ol"
+    """The request is allowed, and goes to another lane than the main one."""
+    FAN_OUT = "os"
+    """The request is allowed, but goes to the relay. The decision's `Route` says why."""
     EXTRA_RULES = "oa"
+    """The request is allowed, but needs further HAProxy rules: its method is rate limited, it has an API key or headers
+    to strip, or no pool serves it."""
     REFUSED = "no"
-    PREFLIGHT = "pf"  # a browser's OPTIONS, to which the gateway responds itself
-    UPGRADE = "up"  # a WebSocket that the policy allows
-    SPLIT = "sp"  # a batch whose calls cannot all go to a node together
-    SINGLE = "s1"  # a batch whose calls go one by one, because the client's key is limited to some methods
+    PREFLIGHT = "pf"
+    """A CORS preflight request, to which the gateway responds itself."""
+    UPGRADE = "up"
+    """A WebSocket that the policy allows."""
+    SPLIT = "sp"
+    """A batch whose calls cannot all go to a node together."""
+    SINGLE = "s1"
+    """A batch whose calls go one by one, because the client's key is limited to some methods."""
     LARGE = "lg"
-    """an incomplete body, a batch of over 100 calls, or a URL call: the relay has to read it first"""
+    """The relay has to read the request first: it has an incomplete body, a batch of over 100 calls, or a call in its
+    URL."""
 
 
 class Route(StrEnum):
-    """The relay's handler for a request, whether HAProxy has handed it over for that handler or only for its size."""
+    """Selects the relay's handler for a request. It also applies to requests that HAProxy hands over only because of
+    their size."""
 
-    NODE = auto()  # none: the request returns to HAProxy, which forwards or refuses it
-    BATCH = auto()  # a batch that has to be split
-    LARGE_BATCH = auto()  # an allowed batch that some nodes refuse for its length
-    FINALIZED = auto()  # a call or a batch whose results the persistent cache may have
-    VALIDATOR = auto()  # validator registrations, and the block requests that depend on them
-    QUORUM = auto()  # `DecisionField.NODES` nodes must agree on the response
-    BROADCAST = auto()  # a JSON-RPC call for `DecisionField.NODES` nodes at once
-    REST_BROADCAST = auto()  # the same for a REST request
-    IRI_TRANSACTIONS = auto()  # a long list of transactions, some of which a node may lack
-    NOTIFICATION = auto()  # a call that expects no response
-    FINALITY = auto()  # a call for the `safe` or `finalized` block, which must not go back
-    BLOCK_RANGE = auto()  # a range of blocks that some nodes refuse for its length
-    URL_CALL = auto()  # a GET that has to be translated to JSON-RPC (`url_calls`); only with `Outcome.LARGE`
-    HELD = auto()  # a read whose response is often large; HAProxy decides whether the relay gets it
+    NODE = auto()
+    """No special handling: the request returns to HAProxy, which forwards or refuses it."""
+    BATCH = auto()
+    """A batch that has to be split."""
+    LARGE_BATCH = auto()
+    """An allowed batch that some nodes refuse for its length."""
+    FINALIZED = auto()
+    """A call or a batch whose results the persistent cache may have."""
+    VALIDATOR = auto()
+    """Validator registrations, and the block requests that depend on them."""
+    QUORUM = auto()
+    """A read on whose response several nodes must agree; `DecisionField.NODES` says how many."""
+    BROADCAST = auto()
+    """A JSON-RPC call that goes to several nodes at once; `DecisionField.NODES` says how many."""
+    REST_BROADCAST = auto()
+    """A REST request that goes to several nodes at once."""
+    IRI_TRANSACTIONS = auto()
+    """An IRI request for a long list of transactions, some of which a node may lack."""
+    NOTIFICATION = auto()
+    """A call that expects no response."""
+    FINALITY = auto()
+    """A call for the `safe` or `finalized` block, whose height must never decrease for a client."""
+    BLOCK_RANGE = auto()
+    """A range of blocks that some nodes refuse for its length."""
+    URL_CALL = auto()
+    """A GET that has to be translated to JSON-RPC (`url_calls`); only with `Outcome.LARGE`."""
+    HELD = auto()
+    """A read whose response is often large, which the relay buffers so that it can retry. HAProxy decides whether the
+    relay gets it."""
 
 
 class Span(NamedTuple):
@@ -81,25 +107,40 @@ class Span(NamedTuple):
 
 
 class DecisionField(Enum):
-    """The fields of the first line; numbers are zero-padded. Only allowed requests have more than the first three."""
+    """The offset and length of each field in a decision's first line; numbers are zero-padded. Only allowed requests
+    have more than the first three."""
 
-    CONCURRENT = Span(2, 10)  # the account's limit on concurrent requests
-    BUDGET_10S = Span(12, 10)  # cost units
+    CONCURRENT = Span(2, 10)
+    """The account's limit on concurrent requests."""
+    BUDGET_10S = Span(12, 10)
+    """The account's rate limit, in compute units per 10 seconds."""
     BUDGET_1M = Span(22, 10)
-    IDEMPOTENT = Span(32, 1)  # 1 if the call may be retried
-    CACHED_FOR = Span(33, 1)  # `CachedFor`
-    RULES = Span(34, 1)  # `Rules`
-    OTHER_LANE = Span(35, 1)  # 1 for all lanes but `read`
-    NEWEST_BLOCK = Span(36, 16)  # the newest block needed, if some nodes may lack it; else 0, or `ANY_BLOCK`
+    IDEMPOTENT = Span(32, 1)
+    """1 if the call may be retried."""
+    CACHED_FOR = Span(33, 1)
+    """How long the response may be cached, as a letter of `CachedFor`."""
+    RULES = Span(34, 1)
+    """Which of HAProxy's optional rules the request needs, as a letter of `Rules`."""
+    OTHER_LANE = Span(35, 1)
+    """1 if the request uses another lane than the main one, `read`."""
+    NEWEST_BLOCK = Span(36, 16)
+    """The newest block that the request needs, if some nodes may lack it; otherwise 0. See also `ANY_BLOCK`,
+    `PENDING_BLOCK` and `REQUIRED_BLOCK`."""
     COST = Span(52, 10)
-    TIMEOUT = Span(62, 7)  # ms
-    BATCH_SIZE = Span(69, 4)  # calls in the batch
-    CLIENT_10S = Span(73, 10)  # calls per client; 0: no limit
+    TIMEOUT = Span(62, 7)
+    """Milliseconds that a node may take to respond."""
+    BATCH_SIZE = Span(69, 4)
+    """The number of calls in the request."""
+    CLIENT_10S = Span(73, 10)
+    """The method's rate limit for one client, in calls per 10 seconds; 0 means no limit."""
     CLIENT_1M = Span(83, 10)
-    ALL_10S = Span(93, 10)  # calls of all clients
+    ALL_10S = Span(93, 10)
+    """The method's rate limit for all clients together, in calls per 10 seconds."""
     ALL_1M = Span(103, 10)
-    NODES = Span(113, 1)  # how many nodes get the call at once
-    KEY = Span(114, 0)  # POLICY/METHOD, to the end of the line
+    NODES = Span(113, 1)
+    """How many nodes get the call at once."""
+    KEY = Span(114, 0)
+    """The key of the method's counters, `POLICY/METHOD`. It extends to the end of the line."""
 
     def of(self, line: str) -> str:
         start, length = self.value
@@ -107,47 +148,62 @@ class DecisionField(Enum):
 
 
 ANY_BLOCK = 10**15 - 2
-"""Instead of a block number: the call names its subject by hash, so it may be in any block."""
+"""Special value of a decision's newest block: the call names a block or transaction by hash, so it may need any
+block."""
 
 PENDING_BLOCK = 10**15 - 1
-"""Instead of a block number: the call reads pending state."""
+"""Special value of a decision's newest block: the call reads pending state."""
 
 REQUIRED_BLOCK = 10**15
-"""Added to the last block of a range: a node without that block must not serve the call."""
+"""Offset that marks a decision's newest block as mandatory. The guard adds it to the last block of a range, which a
+node must have to serve the call."""
 
 
 class CachedFor(StrEnum):
     """How long a cached response stays valid."""
 
-    NOTHING = "0"  # not cached
-    HEAD = "h"  # until the pool's head moves
-    CHAIN = "c"  # until the pool gets another chain
-    CALLS = "b"  # each call of the batch has its own cache entry
-    SOME = "p"  # only some calls of the batch are cacheable
+    NOTHING = "0"
+    """The response is not cached."""
+    HEAD = "h"
+    """The response is valid until the pool's head moves."""
+    CHAIN = "c"
+    """The response is valid until the pool gets another chain."""
+    CALLS = "b"
+    """Each call of the batch has its own cache entry."""
+    SOME = "p"
+    """Only some calls of the batch are cacheable."""
 
 
 class Rules(StrEnum):
     """Which of HAProxy's optional rules an allowed request needs."""
 
-    BY_OUTCOME = "0"  # none, or with `Outcome.EXTRA_RULES` all but the rate limits
-    NONE = "n"  # none, if the relay gets it: only with `Route.FINALIZED` or `Route.HELD`
-    RATE_LIMITS = "1"  # all: the method has its own rate limits
-    KEY = "k"  # only those for an API key
-    ENCODING = "e"  # only those for an Accept-Encoding that the guard cannot inflate
+    BY_OUTCOME = "0"
+    """The outcome decides: `Outcome.EXTRA_RULES` needs all optional rules but the method's rate limits, and other
+    outcomes need none."""
+    NONE = "n"
+    """The request needs no optional rules if it goes to the relay. Used only with `Route.FINALIZED` and
+    `Route.HELD`."""
+    RATE_LIMITS = "1"
+    """The request needs all optional rules, because its method has its own rate limits."""
+    KEY = "k"
+    """The request needs only the rules for an API key."""
+    ENCODING = "e"
+    """The request needs only the rule that removes encodings which the guard cannot inflate from Accept-Encoding."""
     KEY_AND_ENCODING = "b"
 
 
 class TrustNeed(StrEnum):
     """The log field `trust`: which nodes may serve a request. Without it, all may."""
 
-    PREFERRED = auto()  # a third party only while no trusted node can take it
+    PREFERRED = auto()
+    """A third party may serve the request only while no trusted node can take it."""
     ONLY = auto()
 
 
 class Part(StrEnum):
     """What HAProxy's rules extract from a decision, each with the converter `lua.nodegate_PART`."""
 
-    # Numbers: the `DecisionField` of the same name.
+    # Numeric parts, each with the value of the `DecisionField` of the same name.
     CONCURRENT = auto()
     BUDGET_10S = auto()
     BUDGET_1M = auto()
@@ -159,34 +215,58 @@ class Part(StrEnum):
     ALL_10S = auto()
     ALL_1M = auto()
 
-    # Strings.
-    KEY = auto()  # `DecisionField.KEY`
-    REASON = auto()  # `RefusalField.REASON`
-    ID = auto()  # line 2
-    CALL = auto()  # line 3
-    CLIENT = auto()  # line 4
-    ROUTE = auto()  # line 5
-    ACCOUNT = auto()  # line 6
-    CLIENT_ID = auto()  # derived from lines 4 and 6: see `nodegate.common.model.clients`
-    API_KEY = auto()  # this and the next three: the fields of line 3, in their order
+    # Parts whose values are strings.
+    KEY = auto()
+    """The key of the method's counters, `POLICY/METHOD`."""
+    REASON = auto()
+    """The error message of a refusal."""
+    ID = auto()
+    """The call's JSON-RPC id (line 2 of the decision)."""
+    CALL = auto()
+    """The call's fields for the access log (line 3 of the decision)."""
+    CLIENT = auto()
+    """The client's address (line 4 of the decision)."""
+    ROUTE = auto()
+    """The relay's handler for the request (line 5 of the decision)."""
+    ACCOUNT = auto()
+    """The account that is charged (line 6 of the decision)."""
+    CLIENT_ID = auto()
+    """The client's network or API key, derived from its address and account: see `nodegate.common.model.clients`."""
+    API_KEY = auto()
+    """The name of the API key. This member and the next three must keep the order of the log fields in the decision."""
     METHOD = auto()
     CLASS = auto()
     LANE = auto()
 
-    # Absent unless they apply, because presence is HAProxy's cheapest condition.
-    PLAIN = auto()  # `KEY`, if the request needs no further rules but those for `CACHED` and `ENCODING`
-    MAIN = auto()  # it is plain, and uses the pool's main lane
-    CACHED = auto()  # it is plain and cacheable
-    READY = auto()  # it is plain, not cacheable, and has no `ENCODING`
-    ONLY_KEYED = auto()  # `KEY`, if it needs only the rules for its API key
-    KEY_CLIENT_ID = auto()  # `CLIENT_ID`, if it has a valid API key and is not trusted
-    KEY_SESSION = auto()  # `key:NAME`, if the addresses of its key share a session: see `keys/sessions.zig`
-    UNCROWDED_KEY = auto()  # the same, also while the key has only one address
-    ENCODING = auto()  # it may accept br or zstd, which the guard cannot inflate
-    SPLITTABLE = auto()  # it is a batch of reads with cacheable calls
-    IDEMPOTENT = auto()  # it may be retried
-    NEWEST = auto()  # `DecisionField.NEWEST_BLOCK`, unless that is 0
-    TRUST = auto()  # its `TrustNeed`
+    # The following parts are absent unless they apply, because a test for presence is HAProxy's cheapest condition.
+    PLAIN = auto()
+    """Present if the request is *plain*: it needs no optional rules except those for the head cache and
+    Accept-Encoding. The value is `POLICY/METHOD`."""
+    MAIN = auto()
+    """Present if the request needs no extra rules (`PLAIN`), and uses the pool's main lane."""
+    CACHED = auto()
+    """Present if the request needs no extra rules (`PLAIN`), and is cacheable."""
+    READY = auto()
+    """Present if the request needs no optional rules at all, not even those for the head cache or Accept-Encoding."""
+    ONLY_KEYED = auto()
+    """Present if the request needs only the rules for its API key. The value is `POLICY/METHOD`."""
+    KEY_CLIENT_ID = auto()
+    """The client id, if the client has a valid API key and is not exempt from limits."""
+    KEY_SESSION = auto()
+    """The session name `key:NAME`, if several addresses with this API key share one sticky session: see
+    `keys/sessions.zig`."""
+    UNCROWDED_KEY = auto()
+    """The API key's session name, like `KEY_SESSION`, but also present while only one address uses the key."""
+    ENCODING = auto()
+    """Present if the client may accept br or zstd, which the guard cannot inflate."""
+    SPLITTABLE = auto()
+    """Present if the request is a batch of reads with cacheable calls."""
+    IDEMPOTENT = auto()
+    """Present if the request may be retried."""
+    NEWEST = auto()
+    """The newest block that the request needs (`DecisionField.NEWEST_BLOCK`); absent if that is 0."""
+    TRUST = auto()
+    """The request's `TrustNeed`, if it prefers or requires trusted nodes."""
 
 
 class RefusalField(IntEnum):
@@ -194,9 +274,12 @@ class RefusalField(IntEnum):
 
     RULE = 2
     STATUS = 3
-    METHOD = 4  # `-` if unknown, or unsafe to log
-    CODE = 5  # JSON-RPC's
-    REASON = 6  # the rest of the line
+    METHOD = 4
+    """The method's name, or `-` if it is unknown or unsafe to log."""
+    CODE = 5
+    """The JSON-RPC error code."""
+    REASON = 6
+    """The error message, which takes the rest of the line."""
 
 
 class AccountLimits(NamedTuple):
@@ -223,7 +306,7 @@ class AllowedCall(Struct, frozen=True, kw_only=True):
     cached_for: CachedFor = CachedFor.NOTHING
     rate_limited: bool = False
     skips_rules: bool = False
-    """`Rules.NONE`, for a request on its way to the relay."""
+    """True if HAProxy may skip its optional rules when it sends the request to the relay (`Rules.NONE`)."""
     other_lane: bool = False
     newest_block: int = 0
     timeout_ms: int
@@ -234,25 +317,29 @@ class AllowedCall(Struct, frozen=True, kw_only=True):
 
 
 class Refusal(Struct, frozen=True, kw_only=True):
-    """Why a request is refused. `status` is HTTP's, `code` JSON-RPC's; `method` is None if unknown or unsafe to log."""
+    """The rule that refuses a request, and the error that the client gets."""
 
     rule: str
     status: int
+    """The HTTP status of the error response."""
     method: str | None = None
+    """The method's name; None if it is unknown or unsafe to log."""
     code: int
+    """The JSON-RPC error code."""
     reason: str
 
 
 class CallSummary(Struct, frozen=True, kw_only=True):
-    """The call as the access log records it; `-` stands for unknown. `calls` is what an API key is charged: `METHOD CALLS UNITS`
-    for each method of a mixed batch, `-` for nothing, and otherwise empty. `traceparent` is that header, if it is
-    valid; the log field `trace` is its trace id."""
+    """The call as the access log records it; `-` stands for unknown."""
 
     method: str = "-"
     class_: str = "-"
     lane: str = "-"
     calls: str = ""
+    """What an API key is billed for: `METHOD CALLS UNITS` for each method of a mixed batch, or `-` for nothing. Empty
+    for other requests."""
     traceparent: str = ""
+    """The request's `traceparent` header, if it is valid. The log field `trace` is its trace id."""
     trust: TrustNeed | None = None
     cost: int = 0
 
@@ -263,17 +350,19 @@ _ALLOWING = frozenset({Outcome.ALLOWED, Outcome.OTHER_LANE, Outcome.FAN_OUT, Out
 
 
 class Decision(Struct, frozen=True, kw_only=True):
-    """The guard's decision on one request. `allowed` is set if it may go to a node, `refusal` if it is refused, and
-    neither for other outcomes. `key` is the name of the API key, or `-`. The module describes the other fields."""
+    """The guard's decision on one request, parsed. The module's docstring describes its text format."""
 
     outcome: Outcome
     route: Route = Route.NODE
     limits: AccountLimits
     allowed: AllowedCall | None = None
+    """How to handle the request; None unless it may go to a node."""
     refusal: Refusal | None = None
+    """Why the request is refused; None for any other outcome."""
     id: str = ""
     call: CallSummary = CallSummary()
     key: str = "-"
+    """The name of the client's API key, or `-`."""
     client: str = ""
     account: str = ""
 
@@ -300,7 +389,7 @@ class Decision(Struct, frozen=True, kw_only=True):
         return self._text(self.call.cost, "")
 
     def serialize_as_hit(self, cost: int) -> str:
-        """The text for charging `cost` units, and logging a cache hit."""
+        """Serialise the decision so that HAProxy charges `cost` units, and logs a cache hit."""
         return self._text(cost, ',"cache":"hit"')
 
     def _text(self, cost: int, further_log_fields: str) -> str:
@@ -316,8 +405,10 @@ class Decision(Struct, frozen=True, kw_only=True):
         return replace(self, outcome=Outcome.REFUSED, route=Route.NODE, allowed=None, refusal=refusal)
 
     def admitted(self, *, rates_counted: bool, cached: bool = False) -> Self:
-        """For the requests into which a call with `Outcome.FAN_OUT` fans out. They bypass the head cache unless `cached`,
-        and are not counted against the method's rate limits if the call was."""
+        """Return a copy with which HAProxy forwards the request to a node, instead of handing it to the relay again.
+
+        - `rates_counted`: the original has already counted against the method's rate limits, so the copy does not.
+        - `cached`: the request may use the head cache, which it otherwise bypasses."""
         allowed = self.allowed
         if allowed and not cached and allowed.cached_for is not CachedFor.NOTHING:
             allowed = replace(allowed, cached_for=CachedFor.NOTHING)
@@ -326,27 +417,30 @@ class Decision(Struct, frozen=True, kw_only=True):
         return replace(self, outcome=Outcome.EXTRA_RULES, allowed=allowed)
 
     def as_second_trip(self) -> Self:
-        """For a request that has already counted for its concurrency and for a public key's address limits."""
+        """Return a copy that is exempt from the concurrency limit and a public key's per-address limits, for a request
+        that HAProxy has already counted."""
         return replace(self, limits=self.limits._replace(concurrent=SECOND_TRIP))
 
     def without_extra_rules(self) -> Self:
-        """For an `admitted` request without an API key, whose headers HAProxy has sanitised: it takes the short way
-        through HAProxy's rules, unless it has yet to be counted against its method's rate limits."""
+        """Return a copy that skips HAProxy's optional rules, unless the method's rate limits have yet to count the
+        request. Use it only after `admitted`, for a request without an API key whose headers HAProxy has sanitised."""
         if self.allowed is None or self.allowed.rate_limited:
             return self
         outcome = Outcome.OTHER_LANE if self.allowed.other_lane else Outcome.ALLOWED
         return replace(self, outcome=outcome, allowed=replace(self.allowed, skips_rules=False))
 
     def without_retries(self) -> Self:
-        """For one of several copies of a call, each of which is meant for its own node."""
+        """Return a copy that HAProxy does not retry, for a call that is sent to several specific nodes."""
         return replace(self, allowed=self.allowed and replace(self.allowed, idempotent=False))
 
     def uncached(self) -> Self:
-        """Bypass the head cache. A large body has to, because HAProxy holds only its beginning."""
+        """Return a copy that bypasses the head cache. A request with a large body must, because HAProxy holds only its
+        beginning."""
         return replace(self, allowed=self.allowed and replace(self.allowed, cached_for=CachedFor.NOTHING))
 
     def without_cost(self) -> Self:
-        """For a retry, or a further request, on behalf of a call that has already been charged."""
+        """Return a copy that is neither charged nor counted for the method's rate limits, for a retry or follow-up of a
+        call that already was."""
         call = replace(self.call, calls="" if self.key == "-" else "-", cost=0)
         return replace(self, allowed=self.allowed and replace(self.allowed, rate_limited=False), call=call)
 
@@ -363,7 +457,8 @@ class Decision(Struct, frozen=True, kw_only=True):
         return replace(self, allowed=allowed, call=replace(self.call, lane=lane))
 
     def for_follow_up(self, other: Decision) -> Self:
-        """For a free call that completes this one's result, and so needs the same trust. `other` is the decision on its body."""
+        """Return the decision for a free follow-up call that completes this call's result, and so needs equally trusted
+        nodes. `other` is the guard's decision on the follow-up's body."""
         call = replace(
             other.call, trust=other.call.trust if other.call.trust is TrustNeed.ONLY else self.call.trust
         )
@@ -380,7 +475,8 @@ class Decision(Struct, frozen=True, kw_only=True):
         return follow_up.without_cost().as_second_trip()
 
 
-# The first and third lines of most decisions repeat, and the relay reads and writes them for every request.
+# The size of the caches for parsed and formatted lines. The first and third lines of most decisions repeat, and the
+# relay reads and writes them for every request.
 _MEMOISED_LINES = 1024
 
 _parse_route = lru_cache(Route)
@@ -397,7 +493,7 @@ def _parse_first_line(line: str) -> tuple[Outcome, AccountLimits, AllowedCall | 
 
 @lru_cache(_MEMOISED_LINES)
 def _parse_log_fields(text: str) -> tuple[str, CallSummary]:
-    """The name of the API key, and the call."""
+    """Parse a decision's access log fields into the name of the API key and a summary of the call."""
     fields = json.loads("{" + text + "}")
     call = CallSummary(
         method=fields["method"],
@@ -485,7 +581,8 @@ def _first_line(
 
 
 def internal_call_line(method: str, *, timeout: int, idempotent: bool = True) -> str:
-    """The first line for one of the gateway's own calls, which is free. `timeout` is in ms."""
+    """Build the first line of a decision that allows one of the gateway's own calls, free of charge. `timeout` is in
+    ms."""
     allowed = AllowedCall(idempotent=idempotent, timeout_ms=timeout, rate_key=f"/{method}")
     unlimited = AccountLimits(*(10**field.value.length - 1 for field in _LIMITS))
     return _first_line(Outcome.ALLOWED, unlimited, allowed, None, 0)
@@ -493,7 +590,8 @@ def internal_call_line(method: str, *, timeout: int, idempotent: bool = True) ->
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BatchCall:
-    """One call of a body, with the guard's decision on it alone. Adjacent calls of one `group` may go to a node together.
+    """One call of a body, with the guard's decision on it alone. Adjacent calls of one `group` may go to a node
+    together.
 
     Parsing a thousand decisions would block the event loop, so the other properties read only the field they need."""
 
@@ -515,7 +613,7 @@ class BatchCall:
 
     @property
     def is_read_only(self) -> bool:
-        """True if it may run concurrently with other calls: it is idempotent, or refused."""
+        """True if the call may run concurrently with other calls: it is idempotent, or refused."""
         return self.serialized[:2] not in _ALLOWING or DecisionField.IDEMPOTENT.of(self.serialized) == "1"
 
     @property

@@ -9,10 +9,16 @@ from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_REQUEST, LIMI
 
 
 class Style(Enum):
-    PLAIN = "plain"  # {"error": TEXT}, as IRI does
-    BEACON = "beacon"  # {"code": STATUS, "message": TEXT} of the beacon API, beside the plain field
-    JSON_RPC = "json-rpc"  # {"jsonrpc": "2.0", "id": null, "error": {"code", "message"}}
-    GRPC = "grpc"  # status 200 without a body, and headers: grpc-status, grpc-message
+    """The format of an error response, which depends on the pool's protocol."""
+
+    PLAIN = "plain"
+    """A body `{"error": TEXT}`, as IRI returns."""
+    BEACON = "beacon"
+    """The beacon API's body `{"code": STATUS, "message": TEXT}`, with the text repeated in `error`."""
+    JSON_RPC = "json-rpc"
+    """A JSON-RPC 2.0 error response, with a code and a message."""
+    GRPC = "grpc"
+    """Status 200 without a body. The error is in the headers grpc-status and grpc-message."""
 
 
 MESSAGES = {
@@ -33,32 +39,33 @@ _CODES = {
     400: INVALID_REQUEST, 405: INVALID_REQUEST, 408: INVALID_REQUEST, 413: INVALID_REQUEST,
     429: LIMIT_EXCEEDED, 502: INTERNAL_ERROR, 503: INTERNAL_ERROR,
 }  # fmt: skip
-"""JSON-RPC codes by HTTP status; the default is a server error. viem retries after an internal error, which is right if no
-node took the call, and wrong if one worked on it until the timeout (504)."""
+"""JSON-RPC codes by HTTP status; the default is a server error. viem retries after an internal error, which is right if
+no node took the call, and wrong if one worked on it until the timeout (504)."""
 
 LARGE_BODY_ERRORS = {
     "body-room": (503, INTERNAL_ERROR, "too many large requests at once, try again soon"),
     "body-late": (408, INVALID_REQUEST, MESSAGES[408]),
 }
-"""Errors for a large body that was not read (`relay.large_bodies`). By rule: HTTP status, JSON-RPC code and message."""
+"""Errors for a large request body that the relay could not read. By rule: HTTP status, JSON-RPC code and message."""
 
 REGISTRATION_ERRORS = {
     "registration-invalid": (400, INVALID_REQUEST, "the validator registrations are malformed: {}"),
     "registration-limit": (413, INVALID_REQUEST, "too many validator registrations: the limit is {}"),
 }
-"""The same for validator registrations that the relay refuses."""
+"""Errors for validator registrations that the relay refuses. By rule: HTTP status, JSON-RPC code and message."""
 
 GRPC_CODES = {
     400: 3, 401: 16, 403: 7, 404: 12, 405: 12, 408: 4, 411: 8, 413: 8, 414: 8, 415: 12, 425: 14, 429: 8, 431: 8, 500: 13,
     501: 12, 502: 14, 503: 14, 504: 4,
 }  # fmt: skip
-"""gRPC codes by HTTP status. Clients retry at once after UNAVAILABLE (14), which is right if no node took the call and wrong
-at a limit. Limits therefore use RESOURCE_EXHAUSTED (8)."""
+"""gRPC codes by HTTP status. Clients retry at once after UNAVAILABLE (14), which is right if no node took the call and
+wrong at a limit. Limits therefore use RESOURCE_EXHAUSTED (8)."""
 
 
 def retry_after(style: Style, seconds: str) -> str:
-    """The Retry-After value for a number or log-format string. ethers 6 reads a plain number as milliseconds and spends all
-    its retries within a second. With a leading zero it uses its own backoff, and other clients read the same seconds."""
+    """The Retry-After value for a number or log-format string. ethers 6 reads a plain number as milliseconds and spends
+    all its retries within a second. With a leading zero it uses its own backoff, and other clients read the same
+    seconds."""
     if style is Style.JSON_RPC:
         return f"0{seconds}"
     return seconds
@@ -73,8 +80,8 @@ def body(style: Style, status: int, text: str) -> str:
 
 
 def rpc_error(code: int | str, message: str) -> str:
-    """The `error` field of a gateway-generated JSON-RPC response, for a single call or each call of a batch. `message` is
-    JSON-escaped, without the quotes. Both arguments may be log-format strings.
+    """The `error` field of a gateway-generated JSON-RPC response, for a single call or each call of a batch. `message`
+    is JSON-escaped, without the quotes. Both arguments may be log-format strings.
 
     Other errors are built elsewhere: refusals by `provider-*` rules (`firewall/provider_terms.lua`),
     `block-unavailable` (`retries/referrals.lua`), and the relay's own responses (`nodegate.relay`)."""

@@ -16,17 +16,17 @@ PROTO = "x-nodegate-proto"
 """The client's scheme, if a trusted proxy has reported it."""
 
 ID = "x-nodegate-id"
-"""The id of the request that the call came with."""
+"""The request id of the client's original HTTP request."""
 
 ROUTE = "x-nodegate-route"
-"""The request's route. Its prefix is already stripped."""
+"""The route that the request has matched, as in `Var.ROUTE`. The route's prefix is already stripped from the path."""
 
 CONNECTION = "x-nodegate-connection"
-"""The WebSocket that the call came through; empty for others."""
+"""The id of the WebSocket connection that the call came through; empty for plain HTTP."""
 
 CHARGED = "x-nodegate-charged"
-"""Not empty if the request that the call came with was charged to its API key: the start of its receipt
-(`guard/keys/usage.zig`). In a response to the relay: the receipt for the call."""
+"""The billing receipt for an API key (`guard/keys/usage.zig`). In a request: the start of the original request's
+receipt, or empty if that was not charged. In a response to the relay: the receipt for the call."""
 
 CLIENT_NETWORK = "x-nodegate-client-network"
 """The client id (`nodegate.common.model.clients`): the client's network, unless it has a valid API key."""
@@ -38,10 +38,10 @@ POOL = "x-nodegate-pool"
 """The pool that the request is for."""
 
 OWN_CALL = "x-nodegate-own-call"
-"""On the way to a provider's node: the gateway has made this call, and no client."""
+"""Marks a request to a provider's node as the gateway's own call, not a client's."""
 
 DECLINED = "x-nodegate-declined"
-"""On the way from a volunteer's gateway: the original status of a call that it has declined."""
+"""Response header with the original HTTP status of a call that a volunteer's gateway has declined."""
 
 RULE = "x-nodegate-rule"
 """The rule behind one of the gateway's own error responses. This header also goes to clients."""
@@ -50,13 +50,15 @@ NODE = "x-nodegate-node"
 """The node that responded to one of the gateway's own requests."""
 
 ANNOUNCED = "x-nodegate-announced"
-"""The block about to be announced to subscribers: its number, its hashes, and the `ANSWERED` of a node that has it."""
+"""From the relay: the block that it is about to announce to subscribers. The value has the block's number, its hashes,
+and the server id and name of a node that has it."""
 
 SHOWN_TO = "x-nodegate-shown-to"
-"""With `ANNOUNCED`: the sessions of the clients that see the block, or `-` for none. Without it, all clients do."""
+"""Sent with `ANNOUNCED`: the sessions of the clients that will see the announced block, or `-` for none. If this header
+is absent, all clients see the block."""
 
 REORG = "x-nodegate-reorg"
-"""With `ANNOUNCED`: 1 if the block replaces others that were announced."""
+"""Sent with `ANNOUNCED`: 1 if the announced block replaces blocks that were announced earlier."""
 
 FLOOR = "x-nodegate-floor"
 """To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
@@ -65,55 +67,63 @@ LOG_INDEX = "x-nodegate-log-index"
 """To the relay's main process: a block, and the servers that have to be checked for its logs."""
 
 REFERRAL = "x-nodegate-referral"
-"""The body is a message of `contract.referrals`. On a client's request: a further trip for one that a lane has referred."""
+"""Marks a request whose body is a routing message of `contract.referrals`. It also marks a client's request that the
+relay sends again while it makes a routing decision."""
 
 GRADES = "x-nodegate-grades"
-"""In the response on such a trip: how complete the result of each lookup is."""
+"""Response header of a request that the relay has sent again to compare results: one digit per lookup, from 0 (missing)
+to 3 (complete)."""
 
 SERVER = "x-nodegate-server"
-"""The server that HAProxy has chosen."""
+"""The name of the server for a request: the one that HAProxy has chosen, or the one that the relay wants for its own
+read."""
 
 ANSWERED = "x-nodegate-answered"
-"""The id and name of the server that has responded. For a call from the relay, the discarded attempts follow. With
-`PICK`, it is only the node's id."""
+"""Response header with the id and name of the server that has responded. For a call from the relay, the discarded
+attempts follow. If the request had the header `PICK`, the value is only the node's id."""
 
 PICK = "x-nodegate-pick"
-"""`0 0 =SERVER`: the call is for this node of its lane. If the lane lacks it, the response has this header.
+"""From the relay: pins a call to one node of its lane, in the form `0 0 =SERVER`. If the lane lacks that node, the
+response has this header.
 
-A relay of 0.6.0 also sends `SEED POSITION`, possibly with ` primary`. The response's header then lists the lane: the number
-of its nodes, and their names."""
+A relay of 0.6.0 also sends `SEED POSITION`, possibly with ` primary`. The response's header then lists the lane: the
+number of its nodes, and their names."""
 
 TRIED = "x-nodegate-tried"
-"""A request's discarded attempts (`contract.attempts`). In a response, it asks the relay's executor for another one."""
+"""A request's discarded attempts (`contract.attempts`). In a response, it asks the relay's executor to retry the
+request."""
 
 WAITED = "x-nodegate-waited"
-"""Milliseconds for which a request has waited for nodes that are behind. The executor, and only it, sends this header
-with each attempt. The response has the new total."""
+"""Milliseconds for which a request has waited for nodes that are behind. Only the executor (the relay's retry loop)
+sends this header with each attempt. The response has the new total."""
 
 RESENT = "x-nodegate-resent"
 """From the relay: the hash of the request's transaction, which an earlier request may have delivered to a node."""
 
 ONCE = "x-nodegate-once"
-"""From the relay: its own call must not be retried, because it has to know whether a node has got it."""
+"""From the relay: HAProxy must not retry this call, because the relay has to know whether a node has received it."""
 
 URGENT = "x-nodegate-urgent"
-"""From the relay: its own call goes to the front of any queue, because admitted requests or streams wait for it."""
+"""From the relay: HAProxy puts this call at the front of any queue, because admitted requests or streams wait for its
+result."""
 
 BALANCED = "x-nodegate-balanced"
-"""From the relay: its own call goes where load balancing sends `CLIENT`, even if that has just written to another node."""
+"""From the relay: route this call by plain load balancing for the address in `CLIENT`, even if that client has just
+sent a transaction to another node."""
 
 TRUSTED_ONLY = "x-nodegate-trusted-only"
-"""From the relay, in a pool with third parties: none of them may get its own call, even after a refused connection."""
+"""From the relay: no third party may get this call, even after a trusted node has refused the connection."""
 
 QUORUM = "x-nodegate-quorum"
-"""How the nodes of a quorum read have disagreed, for an event."""
+"""In a response from the relay: how the nodes of a quorum read have disagreed. HAProxy records it, so that an event is
+raised."""
 
 SOURCE = "x-nodegate-source"
 """To the relay: the id of the node that responded. The header for clients may be disabled, or show an alias."""
 
 DECISION = "x-nodegate-decision"
-"""The guard's decision on a returning request, in base64. Without it, HAProxy validates the request again, and its
-response has this header."""
+"""The guard's decision on a request that the relay sends back, in base64. If it is absent, HAProxy validates the
+request again, and returns the decision in this header."""
 
 RATED = "x-nodegate-rated"
 """Not empty if the request has already been counted for its method's rate limits."""
@@ -122,22 +132,26 @@ HEIGHTS = "x-nodegate-heights"
 """The heights of the pool's nodes, as known to the guard."""
 
 SIZED = "x-nodegate-sized"
-"""The request's policy has `head.sized_responses`."""
+"""To the relay: the policy sets `head.sized_responses`, so responses must not be chunked, and must end with a
+newline."""
 
 METERED = "x-nodegate-metered"
 """The pools with nodes whose providers count or limit calls, separated by commas."""
 
 CACHED_CALLS = "x-nodegate-cached-calls"
-"""Which calls of a batch are cached (0 or 1 for each), if it is split for that reason."""
+"""To the relay: one digit per call of a partly cached batch, 1 for a cached call and otherwise 0. The relay splits the
+batch accordingly."""
 
 FILL = "x-nodegate-fill"
-"""The cache's state of a request whose large response it will store (`caching.cache`)."""
+"""The head cache's lookup state for a request that passes through the relay so that its large response can be stored
+(`caching.cache`)."""
 
 POOLED = "x-nodegate-pooled"
-"""From the relay: if an old worker refuses this request, the relay sends it again on a new connection."""
+"""From the relay: an old HAProxy worker may refuse this request, because the relay then sends it again on a new
+connection."""
 
 LOGGED = "x-nodegate-logged"
-"""The response is already in the access log."""
+"""In a response from the relay: the request is already in the access log, so HAProxy need not log it again."""
 
 WORKER = "x-nodegate-worker"
 """The process id of the HAProxy that carries the request."""
@@ -146,10 +160,11 @@ POLICY_VERSION = "x-nodegate-policy-version"
 """The version of the policy that admitted a WebSocket or an event stream. To another gateway: its checksum."""
 
 HOME_KEY = "x-nodegate-home-key"
-"""To another gateway: the client and pool whose home it is."""
+"""In a request forwarded to a home gateway: the key of client and pool for which the receiver is the home."""
 
 JUDGES_HOMES = "x-nodegate-judges-homes"
-"""In a check of another gateway: the sender decides itself whether that gateway is dead or cut off."""
+"""In a health check of another gateway: the sender decides for itself whether that gateway is dead or cut off from the
+cluster."""
 
 EVENT_STREAM = "x-nodegate-event-stream"
 """To the relay: the request opens an event stream, which has to outlive its node."""
@@ -161,7 +176,7 @@ CALL, STREAM = "call", "stream"
 """The values of `GRPC`: a short call, or a stream that stays open."""
 
 HISTORY_RETRY = "x-nodegate-history-retry"
-"""The call is for the least-pruned nodes, because another node did not have the data."""
+"""From the relay: send this call to the least-pruned nodes, because another node lacked the data."""
 
 PRUNED = "x-nodegate-pruned"
 """Response header of a gRPC call whose node lacks old data that another node has. Its value is as for `HEIGHTS`."""
@@ -170,8 +185,9 @@ SUBSCRIPTION_LIMIT = "x-nodegate-subscription-limit"
 """How many subscriptions and filters the client may have."""
 
 HITS = "x-nodegate-hits"
-"""From the relay: the decision on the calls that it has served from the cache, in base64. It comes with their
-response, or in a request that reports them. HAProxy's response to that has this header if it admits them."""
+"""From the relay: the decision on calls that it has served from the persistent cache, in base64, so that HAProxy can
+charge them. It comes with their response, or in a separate report. HAProxy's response to a report has this header if it
+admits the calls."""
 
 UNFINALIZED = "x-nodegate-unfinalized"
 """From the relay: `HASH=HEIGHT` for each requested hash that is not final yet."""

@@ -4,34 +4,39 @@ MAX_BUFFERED_BODY_BYTES = 8192
 """A body up to this size always fits into HAProxy's buffer."""
 
 INSPECTED_BYTES = 12_288
-"""A lane always sees this much of a response before it accepts it."""
+"""Bytes at the start of a response that HAProxy can always inspect before it accepts the response."""
 
 ERROR_SCAN_BYTES = 512
 """How much of the beginning of a provider's response is searched for a throttling error."""
 
 FULL_BUFFER_FREE_BYTES = 1536
-"""HAProxy stops reading before its buffer has less room than this: it reserves 1,024 bytes for rewriting headers."""
+"""A response buffer with fewer free bytes than this counts as full. HAProxy never fills it completely: it reserves
+1,024 bytes for rewriting headers."""
 
 MAX_INDEXING_BLOCKS = 128
-"""The logs of older blocks count as indexed."""
+"""Number of blocks below the head whose logs a node may still be indexing. The logs of older blocks count as
+indexed."""
 
 MAX_PART_CALLS = 100
-"""What nearly every node takes in one batch. The relay sends a longer one, and splits it if the node refuses."""
+"""Number of calls in a batch that nearly every node accepts. A longer batch goes through the relay, which splits it if
+the node refuses."""
 
 MAX_WHOLE_CALLS = 1000
-"""No node gets a longer batch. The relay validates and serves a longer one in slices of this size."""
+"""Maximum number of calls in a batch to a node. The relay validates and serves a longer batch in slices of this
+size."""
 
 HITS_PER_UNIT = 10
-"""Cache hits that cost a client one unit."""
+"""Number of cache hits that together cost a client one compute unit."""
 
 OVER_LIMIT_RULE = "cost-over-limit"
-"""Refuses a request that costs more than a whole rate limit. That refusal is free: it would use up so small a limit."""
+"""The name of the rule that refuses a request which alone costs more than the client's rate limit. This refusal is not
+charged, because the charge would use up so small a limit."""
 
 EVIDENCE_TIMEOUT = 30
-"""Seconds that a node may take for one of the cache's own requests."""
+"""Seconds that a node may take to respond to one of the persistent cache's own requests."""
 
 CALLS_PER_SAMPLE = 28
-"""One call in this many is audited. Of 200 lies, all escape with a probability of 0.07%."""
+"""One call in this many is audited. A node that falsifies 200 responses goes unnoticed with a probability of 0.07%."""
 
 MAX_SAMPLE_BYTES = 16 * 2**20
-"""Audits cannot read a larger request and response."""
+"""Maximum size of a request and its response that an audit can read."""

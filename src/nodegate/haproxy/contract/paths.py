@@ -20,10 +20,10 @@ HUNG_SERVERS = "silent"
 """The map of servers whose nodes hang (`retries.hedging`). It is empty when HAProxy starts."""
 
 GUARD = "guard"
-"""The map with the guard's programs, one per policy."""
+"""The name of the map with the compiled policies that the guard loads."""
 
 POOL_KEY = "="
-"""In that map, this and a pool's name is the key of its policy's name."""
+"""Prefix of the keys in the `GUARD` map that give each pool's policy: `=POOL` maps to the policy's name."""
 
 CERTIFICATE = "certificate.pem"
 
@@ -34,7 +34,7 @@ def certificate_name(number: int) -> str:
 
 
 class _File:
-    """A descriptor for a file in the directory of `Paths`, or `beside` that directory."""
+    """A descriptor for the path of a file in `Paths.directory`, or in its parent if `beside` is set."""
 
     def __init__(self, name: str, *, beside: bool = False) -> None:
         self._name = name
@@ -46,19 +46,21 @@ class _File:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Paths:
-    """The files in `directory`, HAProxy's part of the state directory. `ca_bundle` is the system's CA bundle, if any."""
+    """The paths of the files and sockets that HAProxy, the relay and the daemon share."""
 
     directory: Path
+    """HAProxy's part of the state directory."""
     ca_bundle: Path | None = None
+    """The system's CA bundle, if it has one."""
 
     config = _File("haproxy.cfg")
     """The configuration that the next start or reload of HAProxy reads."""
     alias_key = _File("alias-secret")
     """The secret from which node aliases are derived."""
     members = _File("members-1.json")
-    """Each pool's nodes in service, and whom to trust, for the relay."""
+    """The file that tells the relay which nodes of each pool are in service, and which are trusted."""
     filters = _File("filters-1.jsonl")
-    """The installed filters, for the next relay."""
+    """The filters that clients have installed, saved so that they survive a restart of the relay."""
     good_config = _File("haproxy.cfg.good")
     """The last configuration that HAProxy accepted."""
     stopped_config = _File("stopped.cfg")
@@ -66,9 +68,9 @@ class Paths:
     new_config = _File("haproxy.cfg.new")
     """A configuration that is still to be validated."""
     runtime_socket = _File("haproxy.sock")
-    """The worker's runtime commands."""
+    """The socket of the HAProxy worker's runtime API."""
     master_socket = _File("master.sock")
-    """The master's commands (`reload`, `show proc`)."""
+    """The socket of HAProxy's master CLI (`reload`, `show proc`)."""
     exporter_socket = _File("exporter.sock")
     """HTTP on a UNIX socket: `/metrics` for Prometheus, `/healthz`."""
     health_socket = _File("health.sock")
@@ -80,15 +82,16 @@ class Paths:
     subscriptions_socket = _File("subscriptions.sock")
     """HTTP on a UNIX socket: the relay's listener."""
     new_subscriptions_socket = _File("subscriptions.new")
-    """Where a new relay listens until it takes over that path."""
+    """Where a new relay listens until it takes over `subscriptions_socket`."""
     requests_socket = _File("requests.sock")
     """HTTP on a UNIX socket: the listener that the relay shares with its workers."""
     new_requests_socket = _File("requests.new")
-    """Where that socket is created, to replace the previous one atomically."""
+    """Where a new `requests_socket` is created, to replace the previous one atomically."""
     ready_socket = _File("ready.sock")
-    """A link to `requests_socket` for requests with a fallback. It is missing while a relay restarts, so they do not wait."""
+    """A link to `requests_socket`, for requests that HAProxy can also serve without the relay. The link is missing
+    while the relay restarts, so that they do not wait."""
     restart_socket = _File("restart.sock")
-    """HTTP on a UNIX socket: where requests without a fallback wait while a relay restarts."""
+    """HTTP on a UNIX socket: where requests that need the relay wait while it restarts."""
     reads_socket = _File("reads.sock")
     """HTTP on a UNIX socket: the relay's own requests to nodes."""
     evidence_socket = _File("evidence.sock")
@@ -96,25 +99,25 @@ class Paths:
     grpc_socket = _File("grpc.sock")
     """HTTP on a UNIX socket: gRPC calls that the relay sends back."""
     grpc_streams_socket = _File("grpc-streams.sock")
-    """The same for long-lived streams."""
+    """HTTP on a UNIX socket: long-lived gRPC streams that the relay sends back to HAProxy."""
     providers_socket = _File("providers.sock")
-    """HTTP on a UNIX socket: requests that are rewritten for their node."""
+    """HTTP on a UNIX socket: the frontend that rewrites requests for a provider's node."""
     providers_by_header_socket = _File("providers-by-header.sock")
-    """The same for pools that identify the selected node by an internal header instead of Host."""
+    """Like `providers_socket`, for pools that identify the selected node by an internal header instead of Host."""
     usage_socket = _File("usage.sock")
     """HTTP on a UNIX socket: the daemon's listener for clients that read their key's usage."""
     peers_socket = _File("peers.sock")
-    """Where a replaced process hands its counters to its successor."""
+    """The socket over which an old HAProxy worker hands its stick tables to the new one at a reload."""
     tables_socket = _File("tables.sock")
-    """Behind the peers port: where other gateways' counters arrive."""
+    """The socket to which the cluster's peers port passes other gateways' stick table updates."""
     forwarded_socket = _File("forwarded.sock")
     """HTTP on a UNIX socket, behind the peers port: requests that other gateways forward."""
     api_keys = _File("api-keys")
     """The stored API keys, for the guard (`haproxy.runtime.key_files`)."""
     quotas = _File("quotas")
-    """The remaining provider quotas, for a process that has not counted anything yet."""
+    """The remaining provider quotas, saved for a new HAProxy process that has not counted any calls yet."""
     listeners_socket = _File("listeners.sock")
-    """Where nodegate offers a new HAProxy the listeners of the one that died."""
+    """The socket from which a new HAProxy takes over the listening sockets of one that has died."""
     certificate = _File(CERTIFICATE)
     """The last good copy of the listener's certificate and key."""
     log = _File("haproxy.log")
@@ -122,13 +125,13 @@ class Paths:
     relay_log = _File("subscriptions.log")
     """The relay's standard output and error."""
     access_log = _File("access.log", beside=True)
-    """One JSON line per request, beside this directory."""
+    """The access log, with one JSON line per request."""
     log_pipe = _File("access.pipe")
     """The named pipe between HAProxy and the writer of the access log."""
     lost_lines = _File("access.lost")
     """The number of access log lines lost to a full disk."""
     bans = _File("bans.json", beside=True)
-    """The active bans, beside this directory."""
+    """The file with the active bans of clients."""
 
     def map_file(self, name: str) -> Path:
         return self.directory / map_reference(name)

@@ -1,8 +1,8 @@
-"""Referrals: a lane asks the relay what to do with a request, and gets an instruction. Pure.
+"""The routing messages: in a *referral*, HAProxy asks the relay what to do with a request, and gets an *instruction*.
+Pure.
 
-The Lua in `config/retries` is the other side. Both directions are a sequence of `NAME:LENGTH:VALUE`, which Lua reads and
-writes without a parser. An absent field has its default.
-"""
+The Lua in `config/retries` is the other side. Both directions are a sequence of `NAME:LENGTH:VALUE`, which Lua reads
+and writes without a parser. An absent field has its default."""
 
 from __future__ import annotations
 
@@ -16,111 +16,147 @@ from msgspec import Struct
 T = TypeVar("T", bound=Struct)
 
 RECORD_PATH = "/nodegate/record"
-"""In the frontend `reads`, with the header `REFERRAL`: responds to a `RecordQuery`."""
+"""The URL path at which HAProxy's frontend `reads` responds to a `RecordQuery`. The request needs the header
+`REFERRAL`."""
 
 NOT_FOUND = "|".join(
     (
         r'"result": ?(null|\[\])',
-        r'"status": ?"(VersionNotFound|ObjectNotExists)"',  # of versions of objects
-        r'(,|\[)\{"digest": ?"[^"]*"\}',  # of transactions in a list
-        r'"data": ?\{[^{}\[\]]*: ?null',  # GraphQL
-        "(9{99}){27}",  # IRI, of a transaction
+        r'"status": ?"(VersionNotFound|ObjectNotExists)"',  # a missing object version
+        r'(,|\[)\{"digest": ?"[^"]*"\}',  # a listed transaction that has only its digest
+        r'"data": ?\{[^{}\[\]]*: ?null',  # a null field in a GraphQL result
+        "(9{99}){27}",  # IRI returns only nines for an unknown transaction
     )
 )
-"""Matches a result of a method with `history` that means "not found". For errors, the policy's error table decides."""
+"""A regular expression for results that mean "not found", in methods that read prunable history. For errors, the
+policy's error table decides."""
 
 _BINARY_FIELDS = frozenset({"body", "text", "lookups"})
 
 
 class Cause(StrEnum):
-    """Why a lane refers a request."""
+    """Why HAProxy asks the relay for a routing decision."""
 
-    UNDECIDED = auto()  # before an attempt: no node is known to suit the request
-    OWN_NODE = auto()  # before an attempt: it is unknown which third party's node is the client's
-    FAULT = auto()  # the node has failed; `Referral.fault` says how
-    LOOKUP = auto()  # another node may have what this one has not found
-    HISTORY = auto()  # the node may have pruned the item
-    RANGE = auto()  # the node may lack the last block of a range, or some of its logs
-    OLDER = auto()  # the response may be older than the client's floor
-    TRANSACTION = auto()  # the node's error for a resent transaction may mean that it has it
+    UNDECIDED = auto()
+    """Before an attempt: no node is known to suit the request."""
+    OWN_NODE = auto()
+    """Before an attempt: HAProxy does not know which node load balancing gives the client, in a pool with third
+    parties."""
+    FAULT = auto()
+    """The node has failed; `Referral.fault` says how."""
+    LOOKUP = auto()
+    """The responding node has not found an item that another node may have."""
+    HISTORY = auto()
+    """The responding node may have pruned the requested data."""
+    RANGE = auto()
+    """The node may lack the last block of a range, or some of its logs."""
+    OLDER = auto()
+    """The response may be older than a block that the client has seen."""
+    TRANSACTION = auto()
+    """The node has returned an error for a resent transaction, perhaps because it already has the transaction."""
 
 
 class Action(StrEnum):
-    """What a lane is to do."""
+    """What the relay instructs HAProxy to do with a request or response."""
 
-    PROCEED = auto()  # send the request, or accept the response
-    RECHECK = auto()  # check the response again, because the record has changed
-    DEFER = auto()  # refer it again once HAProxy's inspection is over, which cannot wait so long
-    RETRY = auto()  # discard the response, and have HAProxy send the request to `Instruction.server_id`
-    REPEAT = auto()  # leave the next attempt to the request's executor, if it has one
-    RESPOND = auto()  # replace the response
-    CONFIRM = auto()  # the node has the transaction
-    EXHAUSTED = auto()  # tell the executor that no attempt is left
+    PROCEED = auto()
+    """Send the request, or accept the response."""
+    RECHECK = auto()
+    """Check the response again, because the guard has learned new heights meanwhile."""
+    DEFER = auto()
+    """Ask the relay again in the `http-response` phase, because HAProxy's `tcp-response` inspection cannot wait long
+    enough."""
+    RETRY = auto()
+    """Discard the response, and have HAProxy send the request to `Instruction.server_id`."""
+    REPEAT = auto()
+    """Reject the response, and leave any retry to the executor (the relay's retry loop), if the request came from
+    there."""
+    RESPOND = auto()
+    """Replace the node's response with the one in the instruction."""
+    CONFIRM = auto()
+    """Replace the node's error with a success, because the node has the resent transaction."""
+    EXHAUSTED = auto()
+    """Tell the executor (the relay's retry loop) that no attempt is left."""
 
 
 class RecordText(Struct, frozen=True, kw_only=True):
-    """The record of a pool's nodes and of one client, as the guard and `record.lua` write it."""
+    """The guard's snapshot of a pool's nodes and of one client (the *record*), unparsed, as `record.lua` writes it."""
 
     floor: str = ""
-    """`writeState` in `guard/routing/monotonic.zig`; empty if the request has no ticket."""
+    """Lines on the newest block that the client has seen, and on which nodes have it (`writeState` in
+    `guard/routing/monotonic.zig`). Empty if monotonic reads do not apply."""
     by_block: str = ""
-    """`luaNodesByBlock` in `guard/routing/block_routing.zig`."""
+    """A line `ID PREFERRED HAS_BLOCK SERVER` per candidate node for the required block (`luaNodesByBlock` in
+    `guard/routing/block_routing.zig`)."""
     is_plausible: bool = False
+    """True if the required block is close enough to the head to be worth waiting for."""
     servers: str = ""
     """A line `ID SERVER FLAGS` for each node that the other fields or the query name. See `Flag`."""
     stamp: str = ""
-    """The time of this record."""
+    """The guard's timestamp of this snapshot. The relay returns it in `RecordQuery.learn` as the start time of a
+    probe."""
     lane_size: int = 0
     home_id: int = 0
     has_third_parties: bool = False
     seen: int = 0
     """The newest block that the client is known to have seen, if the request reads logs."""
     has_late_nodes: bool = False
+    """True if a trusted node of the pool was seen indexing a block's logs late."""
     has_checked_logs: bool = False
     learned: int | None = None
-    """The height in `RecordQuery.text`."""
+    """The block height that the guard has read from the node's response in `RecordQuery.text`, if any."""
     listing: str | None = None
-    """The servers for `RecordQuery.listing`, separated by spaces. Such a record has no other field."""
+    """The lane's server names, separated by spaces, if the query has asked for a listing. No other field is then
+    set."""
     tagged_height: int = 0
+    """The height of the newest block that the client has received for the block tag in `RecordQuery.tagged`."""
     tagged_digest: int = 0
-    """The latest block that the client has received for `RecordQuery.tagged`."""
+    """A digest of the hash of the block at `tagged_height`."""
 
 
 class Flag(StrEnum):
-    """What holds for a server. The last five are given only if the record was asked for the lane's members."""
+    """A property of a server, as a letter in `RecordText.servers`. The last five are given only in referrals that may
+    need another node."""
 
-    UP = "u"  # in the request's lane
+    UP = "u"
+    """The server is up in the request's lane."""
     TRUSTED = "t"
     HAS_BLOCK = "k"
-    BALANCED = "b"  # load balancing may choose it in the request's lane
-    IN_POOL = "m"  # it takes requests in the pool's main lane
-    BACKUP = "s"  # there, it is on standby
+    BALANCED = "b"
+    """Load balancing may choose the server in the request's lane."""
+    IN_POOL = "m"
+    """The server takes requests in the pool's main lane."""
+    BACKUP = "s"
+    """The server is a backup in the pool's main lane."""
     LEAST_PRUNED = "p"
-    IN_HISTORY = "h"  # it takes requests in the lane of the least-pruned nodes
+    IN_HISTORY = "h"
+    """The server takes requests in the lane of the least-pruned nodes."""
 
 
 class Referral(RecordText, frozen=True, kw_only=True):
-    """A request, its response if it has one, and the record. `Var` describes the fields that are named like its members."""
+    """HAProxy's request for a routing decision: a client's request, the node's response if there is one, and the
+    guard's snapshot of the nodes. Fields that copy an HAProxy variable are documented in `Var`."""
 
     cause: Cause
     pool: str
     backend: str
     decision: str
 
-    # The lane.
+    # The settings of the request's lane.
     retries: int
     is_sticky: bool = False
     is_paid: bool = False
-    """Some of the pool's calls have a price."""
+    """True if calls to some of the pool's nodes cost money or quota."""
     max_reply_bytes: int
-    """Of a response that replaces the present one."""
+    """Maximum size of a body that the relay may return in place of the node's response."""
 
-    # The request.
+    # The client's request.
     verb: str = "POST"
     target: str = ""
     headers: str = ""
     body: bytes | None = None
-    """Absent if it is too large to keep. Before an attempt, it may be only the beginning."""
+    """The request's body; None if it is not needed, or too large for HAProxy to keep. Before an attempt, it may be only
+    the beginning."""
     client: str = ""
     peer: str = ""
     request_id: str = ""
@@ -128,22 +164,26 @@ class Referral(RecordText, frozen=True, kw_only=True):
     affinity: str = ""
     """What load balancing hashes, if the client sticks to one node."""
     ticket: str = ""
+    """The guard's note of what the client had seen when the attempt began (`Var.FLOOR`)."""
     lookups: bytes = b""
     transaction: str = ""
     logs_method: str = ""
-    """Only if the nodes' log indexes have to be checked for this request."""
+    """The name of the policy's method for logs. It is set only if the nodes' log indexes have to be checked for this
+    request."""
     heights: str = ""
     required: bool = False
     history_lane: str = ""
     has_executor: bool = False
     may_hide_gap: bool = False
     is_just_sent: bool = False
-    """All that it looks up was sent through this gateway lately. Set only if some nodes have more history than others."""
+    """True if all items that the request looks up were recently sent through this gateway. Set only if some nodes have
+    more history than others."""
     referred: bool = False
 
-    # Its attempts so far.
+    # The request's attempts and routing state so far.
     tried: str = ""
     ahead: str = ""
+    """The server chosen for the next attempt so far, or `?` if no node is known to have the required block."""
     pinned: str = ""
     serving: str = ""
     own_node: str = ""
@@ -154,33 +194,39 @@ class Referral(RecordText, frozen=True, kw_only=True):
     resent: str = ""
     waited: int = 0
 
-    # The response.
+    # The node's response, if an attempt has been made.
     server: str = ""
     status: int = 0
     text: bytes = b""
-    """The beginning of its body, which may be compressed."""
+    """The beginning of the response's body, which may be compressed."""
     is_whole: bool = False
     is_repeatable: bool = False
     can_retry: bool = False
-    """HAProxy still has the request, and a retry to spare."""
+    """True if HAProxy can retry by itself: it still has the request, and a retry to spare."""
     is_hurried: bool = False
-    """HAProxy's inspection ends two seconds after the attempt has begun."""
+    """True if the relay must decide quickly, because HAProxy stops inspecting the response two seconds after the
+    attempt began."""
     is_rechecked: bool = False
     fault: str = ""
     alternatives: str = ""
     """The ids of the nodes that may have what the response lacks, best first."""
     grades: str = ""
-    """A `Grade` of `guard/failover/sightings.zig` for each lookup."""
+    """How complete each lookup's result is, as one digit from 0 (missing) to 3 (complete): `Grade` in
+    `guard/failover/sightings.zig`."""
     is_usable: bool = False
-    """Another response may replace this one only if it is better."""
+    """True if the response is acceptable though incomplete, such as a pending transaction. Only a better response may
+    replace it."""
     may_be_old: bool = False
-    """Something is missing that no client has sent through this gateway lately."""
+    """True if the response lacks an item that may have been pruned, since no client has recently sent it through this
+    gateway."""
     lacks_old_item: bool = False
-    """The same, for a lookup that has left the lane of the least-pruned nodes."""
+    """True if the response lacks a possibly pruned item, and the lookup was sent outside the lane of the least-pruned
+    nodes."""
     needs_heads: bool = False
-    """The method has `compare_heads`, and the pool's nodes may be asked for them."""
+    """True if the relay should ask the nodes for their heads, and retry a "not found" at the highest (`compare_heads`
+    in the policy)."""
 
-    # From the policy.
+    # How to query the pool's nodes, according to the policy.
     form: str = ""
     head_field: str = ""
     head_requests: str = ""
@@ -190,49 +236,56 @@ class Referral(RecordText, frozen=True, kw_only=True):
 
 
 class RecordQuery(Struct, frozen=True, kw_only=True):
-    """Asks for the record as of now, and may report something first."""
+    """The relay's request for a new snapshot of the nodes. It may also report a probe's result, which the guard applies
+    first."""
 
     pool: str
     backend: str
     decision: str
     ticket: str = ""
     block: int | None = None
-    """In place of the block that the request requires."""
+    """The height to check the nodes for, instead of the block that the request requires."""
     named: str = ""
-    """The servers that must be in the record, even of a large pool."""
+    """The servers that the snapshot must include even in a large pool, separated by spaces."""
     logs_method: str = ""
     release: bool = False
-    """Give the floor up by one step: see `Floor.release` in `guard/chain/floors.zig`."""
+    """Asks the guard to relax the client's floor (the newest block that the client has seen) by one step: see
+    `Floor.release` in `guard/chain/floors.zig`."""
     unreachable: str = ""
-    """A server that has not responded."""
+    """The name of a server that has not responded to the relay's probe."""
     learn: str = ""
-    """`ID|SERVER|STAMP|EVIDENCE|FIELD` for the `text` that a node has returned for a block."""
+    """Asks the guard to learn a node's height from the probe response in `text`. The format is
+    `ID|SERVER|STAMP|EVIDENCE|FIELD`."""
     text: bytes = b""
     listing: str = ""
-    """Asks only for the servers of the decision's lane, best first: `all`, or `balanced` for backups only if there is no other."""
+    """Asks only for the servers of the decision's lane, best first: `all`, or `balanced` for backups only if there is
+    no other."""
     seed: int = 0
-    """Orders the equal servers of a listing."""
+    """The offset by which equally ranked servers are rotated in a listing."""
     tagged: str = ""
-    """`TAG CLIENT`, if the client is about to get `block` for that tag. The record then has nothing else, and keeps a
-    higher block unless `release` is set."""
+    """Reports, as `TAG CLIENT`, that a client is about to get `block` for a tag such as `finalized`. The guard returns
+    only the highest block that the client has got for the tag. With `release`, it accepts a lower one."""
     digest: int = 0
-    """Stands for that block's hash."""
+    """A digest of the hash of the block that `tagged` reports."""
 
 
 class Instruction(Struct, frozen=True, kw_only=True):
-    """The fields up to `unindexed` replace the request's variables; "-" removes one."""
+    """The relay's routing decision, for HAProxy to carry out. The fields from `ticket` to `unindexed` overwrite the
+    request's variables (`Var`); "-" removes a variable."""
 
     action: Action = Action.PROCEED
     ticket: str = ""
-    """Here, "-" only waives the client's floor. The response must still raise it."""
+    """The new note of what the client has seen (`Var.FLOOR`). "-" allows an older response, but the guard still records
+    which block it shows."""
     tried: str = ""
     ahead: str = ""
+    """The server for the next attempt."""
     own_node: str = ""
     steered_to: str = ""
     indexed: str = ""
     unindexed: str = ""
     waited: int = 0
-    """Milliseconds for which the request has waited for nodes by now, in all its referrals."""
+    """Total milliseconds for which the request has waited for lagging nodes so far."""
     log_check: str = ""
     """`late` or `complete`, if the nodes' log indexes were checked."""
     refusal: str = ""
@@ -241,7 +294,7 @@ class Instruction(Struct, frozen=True, kw_only=True):
     is_blameless: bool = False
     """The retry does not count as an error of the node."""
     advice: str = ""
-    """For the executor: see `contract.attempts`."""
+    """Hints for the relay's next attempt at the request, in the format of `contract.attempts`."""
     status: int = 0
     headers: str = ""
     text: bytes = b""
@@ -250,7 +303,8 @@ class Instruction(Struct, frozen=True, kw_only=True):
 
 
 def encode(message: Struct) -> bytes:
-    """Fields that are empty, false or 0 are left out, because Lua takes any value for true."""
+    """Serialise a message as a sequence of `NAME:LENGTH:VALUE`. Fields that are empty, false or 0 are left out, because
+    Lua takes any value for true."""
     parts = []
     for name, value in msgspec.structs.asdict(message).items():
         if value:
@@ -260,7 +314,7 @@ def encode(message: Struct) -> bytes:
 
 
 def decode(data: bytes, kind: type[T]) -> T:
-    """Raises ValueError."""
+    """Parse a sequence of `NAME:LENGTH:VALUE` into a message of type `kind`. Raises ValueError."""
     try:
         return msgspec.convert(_fields(data), kind, strict=False)
     except msgspec.ValidationError as error:

@@ -1,11 +1,13 @@
-"""What the guard's program tells the relay about a method's results. `core.policy.values` describes the keys. Pure."""
+"""The parts of a compiled policy that tell the relay how to find missing data in a method's results.
+`core.policy.values` describes the keys. Pure."""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
 Argument = tuple[tuple[str, ...], ...]
-"""The path to an argument. Each step lists its spellings: a position, or names. Empty if the method has no such argument."""
+"""The path to an argument. Each step lists its spellings: a position, or names. Empty if the method has no such
+argument."""
 
 
 class FillRule(Struct, frozen=True, kw_only=True):
@@ -24,8 +26,7 @@ class TypeEntries(Struct, frozen=True, kw_only=True):
 
 
 class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """With `is_partial`, the executor looks for gaps. `new_texts` show that the node may be behind, and `old_texts` that
-    it is pruned."""
+    """The policy's rules for finding and filling gaps in one method's results."""
 
     compare_heads: bool = False
     history: bool = False
@@ -36,9 +37,12 @@ class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     transaction_height: str = ""
     is_nonce: bool = False
     is_partial: bool = False
+    """True if a successful result may lack parts, so that the relay must search it for gaps."""
     options: tuple[Argument, ...] = ()
     new_texts: tuple[str, ...] = ()
+    """Strings in a result which show that the node may be behind."""
     old_texts: tuple[str, ...] = ()
+    """Strings in a result which show that the node has pruned some of the data."""
     index_texts: tuple[str, ...] = ()
     cursor: Argument = ()
     cursor_is_height: bool = False

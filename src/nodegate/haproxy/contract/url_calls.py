@@ -1,8 +1,8 @@
 """Calls in a URL, such as `GET /block?height=5`, and their translation to JSON-RPC. Pure.
 
-Nodes get only the translation, which the guard validates like any other call. So it does not matter how a node would have
-read the URL. Values are spelled as CometBFT defines it: strings and bytes in double quotes or as `0x` and hex digits.
-"""
+Nodes get only the translation, which the guard validates like any other call. So it does not matter how a node would
+have read the URL. Values are spelled as CometBFT defines it: strings and bytes in double quotes or as `0x` and hex
+digits."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from nodegate.common.model.refusals import INVALID_PARAMS
 from nodegate.haproxy.contract.decision import Refusal
 
 CALL_ID = -1
-"""The id in the response to such a call."""
+"""The JSON-RPC id of a call that was translated from a URL, and so of its response."""
 
 _DECIMAL = re.compile(r'-?[0-9]+|"-?[0-9]+"')
 _HEX = re.compile(r"0[xX]([0-9a-fA-F]{2})*")
@@ -29,11 +29,15 @@ _BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
 class Encoding(StrEnum):
     """How JSON-RPC writes an argument."""
 
-    JSON = auto()  # as the URL does
-    DECIMAL = auto()  # a number in a string
+    JSON = auto()
+    """The JSON value from the URL, unchanged."""
+    DECIMAL = auto()
+    """A decimal number in a JSON string."""
     TEXT = auto()
-    BASE64 = auto()  # bytes
-    HEX = auto()  # bytes, without `0x`
+    BASE64 = auto()
+    """Bytes as a base64 string."""
+    HEX = auto()
+    """Bytes as a string of hex digits, without `0x`."""
 
 
 def method_of(target: str) -> str:
@@ -42,8 +46,9 @@ def method_of(target: str) -> str:
 
 
 def to_json_rpc(target: str, arguments: Mapping[str, str]) -> bytes:
-    """The call that `target` stands for. `arguments` has the `Encoding` of each of the method's arguments; like nodes,
-    this ignores other names and empty values. Raises Malformed, with a message that quotes nothing from the query."""
+    """Translate a URL's path and query into the body of a JSON-RPC call. `arguments` has the `Encoding` of each of the
+    method's arguments; like nodes, this ignores other names and empty values. Raises Malformed, with a message that
+    quotes nothing from the query."""
     params = {}
     for name, text in _given(target.partition("?")[2], arguments).items():
         if text in {"", "null"}:
@@ -105,4 +110,4 @@ _CONVERSIONS: Mapping[Encoding, tuple[Callable[[str], Any], str]] = {
     Encoding.BASE64: (lambda text: base64.b64encode(_bytes(text)).decode(), _QUOTED_OR_HEX),
     Encoding.HEX: (lambda text: _bytes(text).hex().upper(), _QUOTED_OR_HEX),
 }
-"""Each conversion, and what it expects."""
+"""By encoding: the function that converts a value from a URL, and a description of valid input for error messages."""

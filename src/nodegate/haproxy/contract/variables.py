@@ -1,4 +1,5 @@
-"""All HAProxy variables. A frontend's rules share them, so each has one meaning throughout the configuration and Lua."""
+"""All HAProxy variables. A frontend's rules share them, so each has one meaning throughout the configuration and
+Lua."""
 
 from __future__ import annotations
 
@@ -6,228 +7,388 @@ from enum import StrEnum
 
 
 class Var(StrEnum):
-    """Grouped by the module that mainly uses them. Others may set them too: search for `set.*Var.NAME`.
+    """The names of HAProxy's variables, grouped by the module that mainly uses them. To find all writers, search for
+    `set.*Var.NAME`.
 
-    `sess` variables last for a connection, `txn` variables for a request and its response. A value is its name in lower case."""
+    `sess` variables last for a connection, `txn` variables for a request and its response. A value is its name in lower
+    case."""
 
-    # `listeners` and `pool_lookup`: the client and the pool.
-    SESS_CLIENT = "sess.client"  # the connection's address, as a string
-    SESS_CLIENT_NETWORK = "sess.client_network"  # that address, or its /64 for IPv6
-    CLIENT = "txn.client"  # the connection's address, or the one that trusted proxies report
-    ROUTE = "txn.route"  # the value from a routes map: POOL/DEPTH/KIND
+    # The client and the pool (`listeners`, `pool_lookup`).
+    SESS_CLIENT = "sess.client"
+    """The connection's source address, as a string."""
+    SESS_CLIENT_NETWORK = "sess.client_network"
+    """The connection's source address, or its /64 for IPv6."""
+    CLIENT = "txn.client"
+    """The client's address: the connection's, or the one that trusted proxies report."""
+    ROUTE = "txn.route"
+    """The route that the request has matched, from a routes map: POOL/DEPTH/KIND."""
     POOL = "txn.pool"
-    DEPTH = "txn.depth"  # path segments to strip
-    POLICY = "txn.policy"  # the policy's name (`firewall.policies`); unset in pools without one
-    VERDICT = "txn.verdict"  # served or refused, for the log
+    DEPTH = "txn.depth"
+    """The number of leading path segments to strip."""
+    POLICY = "txn.policy"
+    """The policy's name (`firewall.policies`); unset in pools without one."""
+    VERDICT = "txn.verdict"
+    """The request's outcome for the access log, such as `served` or `refused`."""
 
-    # `log_format`.
-    ARRIVAL = "txn.arrival"  # the arrival time, in ms
-    BODY = "txn.body"  # the start of the body
-    PATH = "txn.path"  # the original path
-    TRACE = "txn.trace"  # the W3C trace id, in pools without a policy
+    # Fields for the access log (`log_format`).
+    ARRIVAL = "txn.arrival"
+    """The request's arrival time, in ms. It is unset for the gateway's own calls."""
+    BODY = "txn.body"
+    """The start of the request's body, for the access log."""
+    PATH = "txn.path"
+    """The request's path before any rewriting."""
+    TRACE = "txn.trace"
+    """The W3C trace id, in pools without a policy."""
 
-    # `proxy_headers`.
+    # Headers from proxies in front of the gateway (`proxy_headers`).
     REQUEST_ID = "txn.request_id"
-    TRUSTED = "txn.trusted"  # the proxy is trusted
-    REPORTED_PROTO = "txn.reported_proto"  # the scheme that one of `gateway.trusted_proxies` has reported
-    PROTO = "txn.proto"  # the client's scheme, http or https
+    TRUSTED = "txn.trusted"
+    """Set if the connection comes from a trusted proxy."""
+    REPORTED_PROTO = "txn.reported_proto"
+    """The scheme that one of `gateway.trusted_proxies` has reported."""
+    PROTO = "txn.proto"
+    """The client's scheme, http or https."""
 
-    # `firewall.connections`.
-    SESS_CROWDED = "sess.crowded"  # the connection's address was near its limit, so it is not kept alive
-    SESS_CONNECTIONS = "sess.connections"  # the client's open connections
+    # Connection limits (`firewall.connections`).
+    SESS_CROWDED = "sess.crowded"
+    """Set if the client's address was near its connection limit, so that this connection is not kept alive."""
+    SESS_CONNECTIONS = "sess.connections"
+    """The number of the client's open connections."""
 
-    # `firewall.rules`.
-    DECISION = "txn.decision"  # the guard's decision (`nodegate.haproxy.contract.decision`)
-    CORS = "txn.cors"  # the value for Access-Control-Allow-Origin
-    OFFERED = "txn.offered"  # present if the request has an Upgrade header
+    # Validation and rate limits (`firewall.rules`).
+    DECISION = "txn.decision"
+    """The guard's decision (`nodegate.haproxy.contract.decision`)."""
+    CORS = "txn.cors"
+    """The value for Access-Control-Allow-Origin."""
+    OFFERED = "txn.offered"
+    """Present if the request has an Upgrade header."""
     CLIENT_NETWORK = "txn.client_network"
-    """as `SESS_CLIENT_NETWORK`, but for `CLIENT`, if proxies are trusted"""
-    SIZE = "txn.size"  # bytes of the buffered request without its trailers
-    SPENT = "txn.spent"  # usage of the limit being checked
-    METHOD = "txn.method"  # the method's name
-    RATED = "txn.rated"  # the key of the method's counters, if it has rate limits
-    PAIR = "txn.pair"  # account and method, for per-client rate limits
-    RULE = "txn.rule"  # the rule behind a refusal, which ends the frontend's rules, or behind a node error
+    """The address in `CLIENT`, or its /64 for IPv6. It is set only if some proxies are trusted."""
+    SIZE = "txn.size"
+    """Bytes of the buffered request without its trailers."""
+    SPENT = "txn.spent"
+    """How much is used of the rate limit or quota that a rule is checking."""
+    METHOD = "txn.method"
+    """The name of the called method."""
+    RATED = "txn.rated"
+    """The key of the method's counters, if it has rate limits."""
+    PAIR = "txn.pair"
+    """The key `ACCOUNT|METHOD` of the counters for a method's per-client rate limits."""
+    RULE = "txn.rule"
+    """The name of the rule behind a refusal or a node error. After a refusal, the frontend's remaining rules are
+    skipped."""
 
-    # `firewall.api_keys`.
-    URL_KEY = "txn.url_key"  # the API key that was in the path or query
-    AUTHORIZATION_KEY = "txn.authorization_key"  # the one that was in that header
-    ONLY_KEYED = "txn.only_keyed"  # the key of the method's counters, if the request needs no rules but these
-    CHARGED = "txn.charged"  # the receipt for the key's calls, `charged`, or the rule of a quota
-    TUNNEL = "txn.tunnel"  # the key's name and the connection of a WebSocket that goes to a node
+    # API keys and billing (`firewall.api_keys`).
+    URL_KEY = "txn.url_key"
+    """The API key that was in the path or query."""
+    AUTHORIZATION_KEY = "txn.authorization_key"
+    """The API key that was in the Authorization header."""
+    ONLY_KEYED = "txn.only_keyed"
+    """The key of the method's counters, if the request needs only the rules for API keys."""
+    CHARGED = "txn.charged"
+    """The result of charging the API key: a receipt, `charged` if the original request has the receipt, or the name of
+    the quota rule that refuses the request."""
+    TUNNEL = "txn.tunnel"
+    """The API key's name and the connection, for a WebSocket that is tunnelled directly to a node."""
 
-    # `backend.credentials`.
-    LANE = "txn.lane"  # the lane in the guard's decision
-    TRUST = "txn.trust"  # the decision's `TrustNeed`, in a pool with third parties
+    # The choice of a backend by lane and trust (`backend.credentials`).
+    LANE = "txn.lane"
+    """The lane in the guard's decision."""
+    TRUST = "txn.trust"
+    """Whether the request prefers or requires trusted nodes (`TrustNeed`), in a pool with third parties."""
 
-    OWN_KEY = "txn.own_key"  # `retries.preference`: `HASH_KEY` before a retry was steered to a trusted node
+    OWN_KEY = "txn.own_key"
+    """The client's original `HASH_KEY`, saved before a retry is steered to a trusted node (`retries.preference`)."""
 
-    # `relay.handover`.
-    PEER = "txn.peer"  # the address of the connection that the original request came on
-    CONNECTION = "txn.connection"  # the WebSocket that the call came through
+    # Requests that return from the relay (`relay.handover`).
+    PEER = "txn.peer"
+    """The address of the connection that the original request came on."""
+    CONNECTION = "txn.connection"
+    """The WebSocket that the call came through."""
 
-    # `cluster`.
-    HOME_KEY = "txn.home_key"  # the client and the pool, if they have a home gateway or get one
-    HOME = "txn.home"  # that gateway's number; 0 if there is none
-    HOME_SERVER = "txn.home_server"  # its server, if the request goes there
-    SENDER_VERSION = "txn.sender_version"  # the checksum of the forwarding gateway's policy version
+    # Forwarding to home gateways (`cluster`).
+    HOME_KEY = "txn.home_key"
+    """The key of client and pool under which their home gateway is looked up or assigned."""
+    HOME = "txn.home"
+    """The number of the client's home gateway; 0 if there is none."""
+    HOME_SERVER = "txn.home_server"
+    """The server name of the home gateway, if the request is forwarded there."""
+    SENDER_VERSION = "txn.sender_version"
+    """The checksum of the forwarding gateway's policy version."""
 
-    # `firewall.shedding`: numbers of requests.
-    IN_LANE = "txn.in_lane"  # queued or at a node
-    AT_NODES = "txn.at_nodes"  # not queued, this one included
-    BACKLOG = "txn.backlog"  # found a queue, and are unfinished
-    COMPLETED = "txn.completed"  # found a queue, and were completed recently
+    # Load shedding (`firewall.shedding`).
+    IN_LANE = "txn.in_lane"
+    """The number of the lane's requests that are queued or at a node."""
+    AT_NODES = "txn.at_nodes"
+    """The number of the lane's requests that are not queued, including this one."""
+    BACKLOG = "txn.backlog"
+    """The number of unfinished requests that found a queue when they arrived."""
+    COMPLETED = "txn.completed"
+    """The number of recently completed requests that had found a queue, plus 1 because it is a divisor."""
 
-    # `retries.failover`.
-    TRIED = "txn.tried"  # the discarded attempts (`contract.attempts`)
-    REJECTED = "txn.rejected"  # the request needs another attempt, which only the relay's executor can make
-    REPLACED = "txn.replaced"  # the server and the status of the last discarded response
-    LOOKUPS = "txn.lookups"  # what the request looks up (`Request` in guard/failover/lookups.zig)
-    OWN_NODE = "txn.own_node"  # `ID HEIGHT SERVER` of the node that load balancing chooses, in a pool with third parties
-    PICK = "txn.pick"  # the node of its lane that the relay wants
-    PINNED = "txn.pinned"  # that node's server
-    PINNED_THIRD_PARTY = "txn.pinned_third_party"  # present if that node is not trusted
+    # Retries and pinned nodes (`retries.failover`).
+    TRIED = "txn.tried"
+    """The request's discarded attempts, in the format of `contract.attempts`."""
+    REJECTED = "txn.rejected"
+    """Set if the request needs another attempt that only the relay can make."""
+    REPLACED = "txn.replaced"
+    """The server and the status of the last discarded response."""
+    LOOKUPS = "txn.lookups"
+    """The items, such as transactions, that the request looks up (`Request` in guard/failover/lookups.zig)."""
+    OWN_NODE = "txn.own_node"
+    """`ID HEIGHT SERVER` of the node that load balancing chooses, in a pool with third parties."""
+    PICK = "txn.pick"
+    """The value of the header `PICK`, with which the relay asks for one particular node."""
+    PINNED = "txn.pinned"
+    """The server to which the relay has pinned the request."""
+    PINNED_THIRD_PARTY = "txn.pinned_third_party"
+    """Set if the request is pinned to a third party's node."""
 
-    # `backend.screening`.
-    INVALID = "txn.invalid"  # the server and the status of a third party's invalid response
-    SUSPECTS = "txn.suspects"  # the servers whose invalid responses the request does not explain
-    HELD_BACK = "txn.held_back"  # the server of a volunteer's gateway that has not taken the request
+    # Checks of third parties' responses (`backend.screening`).
+    INVALID = "txn.invalid"
+    """The server and the status of a third party's invalid response."""
+    SUSPECTS = "txn.suspects"
+    """The servers that have returned an invalid response which the request cannot have provoked."""
+    HELD_BACK = "txn.held_back"
+    """The server of a volunteer's gateway that has not taken the request."""
 
-    # `retries.transactions`.
-    TRANSACTION = "txn.transaction"  # the hash of a transaction that may be resent, or `-` if that is unknown
-    DOUBTFUL = "txn.doubtful"  # a node has got it, and has neither accepted nor rejected it
-    RESENT = "txn.resent"  # the same hash, once a second node has the request
+    # Resending of transactions (`retries.transactions`).
+    TRANSACTION = "txn.transaction"
+    """The hash of a transaction that may be resent, or `-` if that is unknown."""
+    DOUBTFUL = "txn.doubtful"
+    """Set if a node may have received the transaction, but has neither accepted nor rejected it."""
+    RESENT = "txn.resent"
+    """The transaction's hash, set when the request is sent again after a node may have received it."""
 
-    # `retries.referrals`.
-    RESEND = "txn.resend"  # the request's body, in case the relay has to send it again
-    TARGET = "txn.target"  # for REST, also its path and query
-    HEADERS = "txn.headers"  # and its headers
-    HAS_EXECUTOR = "txn.has_executor"  # the request is from the relay's executor, which can repeat it
-    WAITED = "txn.waited"  # ms for which the request has waited for nodes, in all its referrals
-    REFERRED = "txn.referred"  # it is a further trip for a request that a lane has referred
+    # Routing decisions by the relay (`retries.referrals`).
+    RESEND = "txn.resend"
+    """The request's body, in case the relay has to send it again."""
+    TARGET = "txn.target"
+    """A REST request's path and query, in case the relay has to send it again."""
+    HEADERS = "txn.headers"
+    """The request's headers, in case the relay has to send it again."""
+    HAS_EXECUTOR = "txn.has_executor"
+    """Set if the request comes from the executor (the relay's retry loop), which can send it again."""
+    WAITED = "txn.waited"
+    """Total milliseconds for which the request has waited for lagging nodes."""
+    REFERRED = "txn.referred"
+    """Set on a copy of a client's request that the relay sends while it makes a routing decision for the original."""
     IN_DOUBT = "txn.in_doubt"
-    """the server of a response that HAProxy has not inspected, or `=` if a referral is due"""
-    ENDED = "txn.ended"  # a Lua action has ended the request, so no further rule may call Lua
-    STEERED_TO = "txn.steered_to"  # the server that the relay has chosen for this attempt
-    ADVICE = "txn.advice"  # for the executor's next attempt (`contract.attempts`)
-    RESENT_TO = "txn.resent_to"  # the id of the node whose response has replaced the first one
-    UNAVAILABLE = "txn.unavailable"  # the error response if no node suits the request
+    """Marks a response that `nodegate_finish` still has to handle. The value is the server's name if HAProxy has not
+    inspected the response, or `=` if a check or the relay's instruction is pending."""
+    ENDED = "txn.ended"
+    """Set if a Lua action has ended the request, so no further rule may call Lua."""
+    STEERED_TO = "txn.steered_to"
+    """The server that the relay has chosen for this attempt."""
+    ADVICE = "txn.advice"
+    """Hints for the relay's next attempt at the request (`contract.attempts`)."""
+    RESENT_TO = "txn.resent_to"
+    """The id of the node whose response has replaced the first one."""
+    UNAVAILABLE = "txn.unavailable"
+    """The error response if no node suits the request."""
 
-    HISTORIC = "txn.historic"  # `retries.history`: a read of something that the node may have pruned
-    MAY_LACK = "txn.may_lack"  # the server whose response to such a request may lack some
-    MAY_HIDE_GAP = "txn.may_hide_gap"  # the same, and the response may not show that
+    HISTORIC = "txn.historic"
+    """Set if the request reads data that some nodes may have pruned (`retries.history`)."""
+    MAY_LACK = "txn.may_lack"
+    """The name of the server whose response shows signs of pruned data."""
+    MAY_HIDE_GAP = "txn.may_hide_gap"
+    """Set if a pruned node could omit old data from the response without any sign."""
 
-    ISSUER = "txn.issuer"  # `firewall.tokens`: the server of the node that issued the token
+    ISSUER = "txn.issuer"
+    """The server of the node that issued the request's bearer token (`firewall.tokens`)."""
 
-    # `firewall.refusals`.
-    BY_GUARD = "txn.by_guard"  # the guard refused the request
+    # Error responses and bans (`firewall.refusals`).
+    BY_GUARD = "txn.by_guard"
+    """Set if the guard refused the request."""
     STATUS = "txn.status"
     REASON = "txn.reason"
-    CODE = "txn.code"  # the JSON-RPC or gRPC error code
-    RETRY = "txn.retry"  # seconds for Retry-After
-    ID = "txn.id"  # the JSON-RPC call's id as JSON, or `[` for a batch
-    ERROR = "txn.error"  # the JSON-RPC error as JSON, or the gRPC message
-    KEY_CLIENT_ID = "txn.key_client_id"  # the client, if it has a valid API key
-    REFUSED = "txn.refused"  # the account's refused requests in a minute, by any rule
-    EXCUSED = "txn.excused"  # this refusal does not count towards a ban
-    REFUSALS = "txn.refusals"  # the client's refusals in the last minute that count towards a ban
-    PENALTY = "txn.penalty"  # seconds of the ban to impose
-    BANNED = "txn.banned"  # the end of an existing ban
-    UNTIL = "txn.until"  # the end of the new ban
+    CODE = "txn.code"
+    """The JSON-RPC or gRPC error code."""
+    RETRY = "txn.retry"
+    """Seconds for Retry-After."""
+    ID = "txn.id"
+    """The JSON-RPC call's id as JSON, or `[` for a batch."""
+    ERROR = "txn.error"
+    """The JSON-RPC error as JSON, or the gRPC message."""
+    KEY_CLIENT_ID = "txn.key_client_id"
+    """The client id, if the client has a valid API key."""
+    REFUSED = "txn.refused"
+    """The number of the account's refused requests in a minute, by any rule."""
+    EXCUSED = "txn.excused"
+    """Set if this refusal does not count towards a ban."""
+    REFUSALS = "txn.refusals"
+    """The number of the client's refusals in the last minute that count towards a ban."""
+    PENALTY = "txn.penalty"
+    """Seconds of the ban to impose."""
+    BANNED = "txn.banned"
+    """The Unix time at which the client's existing ban ends."""
+    UNTIL = "txn.until"
+    """The Unix time at which a new ban, or a provider's cooldown, ends."""
 
-    # `caching.cache`.
-    CACHE = "txn.cache"  # the cached response, or state that the cache needs later (`guard/cache/`)
-    DECIDED = "txn.decided"  # the request has returned with a decision, so this is its last trip
-    HITS = "txn.hits"  # the request only reports these hits of the persistent cache (`relay.finalized`)
-    FILL = "txn.fill"  # the request is on its second trip, and the first one caches its large response
-    RESPONDER = "txn.responder"  # the id and name of the server that responded on a further trip
-    STORED = "txn.stored"  # never set: evaluating its sample has an effect, such as storing the response
-    SPLIT = "txn.split"  # which calls of a batch are cached, if it is split for that reason
+    # Response caching (`caching.cache`).
+    CACHE = "txn.cache"
+    """The cached response, or state that the cache needs later (`guard/cache/`)."""
+    DECIDED = "txn.decided"
+    """Set if the relay has sent the request back with a decision, so that HAProxy does not hand it to the relay
+    again."""
+    HITS = "txn.hits"
+    """The decision on hits of the persistent cache, if the relay's request only reports them for charging
+    (`relay.finalized`)."""
+    FILL = "txn.fill"
+    """The head cache's lookup state, if the request has returned from the relay so that the original can cache its
+    large response."""
+    RESPONDER = "txn.responder"
+    """The id and name of the server whose response the relay has fetched for this request."""
+    STORED = "txn.stored"
+    """A dummy target for `set-var` rules that run only for a side effect, such as storing the response. Nothing reads
+    it."""
+    SPLIT = "txn.split"
+    """Which calls of a partly cached batch are in the cache, if the relay is to split the batch."""
 
-    # `cluster.tips`.
-    NEW_TIP = "txn.new_tip"  # this gateway's tip, if it has changed
-    PEER_TIP = "txn.peer_tip"  # the pool, and another gateway's tip
+    # The exchange of newest blocks between gateways (`cluster.tips`).
+    NEW_TIP = "txn.new_tip"
+    """The newest block that a node has shown to this gateway, if it has changed and must be published to the
+    cluster."""
+    PEER_TIP = "txn.peer_tip"
+    """The pool's name, and the newest block that another gateway has published for the pool."""
 
-    ANNOUNCED = "txn.announced"  # `subscriptions`: the block about to be announced to subscribers
+    ANNOUNCED = "txn.announced"
+    """The block that the relay is about to announce to subscribers (`subscriptions`)."""
 
-    # `affinity`.
-    HASH_KEY = "txn.hash_key"  # the value hashed to pick a node: the client's network, or a random number
-    AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
-    BALANCED = "txn.balanced"  # the request ignores `WRITTEN_TO`
-    WRITING_KEY = "txn.writing_key"  # `Part.UNCROWDED_KEY` of a transaction
-    WRITTEN_TO = "txn.written_to"  # the server that has just taken a transaction from the client
-    SERVING = "txn.serving"  # the servers that serve the method, if several others do not
-    REQUIRED = "txn.required"  # the request requires a block that some nodes may lack
-    READS_LOGS = "txn.reads_logs"  # it calls for logs, which nodes may index late
-    INDEXED = "txn.indexed"  # the blocks up to which the servers had indexed the logs
-    UNINDEXED = "txn.unindexed"  # the servers that may not have indexed the logs that the request reads
+    # Sticky sessions and routing by block height (`affinity`).
+    HASH_KEY = "txn.hash_key"
+    """The value hashed to pick a node: the client's network, or a random number."""
+    AHEAD = "txn.ahead"
+    """The server for the next attempt, which overrides load balancing. Usually its node has a new block that others may
+    lack."""
+    BALANCED = "txn.balanced"
+    """Set if the request must not follow the client's last transaction to that node (`WRITTEN_TO`)."""
+    WRITING_KEY = "txn.writing_key"
+    """The session name of the API key that sends a transaction (`Part.UNCROWDED_KEY`), for read-your-writes."""
+    WRITTEN_TO = "txn.written_to"
+    """The server that has just taken a transaction from the client."""
+    SERVING = "txn.serving"
+    """The servers that offer the request's method, separated by commas, if several others do not."""
+    REQUIRED = "txn.required"
+    """Set if the request requires a block that some nodes may lack."""
+    READS_LOGS = "txn.reads_logs"
+    """Set if the request reads logs, which nodes may index later than their block."""
+    INDEXED = "txn.indexed"
+    """The result of the relay's check of the nodes' log indexes, kept for verifying the response."""
+    UNINDEXED = "txn.unindexed"
+    """The servers that may not have indexed the logs that the request reads."""
 
     HISTORY_LANE = "txn.history_lane"
-    """`pruned`: the lane of the least-pruned nodes, which a lookup by hash has left"""
+    """The least-pruned nodes' lane that the guard chose for a lookup by hash, if HAProxy tries other nodes first
+    (`pruned`)."""
 
-    # `monotonic`.
-    FLOOR = "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/routing/monotonic.zig`)
-    FORMER_FLOOR = "txn.former_floor"  # its value for a discarded response, in case no retry is left
+    # Monotonic reads (`monotonic`).
+    FLOOR = "txn.floor"
+    """The guard's note of the newest block that the client had seen when the request arrived (`Ticket` in
+    `guard/routing/monotonic.zig`)."""
+    FORMER_FLOOR = "txn.former_floor"
+    """The value of `FLOOR` before a retry. It is restored with the discarded response if HAProxy has no retry left."""
 
-    # `hedging`.
-    RESPONSE_MS = "txn.response_ms"  # how long the node took, if the response is timed
-    SENT_AT = "txn.sent_at"  # when that node got the request, in ms
-    HEDGE_DELAY = "txn.hedge_delay"  # ms, until the timer is set
-    HEDGE_AT = "txn.hedge_at"  # when the timer expires, in ms
-    OVERDUE = "txn.overdue"  # ms since then
+    # Hedging and response times (`hedging`).
+    RESPONSE_MS = "txn.response_ms"
+    """Milliseconds that the node took to respond, if this response is sampled for latency."""
+    SENT_AT = "txn.sent_at"
+    """The time at which the responding node got the request, in ms."""
+    HEDGE_DELAY = "txn.hedge_delay"
+    """Milliseconds to wait for the node before hedging. The variable lasts only until the hedge timer is started."""
+    HEDGE_AT = "txn.hedge_at"
+    """The time at which the hedge timer expires, in ms."""
+    OVERDUE = "txn.overdue"
+    """Milliseconds since the hedge timer expired; negative before that."""
     UNBUFFERED = "txn.unbuffered"
-    """the request may exceed HAProxy's buffer, so that only the relay can retry it"""
-    MOVED = "txn.moved"  # the request was slow, and failed over to a second node
+    """Set if the request may exceed HAProxy's buffer, so that only the relay can retry it."""
+    MOVED = "txn.moved"
+    """Set if the request was slow, and failed over to a second node."""
 
-    # `service_routes.rules`.
-    RAW_PATH = "txn.raw_path"  # the original path, if it differs only by doubled slashes
-    DECODED = "txn.decoded"  # the path that is matched against routes
-    MAP_KEY = "txn.map_key"  # the key that is looked up
-    SERVICE = "txn.service"  # no route in the settings matches the request
-    HOST = "txn.host"  # the Host header, for matching routes with ports
-    FLAT = "txn.flat"  # the route for the path without doubled slashes
-    WEIGHTED = "txn.weighted"  # the weighted route to pick a target from
-    BUCKET = "txn.bucket"  # the random bucket number
-    TREATMENT = "txn.treatment"  # the id of the route's treatment
-    STRIP = "txn.strip"  # characters to strip from the path
-    NEW_PATH = "txn.new_path"  # the path for the node
+    # Matching, rewriting and redirects of service routes (`service_routes.rules`).
+    RAW_PATH = "txn.raw_path"
+    """The original path, if it differs from the normalised one only by doubled slashes."""
+    DECODED = "txn.decoded"
+    """The path that is matched against routes."""
+    MAP_KEY = "txn.map_key"
+    """A temporary key for the next map lookup, such as host and path."""
+    SERVICE = "txn.service"
+    """Set if no route in the settings matches the request, so that service routes apply."""
+    HOST = "txn.host"
+    """The Host header, for matching routes with ports."""
+    FLAT = "txn.flat"
+    """The route that the request would match if doubled slashes were removed from its path."""
+    WEIGHTED = "txn.weighted"
+    """The weighted route to pick a target from."""
+    BUCKET = "txn.bucket"
+    """The random number that selects one target of a weighted route."""
+    TREATMENT = "txn.treatment"
+    """The id of the route's *treatment*: its options for rewriting, redirects and access."""
+    STRIP = "txn.strip"
+    """Characters to strip from the path."""
+    NEW_PATH = "txn.new_path"
+    """The rewritten path that the node gets."""
     PREPEND = "txn.prepend"
-    REDIRECT = "txn.redirect"  # the status of the redirect
-    X = "txn.x"  # parts of the request that a redirect reuses
+    REDIRECT = "txn.redirect"
+    """The status of the redirect."""
+    X = "txn.x"
+    """The first of two parts of the request that are inserted into a redirect's Location. `Y` is the second."""
     Y = "txn.y"
     LOCATION = "txn.location"
-    URL = "txn.url"  # the requested URL
-    LOOP = "txn.loop"  # the redirect would lead to that same URL
+    URL = "txn.url"
+    """The requested URL."""
+    LOOP = "txn.loop"
+    """Set if the redirect would lead back to the requested URL."""
     QUERY = "txn.query"
 
-    # `service_routes.access`.
-    ACCESS = "txn.access"  # which list the treatment has: allow, deny or closed
-    NETWORK = "txn.network"  # the listed network that an address is in
-    AUTH = "txn.auth"  # the authentication scheme
+    # Access control of service routes (`service_routes.access`).
+    ACCESS = "txn.access"
+    """The type of the route's address list: allow, deny or closed."""
+    NETWORK = "txn.network"
+    """The network in the route's access list that contains the address being checked."""
+    AUTH = "txn.auth"
+    """The authentication scheme that the route requires."""
 
-    # `service_routes.rules`: for the headers that nodes get.
-    SCHEME = "txn.scheme"  # the client's scheme, for `Forwarded`
-    GIVEN = "txn.given"  # a trusted proxy has set the header
-    TO_HOST = "txn.to_host"  # the Host header for the node
+    # The headers that the nodes of a service route get (`service_routes.rules`).
+    SCHEME = "txn.scheme"
+    """The client's scheme, for `Forwarded`."""
+    GIVEN = "txn.given"
+    """Set if a trusted proxy has already supplied the forwarding header that the rules are about to write."""
+    TO_HOST = "txn.to_host"
+    """The Host header for the node."""
 
-    # `providers`.
-    NODE = "txn.node"  # the id of the node that was chosen
-    UPSTREAM = "txn.upstream"  # how to rewrite its requests (`rewriting.Upstream`)
-    TLS_NAME = "txn.tls_name"  # the SNI name, unless the node has only an IP address
-    KEY_FORMS = "txn.key_forms"  # the strings to mask in the node's responses (`key_mask`)
+    # Rewriting of requests for providers' nodes (`providers`).
+    NODE = "txn.node"
+    """The id of the node that was chosen."""
+    UPSTREAM = "txn.upstream"
+    """How to rewrite requests for the chosen node (`rewriting.Upstream`)."""
+    TLS_NAME = "txn.tls_name"
+    """The SNI name, unless the node has only an IP address."""
+    KEY_FORMS = "txn.key_forms"
+    """The strings to mask in the node's responses (`key_mask`)."""
 
-    # `providers.quotas`.
-    TERMS = "txn.terms"  # the provider's limits (`quotas.Term`)
-    METER = "txn.meter"  # the key of the call counter: the node and this process
-    NOW = "txn.now"  # seconds since the epoch
-    COUNTED = "txn.counted"  # the number of calls in the request
-    REFUSAL = "txn.refusal"  # why the request is not sent to the node
-    CALLED = "txn.called"  # the request's method counts
+    # Providers' quotas and rate limits (`providers.quotas`).
+    TERMS = "txn.terms"
+    """The provider's limits (`quotas.Term`)."""
+    METER = "txn.meter"
+    """The key of the call counter: the node and this process."""
+    NOW = "txn.now"
+    """The current time, in seconds since the epoch."""
+    COUNTED = "txn.counted"
+    """The number of calls in the request."""
+    REFUSAL = "txn.refusal"
+    """Why the request is not sent to the node."""
+    CALLED = "txn.called"
+    """The request's methods, each with its number of calls, for counting a provider's usage."""
 
-    GRPC = "txn.grpc"  # `grpc`: the call goes to the relay or, if it returns from there, to the history lane
-    GRPC_WEB = "txn.grpc_web"  # the content type of a gRPC-Web request
+    GRPC = "txn.grpc"
+    """Set if a gRPC call goes to the relay or, when it returns from there, to the least-pruned nodes' lane."""
+    GRPC_WEB = "txn.grpc_web"
+    """The content type of a gRPC-Web request."""
 
-    # `health`.
-    READY = "txn.ready"  # the number of ready nodes
+    # The gateway's health endpoint (`health`).
+    READY = "txn.ready"
+    """The number of ready nodes."""
     WANTED = "txn.wanted"
-    LEFT = "txn.left"  # ready minus wanted
+    LEFT = "txn.left"
+    """The number of ready nodes minus the number that the health check requires."""

@@ -1,1 +1,2 @@
-"""When a lane discards a node's response, and where the next attempt goes. Start with `failover`."""
+"""HAProxy's rules and Lua for retries: when a node's response is discarded, and where the next attempt goes. Start with
+`failover`."""

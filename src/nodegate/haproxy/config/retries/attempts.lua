@@ -1,6 +1,7 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: the record of a request's discarded attempts. HAProxy's retries and the relay's executor share it.
+-- Appended to guard.lua: the record of a request's discarded attempts. HAProxy's retries and the relay's executor share
+-- it.
 --
 -- txn.tried has ` SERVER=REASON` for each, in order: see contract/attempts.py.
 
@@ -8,9 +9,10 @@ local attempts = {}
 
 do
   local WORD = "([^ =]+)=(%a+)"
-  local node_ids = Map.new("maps/nodes.map", Map._str) -- as in paths.py
+  -- The map from server names to node ids. Its path must match contract/paths.py.
+  local node_ids = Map.new("maps/nodes.map", Map._str)
 
-  -- The attempts as a list of { server, reason }, and the last reason by server.
+  -- Return the request's discarded attempts as a list of { server, reason }, and a table of each server's last reason.
   function attempts.of(txn)
     local list, reasons = {}, {}
     for server, reason in string.gmatch(txn:get_var(Var.TRIED) or "", WORD) do
@@ -20,7 +22,7 @@ do
     return list, reasons
   end
 
-  -- How many attempts `matches(attempt)`.
+  -- Count the request's discarded attempts for which `matches(attempt)` is true.
   function attempts.count(txn, matches)
     local count = 0
     for _, attempt in ipairs((attempts.of(txn))) do
@@ -29,10 +31,12 @@ do
     return count
   end
 
-  -- The access log gets the record with the decision's fields, so that other requests pay nothing for it.
+  -- Add the discarded attempts to the decision's access log fields. A log variable of their own would cost every
+  -- request.
   function attempts.log(txn)
     local start, fields, rest = string.match(txn:get_var(Var.DECISION), "^([^\n]*\n[^\n]*\n)([^\n]*)(.*)$")
-    if not start then return end -- one of the gateway's own calls
+    -- The gateway's own calls have no log fields.
+    if not start then return end
     local words = {}
     for index, attempt in ipairs((attempts.of(txn))) do
       local node = node_ids:lookup(attempt.server .. "/" .. txn:get_var(Var.POOL)) or attempt.server
@@ -52,13 +56,15 @@ do
 
   local NODE_FAULTS = { internal = true, missing = true, pruned = true, unsupported = true, refused = true }
 
-  -- The client gets this response. If it is a success, the call was rescued, and the earlier nodes' errors were their faults.
+  -- Update the nodes' statistics once a retried request has its final response. A success counts as a rescued call, and
+  -- confirms that the earlier errors were the nodes' faults.
   function attempts.conclude(txn, status, body)
     local backend, list, reasons = txn.f:be_name(), attempts.of(txn)
     if #list == 0 then return end
     local outcome, method, needs_more, is_null = guard.classify(txn:get_var(Var.DECISION), backend, status, body, txn:get_var(Var.RESEND) or "")
     if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
-    -- A redirect or a page from this node too shows that the request has asked for it.
+    -- If the last node also returns a redirect or an HTML page, the request has caused it, and the earlier nodes are
+    -- not blamed.
     local is_document = status // 100 == 2 and not string.find(txn.f:res_fhdr("content-type") or "", "html", 1, true)
     for server in string.gmatch(is_document and txn:get_var(Var.SUSPECTS) or "", "%S+") do
       guard.count(backend, server, "invalid", method)

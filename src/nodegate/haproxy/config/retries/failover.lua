@@ -2,27 +2,34 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: the retries that HAProxy makes without the relay. failover.py has the rules.
 --
---   lua.nodegate_no_response    an action: retries a request whose node has closed the connection early, or is unavailable
+--   lua.nodegate_no_response    an action: retries a request whose node has closed the connection early, or is
+--                               unavailable
 --   lua.nodegate_held_back      an action: directs the retry of a request that a node's limits have held back
---   lua.nodegate_record_invalid a sample: present if screening has discarded this response; records that, and directs the retry
+--   lua.nodegate_record_invalid a sample: present if screening has discarded this response; records that, and directs
+--                               the retry
 --   lua.nodegate_is_stray       a sample: 1 if a retry has ended at a third party, because the chosen node was dead
 --   lua.nodegate_transaction    a sample: the hash of the request's transaction, or `-`; absent for other calls
 --   lua.nodegate_report_quorum  an action on a response from the relay: records a quorum read's disagreement
 --   nodegate outcomes           a command on the runtime socket: the counts since it was last used
 
-local failover = { RETRIED_STATUS = 502 } -- in every lane's `retry-on`
+-- Giving a response RETRIED_STATUS makes HAProxy retry, because every lane lists that status in `retry-on`.
+local failover = { RETRIED_STATUS = 502 }
 
 do
-  local TRANSPORT = { failed = true, broken = true, invalid = true } -- these say nothing about the call, so any node may get the next attempt
+  -- Retry reasons for a missing, truncated or invalid response. They say nothing about the call, so any node may get
+  -- the next attempt.
+  local TRANSPORT = { failed = true, broken = true, invalid = true }
   local CATCHING_UP = { behind = true, older = true }
-  local USUAL_TYPES = { ["*/*"] = true, ["application/json"] = true, ["text/plain"] = true } -- in Accept
+  -- Media types in a request's Accept header that give a correct node no reason for an unusual response.
+  local USUAL_TYPES = { ["*/*"] = true, ["application/json"] = true, ["text/plain"] = true }
 
   function failover.has_discarded_response(txn)
     return attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] end) > 0
   end
 
-  -- Where no trusted node serves, a node's error fails over as its death does. `RoutingContext.may_detour_to` in the relay also
-  -- excepts the errors that correct nodes return. `fault` is that of the present response, if it has one.
+  -- True if a retry may go to a third party: a node has returned an error, and the lane has no trusted node. `fault` is
+  -- the current response's fault, if any. The relay's `RoutingContext.may_detour_to` is stricter: it excludes errors
+  -- that correct nodes return too.
   function failover.may_detour_to_third_party(txn, fault)
     local errors = attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] and not CATCHING_UP[attempt.reason] end)
     if not fault and errors == 0 then return false end
@@ -41,14 +48,16 @@ do
     txn.http:res_set_status(failover.RETRIED_STATUS)
   end
 
-  -- Iterates over the guard's lines on the client's floor: PREFERRED, HAS_FLOOR, OPEN and SERVER of each node.
+  -- Iterate over the nodes' states for monotonic reads. Each step gives three digits (preferred, has caught up with the
+  -- client, was read by the client at an unknown height) and the server's name.
   local function floor_lines(txn)
     local ticket = txn:get_var(Var.FLOOR)
     local lines = ticket and record.floor(txn.f:be_name(), ticket, "", false) or ""
     return string.gmatch(lines, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)")
   end
 
-  -- By server: 2 if the client has an open read there, 1 if it is otherwise known to have the floor. And whether all nodes have it.
+  -- Rank the servers that have caught up with the client: 2 if the client has just read from one, otherwise 1. Return
+  -- the ranks by name, and whether all preferred nodes have caught up.
   local function floor_ranks(txn)
     local ranks, all_have_it = {}, true
     for preferred, has_floor, is_open, name in floor_lines(txn) do
@@ -58,7 +67,8 @@ do
     return ranks, all_have_it
   end
 
-  -- Only the relay asks nodes for their heads, so without it a client's reads at a dead node would stay open.
+  -- Report the dead nodes that the client has read from as unreachable, so that the guard stops waiting to learn their
+  -- heights. This is the fallback for when the relay, which normally probes them, is down.
   function failover.close_lost_reads(txn)
     local _, tried = attempts.of(txn)
     for _, _, is_open, name in floor_lines(txn) do
@@ -67,8 +77,9 @@ do
     end
   end
 
-  -- An untried server that can serve the request, if there is one. A third party could invent a result where correct nodes fail,
-  -- so it serves only if `takes_third_party`. One that is known to have the client's floor comes first.
+  -- Choose an untried server for a retry, preferably one that has caught up with the client. Return it and its rank
+  -- from `floor_ranks`, or nil. Third parties are eligible only if `takes_third_party` is set, because they could
+  -- invent a result where correct nodes fail.
   function failover.next_server(txn, takes_third_party)
     if takes_third_party and preference.applies(txn) and failover.next_server(txn, false) then takes_third_party = false end
     local _, tried = attempts.of(txn)
@@ -81,20 +92,23 @@ do
     return best, best and ranks[best.name]
   end
 
-  -- True if the node after the current one on HAProxy's ring is as good as any. The client then has the same second node
-  -- each time, and the lane's servers need not be listed.
+  -- True if the node after the current one on HAProxy's ring is as good as any. The client then has the same second
+  -- node each time, and the lane's servers need not be listed.
   local function takes_any_node(txn)
     if txn:get_var(Var.TRIED) or txn:get_var(Var.SERVING) or txn:get_var(Var.REQUIRED) or txn:get_var(Var.UNINDEXED) then return false end
     return select(2, floor_ranks(txn)) and txn.f:nbsrv() > 1
   end
 
-  -- HAProxy has closed the connection itself. A call that is too heavy must not hit one node after another.
+  -- True if the call's timeout has expired, so that HAProxy itself has closed the connection. A call that is too heavy
+  -- must not be retried at one node after another.
   local function has_timed_out(txn)
-    local CLOCK_MARGIN_MS = 50 -- timers and dates round differently
+    -- The margin is needed because HAProxy's timers and its clock round differently.
+    local CLOCK_MARGIN_MS = 50
     return date_ms(txn) - txn:get_var(Var.ARRIVAL) + CLOCK_MARGIN_MS >= tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout"))
   end
 
-  -- After losing a reused connection, HAProxy would close the executor's too, without naming the node.
+  -- End the request with an error that tells the relay which node has failed, so that the relay retries. After losing a
+  -- reused connection, HAProxy would otherwise just close the relay's connection.
   local function report_to_executor(txn)
     txn:set_var(Var.REJECTED, 1)
     end_uncached(txn)
@@ -104,11 +118,14 @@ do
   core.register_action("nodegate_no_response", { "tcp-res" }, function(txn)
     local current, status = txn.f:srv_name(), txn.f:status()
     local is_unavailable = status == 502 or status == 503
-    if not is_unavailable and txn.res:may_recv() then -- the main lane's inspection has ended
-      if status then txn:set_var(Var.IN_DOUBT, "=") end -- so the rest is awaited and checked afterwards
+    -- The node is still connected, so only the main lane's `inspect-delay` has expired.
+    if not is_unavailable and txn.res:may_recv() then
+      -- A response that has begun is marked, so that HAProxy awaits its rest and checks it afterwards.
+      if status then txn:set_var(Var.IN_DOUBT, "=") end
       return
     end
-    if not txn:get_var(Var.ARRIVAL) then -- the gateway's own call, whose response may become a client's
+    -- The gateway's own calls are retried after a truncated response too, because their results may reach a client.
+    if not txn:get_var(Var.ARRIVAL) then
       if status and not is_unavailable then txn.http:res_set_status(failover.RETRIED_STATUS) end
       return
     end
@@ -130,7 +147,8 @@ do
     failover.discard_response(txn)
   end)
 
-  -- A request can make a correct node or its proxy respond so: with a range, a condition, its size, or by reaching a rate limit.
+  -- True if the request itself may have caused an unusual response from a correct node or its proxy: by a range, a
+  -- condition, its size, its Accept header, or by reaching a rate limit.
   local function may_be_provoked(txn, status)
     if status // 100 == 4 or status == 206 or status == 304 or status == 503 then return true end
     for value in string.gmatch("\n" .. (txn:get_var(Var.HEADERS) or ""), "\naccept:([^\r]*)") do
@@ -141,7 +159,9 @@ do
     return false
   end
 
-  -- True if screening has discarded the present response. `attempts.conclude` counts it if the node is a suspect.
+  -- True if the checks of third parties' responses (backend/screening.py) have discarded the current response. Unless
+  -- the request may have caused that, the node is noted as a suspect, which `attempts.conclude` blames if another node
+  -- succeeds.
   function failover.suspect_if_invalid(txn)
     local server, status = match(txn:get_var(Var.INVALID) or "", "^(%S+) (%d+)$")
     if server ~= txn.f:srv_name() or txn.f:status() ~= failover.RETRIED_STATUS then return false end
@@ -150,10 +170,12 @@ do
     return true
   end
 
-  -- The next node is a trusted one if possible: the proxies of other third parties may refuse the same request.
+  -- Record a third party's invalid response, and steer the retry. The next node is a trusted one if possible: the
+  -- proxies of other third parties may refuse the same request.
   core.register_fetches("nodegate_record_invalid", function(txn)
     if not failover.suspect_if_invalid(txn) then return end
-    if not txn:get_var(Var.ARRIVAL) then return "yes" end -- the gateway's own call
+    -- The gateway's own calls have no arrival time, and their retries are not steered.
+    if not txn:get_var(Var.ARRIVAL) then return "yes" end
     local server = failover.next_server(txn, true)
     if server then servers.steer(txn, server.id) end
     attempts.add(txn, txn.f:srv_name(), "invalid")
@@ -164,7 +186,8 @@ do
     return "yes"
   end)
 
-  -- HAProxy's own retries would alternate between two nodes, which may both be full.
+  -- Steer the retry of a request that a node's limits have turned away to an untried node. HAProxy's own retries would
+  -- alternate between two nodes, which may both be full.
   core.register_action("nodegate_held_back", { "tcp-res" }, function(txn)
     if not txn:get_var(Var.ARRIVAL) or txn:get_var(Var.PINNED) then return end
     local server = failover.next_server(txn, not failover.has_discarded_response(txn) or failover.may_detour_to_third_party(txn))
@@ -175,12 +198,14 @@ do
     if txn:get_var(Var.UNBUFFERED) and failover.is_repeatable(txn) then txn:set_var(Var.REJECTED, 1) end
   end)
 
-  -- The client's own node is the first whose response was discarded for its content. A later third party was a stray itself.
+  -- Return 1 if a retry has strayed to a third party that is neither chosen for it nor the client's own node. The own
+  -- node is the first one whose response was discarded for its content.
   core.register_fetches("nodegate_is_stray", function(txn)
     if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.AHEAD) then return 0 end
     if txn.f:srv_name() == txn:get_var(Var.PINNED) then return 0 end
     if failover.may_detour_to_third_party(txn) then return 0 end
-    if preference.applies(txn) and txn:get_var(Var.OWN_KEY) and txn:get_var(Var.HASH_KEY) == txn:get_var(Var.OWN_KEY) then return 0 end -- no trusted node was left
+    -- A call that prefers trusted nodes has returned to the client's own node, because no trusted one was left.
+    if preference.applies(txn) and txn:get_var(Var.OWN_KEY) and txn:get_var(Var.HASH_KEY) == txn:get_var(Var.OWN_KEY) then return 0 end
     for _, attempt in ipairs((attempts.of(txn))) do
       if not TRANSPORT[attempt.reason] then return attempt.server == txn.f:srv_name() and 0 or 1 end
     end

@@ -27,10 +27,12 @@ from nodegate.haproxy.contract.limits import FULL_BUFFER_FREE_BYTES
 from nodegate.haproxy.contract.variables import Var
 
 INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
-"""The sample that is present if the response is known not to be the node's fault. `syntax._guard_sample` explains the form."""
+"""An HAProxy sample that is present if the guard has found no fault of the node in the response. `syntax._guard_sample`
+explains the environment variable."""
 
 LOOKUPS = Expanded("${NODEGATE_LOOKUPS-lua.nodegate_lookups}")
-"""The sample for what a request looks up. It is also present for a write, whose response names what it has created."""
+"""An HAProxy sample with the items, such as transactions, that a request looks up. It is also present for a write,
+whose response names the item that it has created."""
 
 FOUND_ELSEWHERE = Expanded("${NODEGATE_FOUND_ELSEWHERE-status}")
 """The sample that is present if another node may have what the response has not found."""
@@ -42,7 +44,7 @@ RETRIED_STATUS = 502
 """The status that Lua gives a response to have it retried."""
 
 NO_SUCH_NODE = 404
-"""The status for a request with `PICK` whose lane lacks that node."""
+"""The HTTP status that the relay gets if it pins a request (header `PICK`) to a node that is not in the lane."""
 
 _CORRECT_STATUS = words(
     "tcp-response", "content", "lua.nodegate_correct_status", "if", *cond("status", "400:499")
@@ -60,8 +62,12 @@ def lane_lines(
     last: Sequence[Words],
     streams: bool,
 ) -> tuple[Words, ...]:
-    """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, `by_status` its rules for statuses that
-    another node may not return, and `last` those for responses without a fault. With `streams`, they may be open-ended."""
+    """The rules that inspect a lane's responses and trigger retries. They come first in the lane's backend.
+
+    - `slow`: the `tcp-response` rules for requests that wait too long.
+    - `by_status`: the rules for statuses that another node may not return.
+    - `last`: the rules for responses without a fault.
+    - `streams`: the lane's responses may be endless, so HAProxy must not wait for their end."""
     policy = gateway.guarded.of(pool)
     if policy is None:
         return tuple(slow)
@@ -76,20 +82,21 @@ def lane_lines(
     if policy.style is Style.JSON_RPC:
         rules = [*by_status, fault, *last]
     elif policy.is_rest and not is_grpc:
-        rules = [fault, *rules]  # an error is counted before another rule replaces its status
-    # `slow` has its own delay, and HAProxy warns about a second one.
+        # The fault check comes first, to count an error before another rule replaces its status.
+        rules = [fault, *rules]
+    # The rules in `slow` set their own `inspect-delay`, and HAProxy warns about a second one.
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
     if not is_grpc:
         has_tips = tips.are_exchanged(gateway, pool, lane)
         lines = [
             *_held_back_rules(gateway, pool),
             *([_CORRECT_STATUS] if policy.style is Style.JSON_RPC else ()),
-            # A tip may arrive while the node has the request.
+            # Another gateway may report a newer block while the node has the request.
             *(tips.merging_lines(gateway, "tcp-response", "content") if has_tips else ()),
             *_lookup_rules(referrals, pruned.review_condition(gateway, pool, lane)),
             *lines,
             set_var(Var.LOOKUPS, LOOKUPS),
-            # A batch is routed by the tips.
+            # The routing of a batch depends on the newest blocks that other gateways have reported.
             *(tips.merging_lines(gateway, "http-request") if has_tips else ()),
         ]
         if not streams:
@@ -101,8 +108,8 @@ def lane_lines(
 
 
 def _no_response_rule(statuses: Sequence[int]) -> Words:
-    """Hold a response back until it is complete or fills the buffer, so that the request can be retried if it breaks off.
-    The `statuses` mean that the node is unavailable."""
+    """Hold a response back until it is complete or fills the buffer, so that the request can be retried if it breaks
+    off. The `statuses` mean that the node is unavailable."""
     is_complete = cond("internal.htx.has_eom")
     is_cut_off = ("!", *is_complete, "!", *cond("internal.htx.free", "lt", FULL_BUFFER_FREE_BYTES))
     is_unavailable = (*cond("status", *statuses), *is_complete)
@@ -112,13 +119,14 @@ def _no_response_rule(statuses: Sequence[int]) -> Words:
 
 
 def finishing_line(referrals: Referrals) -> Words:
-    """Must precede the rules that cache responses."""
+    """The rule that completes the checks of a retried or doubtful response, and carries out the relay's instruction. It
+    must precede the rules that cache responses."""
     return referrals.action("http-response", "finish", *if_found(Var.TRIED), "or", *if_found(Var.IN_DOUBT))
 
 
 def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str, referrals: Referrals) -> tuple[Words, ...]:
-    """For a sticky lane that may lack some nodes, whose clients load balancing would give to third parties. Must follow
-    the routing by height."""
+    """The rule that sends a request to a trusted node if a sticky lane lacks the client's own. Load balancing could
+    otherwise choose another third party. It must follow the routing by height."""
     config = gateway.guarded.lanes(pool).get(lane)
     is_partial = (
         config is not None and config.feature is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
@@ -140,8 +148,8 @@ def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
 
 
 def _lookup_rules(referrals: Referrals, by_history: Words) -> tuple[Words, ...]:
-    """Refer a lookup if another node may have what this one lacks, and under the condition `by_history`. They precede the
-    rules that would blame a node which is only behind."""
+    """Rules that ask the relay about a lookup if another node may have the missing item, or the condition `by_history`
+    holds. They precede the fault check, which would blame a node that is only behind."""
     missed = (*if_found(Var.LOOKUPS), *cond(FOUND_ELSEWHERE, "-m", "found"))
     # `act.STOP` in Lua would save a rule, but HAProxy also takes it as the result of the request's later actions.
     retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind"), *cond("status", RETRIED_STATUS))
@@ -152,16 +160,17 @@ def _lookup_rules(referrals: Referrals, by_history: Words) -> tuple[Words, ...]:
 
 
 def encoding_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
-    """Keep JSON-RPC nodes from compressing in a format that the guard cannot inflate. The guard's decision spares most
-    requests that offer none the search for the header."""
+    """Rules that remove br and zstd from Accept-Encoding, because the guard cannot inflate those JSON-RPC responses. A
+    flag in the decision lets most other requests skip the header search."""
     rule = words("http-request", "replace-value", "Accept-Encoding", "(?i)^(br|zstd).*", "identity")
     policies = (policy for policy in gateway.policies if policy.style is Style.JSON_RPC)
     return tuple((*rule, "if", *if_guard("encoding"), *gateway.under(policy), *when) for policy in policies)
 
 
 def header_lines() -> tuple[Words, ...]:
-    """For requests that return from the relay: read the headers about nodes and earlier attempts, before they are removed.
-    The response names the attempts in turn, unless it is from a further trip, which has done so."""
+    """Rules for requests that return from the relay. They read the pinned node and the earlier attempts from internal
+    headers, and report the responding node and the attempts in the response. They must precede the removal of those
+    headers."""
     from_lane = cond("be_name", "-m", "beg", "pool_")
     is_named = (*from_lane, *unless_found(Var.PICK))
     answered = words("http-after-response", "set-header", ANSWERED)
@@ -178,9 +187,11 @@ def header_lines() -> tuple[Words, ...]:
             *from_lane,
             *if_found(Var.REFERRED),
         ),
-        # The cache learns heights from a response. Credited to the lagging first node, they would end its clients' floors.
+        # The header must name the node that really responded, because the cache learns heights from the response.
+        # Crediting them to the lagging first node would break monotonic reads.
         (*answered, f"%[var({Var.RESPONDER})] {tried}", "if", *if_found(Var.RESPONDER), *is_named),
-        words("http-response", "del-header", TRIED, "if", *from_lane),  # a node's
+        # A node must not be able to forge this internal header.
+        words("http-response", "del-header", TRIED, "if", *from_lane),
         words("http-after-response", "set-header", TRIED, rejection, "if", *if_found(Var.REJECTED)),
         words("http-after-response", "set-header", DECISION, decision, "if", *unless_found(Var.DECIDED)),
         set_var(Var.PICK, f"req.hdr({PICK})"),
@@ -190,19 +201,22 @@ def header_lines() -> tuple[Words, ...]:
 
 
 def free_repeat_line() -> Words:
-    """A repeat costs no units, and does not count for its method's rate limits. Must follow the validation."""
+    """The rule that makes a retry by the relay free, and exempts it from the method's rate limits. It must follow the
+    validation."""
     cost = DecisionField.COST.value
     without_cost = f'regsub("^(o.{{{cost.start - 1}}}).{{{cost.length}}}","\\1{"0" * cost.length}")'
     is_rated = f"^(o.{{{DecisionField.RULES.value.start - 1}}}){Rules.RATE_LIMITS}"
     without_rates = f'regsub("{is_rated}","\\1{Rules.BY_OUTCOME}")'
-    in_log = 'regsub("(cost.:)[0-9]+([[:cntrl:]])","\\10\\2")'  # the last field of its line
+    # The pattern relies on `cost` being the last of the decision's log fields.
+    in_log = 'regsub("(cost.:)[0-9]+([[:cntrl:]])","\\10\\2")'
     return set_var(
         Var.DECISION, f"var({Var.DECISION}),{without_cost},{without_rates},{in_log}", *if_found(Var.TRIED)
     )
 
 
 def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Choose the node for such a request, once its pool is known, and name the node that has responded."""
+    """Rules that pin a request to the node in the relay's header `PICK`, and name the responding node in the response.
+    They must follow the pool lookup."""
     picks = if_found(Var.PICK)
     no_such_node = (*picks, *unless_found(Var.PINNED), *unless_found(Var.TRIED))
     return (
@@ -219,7 +233,8 @@ def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
             "if",
             *no_such_node,
         ),
-        words("http-response", "del-header", QUORUM),  # a node's
+        # A node must not be able to forge this internal header.
+        words("http-response", "del-header", QUORUM),
         words("http-response", "set-header", ANSWERED, f"%[{gateway.node}]", "if", *picks),
     )
 

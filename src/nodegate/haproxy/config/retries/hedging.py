@@ -1,13 +1,12 @@
 """Hedging: a request that waits too long at its node is sent to another one, once.
 
-HAProxy cannot have a request at two nodes, so it closes the connection to the first, which triggers a retry. A plain read
-is hedged when it exceeds its method's hedge delay, which the guard derives from recent response times (`guard/latency`).
-Other requests may be heavy, so they leave only hung nodes.
+HAProxy cannot have a request at two nodes, so it closes the connection to the first, which triggers a retry. A plain
+read is hedged when it exceeds its method's hedge delay, which the guard derives from recent response times
+(`guard/latency`). Other requests may be heavy, so they leave only hung nodes.
 
 A check of waiting requests ends the inspection of their responses, because both use the backend's one `inspect-delay`.
-Such a response is checked afterwards, when only the relay can send the request again. So only the main lane has such a check.
-In the other lanes, whose calls may take long, the daemon moves them (`runtime.release`).
-"""
+Such a response is checked afterwards, when only the relay can send the request again. So only the main lane has such a
+check. In the other lanes, whose calls may take long, the daemon moves them (`runtime.release`)."""
 
 from __future__ import annotations
 
@@ -21,23 +20,28 @@ from nodegate.haproxy.contract.paths import HUNG_SERVERS, map_reference
 from nodegate.haproxy.contract.variables import Var
 
 CHECK_DELAY = "2s"
-"""When a waiting request is checked for the last time. A hung node is suspected within a second, or two with 1,000 nodes
-(`nodegate.gateway.daemon.hanging`), and is then listed in the map."""
+"""How long a request waits for its response before HAProxy checks for the last time whether to move it to another node.
+A hung node is suspected within a second, or two with 1,000 nodes (`nodegate.gateway.daemon.hanging`), and is then
+listed in the map `HUNG_SERVERS`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hedging:
-    """A lane's rules. HAProxy warns about TCP rules that follow HTTP rules, so `timer` and `check` must come first.
-
-    `timer` precedes all rules that wait for the response, `check` follows them. `latency` measures response times."""
+    """A lane's rules for hedging. HAProxy warns about TCP rules that follow HTTP rules, so `timer` and `check` must
+    come first."""
 
     timer: tuple[Words, ...] = ()
+    """Rules that start the hedge timer, and act when it expires. They precede all rules that wait for the response."""
     check: tuple[Words, ...] = ()
+    """Rules that move a request which still waits after `CHECK_DELAY`. They follow the rules that wait for the
+    response."""
     latency: tuple[Words, ...] = ()
+    """Rules that measure response times, and set the request's hedge delay."""
 
 
 def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Words, ...]) -> Hedging:
-    """The rules for requests that match one of `repeatable`."""
+    """Build a lane's hedging rules. `repeatable` lists alternative conditions under which a request may be sent
+    again."""
     is_guarded = gateway.guarded.of(pool) is not None
     latency: tuple[Words, ...] = ()
     if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE}:
@@ -60,14 +64,17 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     leave_hung = [_on_response(f"set-var({Var.MOVED}) int(1)", *hangs, *each) for each in repeatable]
     leave_hung.append(_on_response("close", *moved))
     if not is_guarded:
-        # On HAProxy 2 the daemon moves these as soon as it detects the hang, by ending their streams (`protocol.streams`).
+        # On HAProxy 2 the daemon moves waiting requests as soon as it detects the hang, by ending their streams
+        # (`protocol.streams`).
         check = (words(".if", "version_atleast(3.0)"), *wait, *leave_hung, words(".endif"))
         return Hedging(check=check, latency=latency)
 
-    if gateway.traffic_of(pool).third_parties:  # HAProxy could choose any of them for the hedge
+    # Pools with third parties do not hedge, because HAProxy could send the hedge to any third party.
+    if gateway.traffic_of(pool).third_parties:
         return Hedging(check=(*wait, *leave_hung), latency=latency)
     hedge = _if_hedged(gateway)
-    # Through a variable, because a condition on `date` itself would hold the response back until it is true.
+    # The time is compared through a variable, because a condition on `date` itself would hold the response back until
+    # it is true.
     overdue = cond(f"date(0,ms),sub({Var.HEDGE_AT}),set-var({Var.OVERDUE})", "-m", "found")
     due = (*if_found(Var.HEDGE_AT), *overdue, *cond(f"var({Var.OVERDUE})", "ge", 0))
     start = cond(f"date(0,ms),add({Var.HEDGE_DELAY}),set-var({Var.HEDGE_AT})", "-m", "found")
@@ -77,14 +84,15 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
             _on_response("lua.nodegate_hedge_timer", *if_found(Var.HEDGE_DELAY), *start),
             _on_response("close", *due, *hedge),
         ),
-        # The check also hedges requests that had no timer.
+        # The check after `CHECK_DELAY` also hedges requests that had no hedge timer.
         check=(*wait, _on_response("close", *hedge), *leave_hung),
         latency=(*latency, set_var(Var.HEDGE_DELAY, delay, *if_guard("has_timers"), *if_guard("idempotent"))),
     )
 
 
 def _if_hedged(gateway: GatewaySpec) -> Words:
-    """The condition that a waiting request is hedged now. If it holds, the budget is charged and `Var.MOVED` is set."""
+    """The condition that a waiting request is hedged now. If it holds, the hedge counts against the hedging budget, and
+    `Var.MOVED` is set."""
     start = f"{gateway.node},{_request_fields()},lua.nodegate_start_hedge,set-var({Var.MOVED})"
     return (
         *if_guard("idempotent"),
@@ -102,14 +110,15 @@ def _record_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     sent_at = cond(f"date(0,ms),sub({Var.RESPONSE_MS}),set-var({Var.SENT_AT})", "-m", "found")
     record = f"{gateway.node},{_request_fields(Var.SENT_AT)},lua.nodegate_record_latency"
     return (
-        # HAProxy 2.8 has this timer only as a log variable.
+        # HAProxy 2.8 has the response time only as a log variable.
         words("http-response", f"set-var-fmt({Var.RESPONSE_MS})", "%Tr", "if", *is_timed),
         words("http-response", f"set-var({Var.STORED})", record, "if", *if_found(Var.RESPONSE_MS), *sent_at),
     )
 
 
 def _request_fields(start: Var = Var.ARRIVAL) -> str:
-    """Converters that complete a node's id to a `Request` of `guard/latency/binding.zig`."""
+    """Converters that append the pool, a start time and the decision to a node's id, which gives the `Request` that
+    `guard/latency/binding.zig` parses."""
     return ",".join(f"concat(|,{name})" for name in (Var.POOL, start, Var.DECISION))
 
 

@@ -1,8 +1,8 @@
-"""Reads of pruned data: a response that may lack some is referred to the relay, unless its node has all that the pool has.
+"""Reads of pruned data: HAProxy asks the relay about a response that may lack old data, unless its node has all of the
+pool's history.
 
-The client's own node is tried first, because it knows best what the client has just sent. REST reports "not found" with a
-404, other protocols in the body. For gRPC, the relay has the request from the start.
-"""
+The client's own node is tried first, because it knows best what the client has just sent. REST reports "not found" with
+a 404, other protocols in the body. For gRPC, the relay has the request from the start."""
 
 from __future__ import annotations
 
@@ -34,15 +34,16 @@ IS_HISTORIC = if_found(Var.HISTORIC)
 """The condition that the request reads what some nodes may have pruned. It may then be sent again."""
 
 IS_UNREAD = (*unless_found(Var.HAS_EXECUTOR), *cond(from_guard(Part.ROUTE), "-m", "str", Route.HELD))
-"""The condition that no executor reads the response, although the guard has asked for one."""
+"""The condition that the guard wanted the relay to read the whole response (`Route.HELD`), but the request has not gone
+through the relay."""
 
 _MUTATION = "mutation"
 """A GraphQL query with this word may change the chain."""
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
-    """The map of the pools whose nodes differ, which `planner.holdings` fills. An IRI pool is always in it, because its
-    nodes do not report their history."""
+    """The initial entries of the map of pools whose nodes keep different amounts of history, which `planner.holdings`
+    fills. An IRI pool is always in it, because its nodes do not report their history."""
     lanes = {pool: lane for pool in gateway.pools if (lane := gateway.guarded.lanes(pool).get(HISTORY_LANE))}
     return {HOLDINGS: {pool: SERVED for pool, lane in lanes.items() if not lane.feature}} if lanes else {}
 
@@ -52,17 +53,18 @@ def _entry(key: str) -> str:
 
 
 def if_nodes_differ(pool: str) -> Words:
-    """The condition that some of a pool's nodes lack what another one has, even if that one is down."""
+    """The condition that some of a pool's nodes keep less data than another node, even one that is down."""
     return cond(_entry(f"str({pool})"), "-m", "found")
 
 
 def if_node_has(pool: str, data: str) -> Words:
-    """The condition that the node of a response is known to have all of this data that its pool has."""
+    """The condition that the responding node keeps as much of a kind of data (`HAS_HISTORY` or `HAS_STATE`) as any node
+    of its pool."""
     return cond(_entry(f"srv_name,concat(/{pool})"), "-m", "sub", data)
 
 
 def methods_of(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
-    """The lane's methods to which the following rules apply."""
+    """The lane's methods that read prunable history. Empty for gRPC, whose responses the relay checks."""
     config = gateway.guarded.lanes(pool).get(lane)
     if gateway.guarded.of(pool) is None or config is None or gateway.traffic_of(pool).grpc:
         return ()
@@ -70,7 +72,8 @@ def methods_of(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
 
 
 def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Send the requests with a word of `oldest_first` to the least-pruned nodes, while some have more than others."""
+    """Rules that send requests for lists which start at the oldest item (`oldest_first` in the policy) to the
+    least-pruned nodes, while some nodes have more history than others."""
     for pool in gateway.pools:
         backend = backend_name(pool, HISTORY_LANE)
         for config in gateway.guarded.lanes(pool).values():
@@ -91,7 +94,8 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def request_lines(pool: str, config: LaneConfig, *, is_rest: bool) -> tuple[Words, ...]:
-    """While no node has more history than the others, "not found" is final."""
+    """Rules that mark a request as a read of prunable history, and keep its headers for a retry. They do nothing while
+    all nodes have the same history, because "not found" is then final."""
     is_historic = (
         *if_nodes_differ(pool),
         "historic",
@@ -121,7 +125,7 @@ def _hidden_gap_lines(config: LaneConfig) -> Iterator[Words]:
 
 
 def review_rules(pool: str, config: LaneConfig, referrals: Referrals) -> Iterator[Words]:
-    """Refer the responses that may lack something, which the relay then reads by the policy."""
+    """Rules that detect signs of pruned data in a response, and ask the relay to examine it."""
     is_ok = cond("status", 200)
     is_unread = (*is_ok, *unless_found(Var.HAS_EXECUTOR)) if config.partial else is_ok
     signs = [
@@ -146,12 +150,14 @@ def review_rules(pool: str, config: LaneConfig, referrals: Referrals) -> Iterato
 
 
 def counting_acl(config: LaneConfig) -> Iterator[Words]:
-    """Must precede a rule with the `counting_conditions`."""
+    """Define the ACL for methods whose results may be partial. It must precede any rule that uses
+    `counting_conditions`."""
     return _method_acl("partial", config.partial)
 
 
 def counting_conditions(pool: str) -> tuple[Words, ...]:
-    """Conditions, any of which shows that a response counts when it leaves its lane. An executor may discard any other."""
+    """Alternative conditions under which a response is final when it leaves its lane. The relay may still discard any
+    other response for lacking old data."""
     return (unless_found(Var.HISTORIC), ("!", "partial"), if_node_has(pool, HAS_HISTORY))
 
 

@@ -1,9 +1,8 @@
 """Monotonic reads: a client gets no result that is older than a block which it has seen (its *floor*).
 
-The guard routes each request to a node that has the floor (`guard/chain/floors.zig` states the invariant). HAProxy may still
-take it elsewhere, by a retry, a hedge or a change of weights. So the guard also checks which node has responded, and a
-response that may be older is referred to the relay. See docs/decisions/monotonic-reads.md.
-"""
+The guard routes each request to a node that has the floor (`guard/chain/floors.zig` states the invariant). HAProxy may
+still take it elsewhere, by a retry, a hedge or a change of weights. So the guard also checks which node has responded,
+and a response that may be older is referred to the relay. See docs/decisions/monotonic-reads.md."""
 
 from __future__ import annotations
 
@@ -16,7 +15,8 @@ from nodegate.haproxy.config.retries.referrals import IS_REJECTED, Referrals, ha
 from nodegate.haproxy.contract.variables import Var
 
 MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
-"""The sample that is present if the response may be older than the client's floor. `syntax._guard_sample` explains the form."""
+"""An HAProxy sample that is present if the response may be older than a block that the client has seen.
+`syntax._guard_sample` explains the environment variable."""
 
 BODY_TIMEOUT = "1s"
 """How long HAProxy waits for the start of a stream's body, which names the block."""
@@ -24,14 +24,14 @@ BODY_TIMEOUT = "1s"
 BODY_START_BYTES = 4096
 
 IS_UNDECIDED = cond(f"var({Var.FLOOR})", "-m", "beg", "ask")
-"""The condition that the guard knows no node with the client's floor."""
+"""The condition that the guard knows no node with the newest block that the client has seen."""
 
 _HAS_RESULT = (*if_found(Var.FLOOR), *cond("status", 200))
 _IS_OLDER = (*_HAS_RESULT, *cond(MAY_BE_OLDER, "-m", "found"))
 
 
 def applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
-    """For a sticky lane. The following functions are only for those to which this applies."""
+    """True if a sticky lane enforces monotonic reads. The other functions of this module are only for lanes that do."""
     policy = gateway.guarded.of(pool)
     if policy is None or not has_referrals(gateway, pool, lane):
         return False
@@ -39,11 +39,13 @@ def applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
 
 
 def request_lines() -> tuple[Words, ...]:
-    """Must follow the other rules that set `Var.AHEAD` or read `Var.HASH_KEY`."""
+    """Rules that route a request to a node with the newest block that the client has seen. They must follow the other
+    rules that set `Var.AHEAD` or read `Var.HASH_KEY`."""
     fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.TARGET, Var.DECISION)
     request = ",".join((f"var({Var.POOL})", *(f"concat(|,{name})" for name in fields)))
     return (
-        # A response and its cache entry must be known as the same read.
+        # The read is dated by the time of its cache miss, so that the guard takes the response and its cache entry for
+        # the same read.
         set_var(Var.FLOOR, f"var({Var.CACHE}),field(5,|)"),
         set_var(Var.FLOOR, f"{request},lua.nodegate_floor_route"),
         set_var(Var.AHEAD, f"var({Var.FLOOR}),field(2,|)", *cond(f"var({Var.FLOOR})", "-m", "beg", "use")),
@@ -51,12 +53,14 @@ def request_lines() -> tuple[Words, ...]:
 
 
 def review_rule(referrals: Referrals) -> Words:
-    """It records a response as seen, so it must be the last check. It leaves out one that an earlier check has rejected."""
+    """The rule that asks the relay about a response that may be older than what the client has seen. It records an
+    accepted response as seen, so it must be the last check, and it skips responses that are already rejected."""
     return referrals.review("older", "!", *IS_REJECTED, *_IS_OLDER)
 
 
 def stream_lines() -> tuple[Words, ...]:
-    """In place of `review_rule`, for a lane that does not hold its responses back."""
+    """Rules that mark a possibly stale response by the start of its body. They replace `review_rule` in a lane that
+    streams its responses."""
     return (
         words(
             "http-response",
@@ -73,5 +77,6 @@ def stream_lines() -> tuple[Words, ...]:
 
 
 def grpc_line() -> Words:
-    """Refuse a response that HAProxy has not retried. Lua cannot replace it, because of its trailers."""
+    """The rule that refuses a stale gRPC response which HAProxy has not retried. Lua cannot replace that response,
+    because of its trailers."""
     return words("http-response", *GRPC_UNAVAILABLE, "if", *_IS_OLDER)

@@ -2,7 +2,8 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: the nodes for calls that prefer trusted ones. preference.py has the rule.
 --
---   lua.nodegate_prefer_trusted   an action: sets txn.ahead to a trusted node with a free slot, and directs the first retry to another
+--   lua.nodegate_prefer_trusted   an action: sets txn.ahead to a trusted node with a free slot, and directs the first
+--                                 retry to another
 
 local preference = {}
 
@@ -30,14 +31,14 @@ do
 
   local function free_servers(txn, except) return preference.trusted_servers(txn, except, has_free_slot) end
 
-  -- Have the retry after the attempt at `current` go to another trusted node. Without one, it goes where the client's other
-  -- calls do.
+  -- Steer the retry after the attempt at server `current` to another trusted node with a free slot, or else to the
+  -- client's own node.
   function preference.steer(txn, current)
     local server, own_key = free_servers(txn, current)[1], txn:get_var(Var.OWN_KEY)
     if server then servers.steer(txn, server.id) elseif own_key then txn:set_var(Var.HASH_KEY, own_key) end
   end
 
-  -- The client's own node, if the request has passed that over and may still go there.
+  -- Return the client's own server, if a call that prefers trusted nodes has skipped it and may still go there.
   function preference.passed_over(txn)
     if not preference.applies(txn) then return end
     local id, _, tried = home_id(txn), attempts.of(txn)
@@ -46,9 +47,11 @@ do
     end
   end
 
-  -- Leave the request to load balancing. It keeps a chosen node if the client's own may be unable to serve it.
+  -- Leave the request to load balancing, because no trusted node has a free slot. A node that was already chosen is
+  -- kept if the client's own may be unable to serve the request.
   local function overflow(txn)
-    txn:set_var(Var.BALANCED, "1") -- or it would follow the client's last transaction
+    -- Without this flag, the request would go to the node that took the client's last transaction.
+    txn:set_var(Var.BALANCED, "1")
     for _, need in ipairs({ Var.TRIED, Var.REQUIRED, Var.SERVING, Var.READS_LOGS, Var.MAY_HIDE_GAP }) do
       if txn:get_var(need) then return end
     end
@@ -68,6 +71,7 @@ do
     local first = chosen or own or list[1]
     if not first then return overflow(txn) end
     txn:set_var(Var.AHEAD, first.name)
-    preference.steer(txn, first.name) -- no rule runs after a refused connection
+    -- The retry is steered in advance, because no rule runs after a refused connection.
+    preference.steer(txn, first.name)
   end)
 end

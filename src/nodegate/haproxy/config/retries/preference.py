@@ -1,8 +1,7 @@
 """Calls with `prefer_trusted`: they go to a trusted node, and to their client's own if all are down, failing or full.
 
-Such a call stays in its lane's usual backend, where only its node is chosen differently. So HAProxy's own retry can reach a
-third party when the last trusted node dies, and no node gets more connections than its lanes allow.
-"""
+Such a call stays in its lane's usual backend, where only its node is chosen differently. So HAProxy's own retry can
+reach a third party when the last trusted node dies, and no node gets more connections than its lanes allow."""
 
 from __future__ import annotations
 
@@ -14,7 +13,8 @@ from nodegate.haproxy.contract.variables import Var
 
 
 def request_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
-    """Must follow all other rules that set `Var.AHEAD`. A node that the relay has pinned or advised keeps the request."""
+    """The rule that chooses a trusted node for a call with `prefer_trusted`, unless the relay has already chosen the
+    node. It must follow all other rules that set `Var.AHEAD`."""
     if pool not in gateway.mixed:
         return ()
     is_open = (*unless_found(Var.PINNED), *unless_found(Var.STEERED_TO))

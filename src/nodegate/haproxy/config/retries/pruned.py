@@ -1,9 +1,9 @@
-"""Lookups by hash in a pool of unequal nodes, for kinds whose calls name blocks through the policy (kind files).
+"""Lookups by hash in a pool where some nodes are pruned, for kinds whose calls name blocks through the policy (kind
+files).
 
 A hash does not show its age, and most are recent. So such a call starts at the client's own node, and the relay retries
-it on a least-pruned one. While those are down, the others still serve what they have, but their "not found" proves nothing.
-Nor does that of a least-pruned node which is behind a node that cannot serve the call.
-"""
+it on a least-pruned one. While those are down, the others still serve what they have, but their "not found" proves
+nothing. Nor does that of a least-pruned node which is behind a node that cannot serve the call."""
 
 from __future__ import annotations
 
@@ -39,14 +39,17 @@ def _methods(gateway: GatewaySpec, pool: str) -> tuple[str, ...]:
 
 
 def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Take these calls out of the least-pruned nodes' lanes. A retry can choose its node only with sticky sessions, and must
-    not go to a third party, so other pools do that only while the lane has no node."""
+    """Rules that send lookups by hash to the heavy lane instead of the least-pruned nodes' lanes.
+
+    A miss then needs a retry at a chosen node, which requires sticky sessions and no third parties. Other pools divert
+    the lookups only while the least-pruned nodes are down."""
     for pool in gateway.pools:
         if not (methods := _methods(gateway, pool)):
             continue
         traffic = gateway.traffic_of(pool)
         can_retry = has_affinity(gateway.settings.pool(pool), traffic) and not traffic.third_parties
-        acl = f"hash_lookup:{pool}"  # HAProxy limits the number of words in a line
+        # The methods go into a named ACL, because HAProxy limits the number of words in a line.
+        acl = f"hash_lookup:{pool}"
         yield from acl_lines(acl, from_guard(Part.METHOD), "str", methods)
         is_lookup = (
             *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
@@ -63,7 +66,8 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """A lane's first request rules: note which lane the call has left."""
+    """Rules that save the original lane of a diverted lookup by hash, and put the heavy lane into its decision. They
+    must be the lane's first request rules."""
     if lane != HEAVY_LANE or not _methods(gateway, pool):
         return
     has_left = cond(from_guard(Part.LANE), "-m", "str", *_LANES)
@@ -73,7 +77,8 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]
 
 
 def review_condition(gateway: GatewaySpec, pool: str, lane: str) -> Words:
-    """The condition for lookups that have left their lane; empty if this one has none."""
+    """The condition that a lookup by hash was diverted from the least-pruned nodes' lane. Empty if `lane` gets no
+    diverted lookups."""
     if lane == HEAVY_LANE and _methods(gateway, pool):
         return (*if_found(Var.HISTORY_LANE), *if_found(Var.LOOKUPS))
     return ()

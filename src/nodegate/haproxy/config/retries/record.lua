@@ -1,15 +1,18 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: gives the relay the record of what nodes have and what a client has seen. contract/referrals.py
--- describes the fields.
+-- Appended to guard.lua: gives the relay the record of what nodes have and what a client has seen.
+-- contract/referrals.py describes the fields.
 --
 --   lua.nodegate_record   a service that responds to a `RecordQuery`
 
 local record = {}
 
 do
-  local TURN_MS = 100 -- how long a large pool's shortlist stays the same, so that waiting requests ask the same few nodes
-  local MAX_MEMBERS = 16 -- from each backend
+  -- Milliseconds for which the guard lists the same subset of a large pool, so that waiting requests probe the same few
+  -- nodes.
+  local TURN_MS = 100
+  -- Maximum number of each backend's servers that the relay gets as candidates for a retry.
+  local MAX_MEMBERS = 16
 
   function record.encode(fields)
     local parts = {}
@@ -32,19 +35,21 @@ do
     return fields
   end
 
-  -- The guard's lines on the client's floor.
+  -- Return the guard's text on the client's floor (the newest block that the client has seen), with a line per node. A
+  -- large pool needs the second call, which selects a subset of the nodes.
   function record.floor(backend, ticket, named, release)
     return guard.floor_state(ticket, release) or guard.floor_state(ticket, release, servers.ids(backend), named, now_ms() // TURN_MS)
   end
 
-  -- Logs are checked at the same nodes each time, so that a check can be reused.
+  -- Return the guard's lines on which nodes have `block`, and whether the block is worth waiting for. Calls for logs
+  -- always get the same subset of a large pool, so that log index checks can be reused.
   local function nodes_by_block(query, block, named)
     local lines, is_plausible = guard.nodes_by_block(query.pool, block)
     if lines then return lines, is_plausible end
     return guard.nodes_by_block(query.pool, block, servers.ids(query.backend), named, query.logs_method and 0 or now_ms() // TURN_MS)
   end
 
-  -- Collects lines `ID SERVER FLAGS`, in the order in which the servers are added.
+  -- Return an empty list of servers, a table of their flags by name, and a function `add(id, name)` that fills both.
   local function server_list(f, query, block)
     local list, flags = {}, {}
     local function add(id, name)
@@ -56,7 +61,8 @@ do
     return list, flags, add
   end
 
-  -- The best servers of the request's lane, of the main lane and of the least-pruned nodes' lane come first in the list.
+  -- Call `add` for the best servers of the request's lane and, where needed, of the main lane and the least-pruned
+  -- nodes' lane. Return each lane's servers by its flag letter.
   local function members_of(query, add)
     local main = "pool_" .. query.pool
     local lanes = { b = servers.balanced(query.backend) }
@@ -82,7 +88,8 @@ do
     end
   end
 
-  -- Add the fields of `RecordText` for this query to `out`. `with_members`: also those for choosing a further node.
+  -- Write the snapshot of the nodes for `query` into `out`, as the fields of `RecordText`. If `with_members` is set, it
+  -- also lists the candidates for a retry.
   function record.write(f, query, out, with_members)
     local pool, backend, main = query.pool, query.backend, "pool_" .. query.pool
     local block = tonumber(query.block) or guard.required_block(query.decision)
@@ -114,7 +121,8 @@ do
     local query, out = record.decode(applet:receive()), {}
     if query.unreachable then guard.report_unreachable(query.pool, query.unreachable) end
     if query.learn then out.learned = guard.learn_block(query.pool .. "|" .. query.learn, query.text or "") end
-    local has_lane = query.listing or core.backends[query.backend] ~= nil -- a reload may have removed it
+    -- A reload may have removed the request's backend.
+    local has_lane = query.listing or core.backends[query.backend] ~= nil
     if query.listing then
       out.listing = concat(servers.listing(query.pool, query.decision, tonumber(query.seed) or 0, query.listing == "balanced"), " ")
     elseif query.tagged then

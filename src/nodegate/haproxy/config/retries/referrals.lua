@@ -1,7 +1,8 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: refers a request to the relay, and takes over its instruction. referrals.py has the rules, and
--- contract/referrals.py the fields. LANE stands for the arguments SOCKET RETRIES MAX_BYTES TRAITS.
+-- Appended to guard.lua: asks the relay for a routing decision (a *referral*), and applies its instruction.
+-- referrals.py has the rules, and contract/referrals.py the fields. LANE stands for the arguments SOCKET RETRIES
+-- MAX_BYTES TRAITS.
 --
 --   lua.nodegate_own_or_trusted LANE   an action: sets txn.ahead to a trusted node if the lane lacks the client's own
 --   lua.nodegate_select LANE           an action on a request for which no suitable node is known
@@ -9,10 +10,16 @@
 local referrals = { NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon" }
 
 do
-  local RELAY_TIMEOUT_MS = 10 * 1000 -- the first referral may start the relay, which takes seconds on a busy machine
-  local RELAY_WAIT_MS = 120 -- the daemon listens in place of a dead relay within that time
-  local LOG_CHECK_WAIT_MS = 1020 -- without the relay, the call fails, so it outwaits a busy daemon
-  local RELAY_DELAYS_MS = { 0, 20, 100, 300, 300, 300, 500, 500 } -- before each try to reach the relay
+  -- How long to wait for the relay's decision. The first request may start the relay, which takes seconds on a busy
+  -- machine.
+  local RELAY_TIMEOUT_MS = 10 * 1000
+  -- How long to keep trying to reach the relay. Within this time, the daemon takes over a dead relay's socket.
+  local RELAY_WAIT_MS = 120
+  -- How long a call for logs keeps trying to reach the relay. It fails without the relay, so it allows time for a busy
+  -- daemon.
+  local LOG_CHECK_WAIT_MS = 1020
+  -- The backoff delays before each try to reach the relay.
+  local RELAY_DELAYS_MS = { 0, 20, 100, 300, 300, 300, 500, 500 }
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
 
   -- The variables that a referral sends and an instruction may replace, by the name of their field in both messages.
@@ -29,7 +36,8 @@ do
     return lane
   end
 
-  -- An iterator that sleeps before each try to reach the relay. It ends before it would have slept more than `max_wait_ms`.
+  -- An iterator that sleeps before each try to reach the relay. It ends before it would have slept more than
+  -- `max_wait_ms`.
   function referrals.relay_tries(max_wait_ms)
     local try, slept = 0, 0
     return function()
@@ -42,7 +50,8 @@ do
     end
   end
 
-  -- The servers that the record must have, even that of a large pool.
+  -- Return the server names that a referral mentions, separated by spaces. The snapshot for the relay must include them
+  -- even in a large pool.
   local function named_in(referral)
     local named = { match(referral.own_node or "", "%S+$") }
     for _, field in ipairs({ "server", "pinned", "ahead", "serving", "tried" }) do
@@ -63,7 +72,8 @@ do
     referral.verb = f:method()
     referral.request_id = f:unique_id()
     referral.client = txn:get_var(Var.CLIENT) or txn:get_var(Var.SESS_CLIENT)
-    referral.affinity = match(tostring(txn:get_var(Var.OWN_KEY) or txn:get_var(Var.HASH_KEY) or ""), ".*%D.*") -- a random number is none
+    -- A hash key of only digits is a random number, which means that the client has no sticky session.
+    referral.affinity = match(tostring(txn:get_var(Var.OWN_KEY) or txn:get_var(Var.HASH_KEY) or ""), ".*%D.*")
     local ticket = txn:get_var(Var.FLOOR)
     if ticket and not match(ticket, "^old") then referral.ticket = ticket end
     if referral.server then referral.body = txn:get_var(Var.RESEND) end
@@ -75,7 +85,8 @@ do
     referral.block_field, referral.block_call = guard.block_call(pool)
   end
 
-  -- The status of the relay's response, and its body if that is complete. HAProxy's client reports no error if it is not.
+  -- POST `body` to the relay. Return the status, and the response's body if it is complete. HAProxy's HTTP client does
+  -- not report a truncated body itself.
   local function post(socket, body, timeout)
     local headers = { [Header.REFERRAL] = { "1" }, ["content-length"] = { tostring(#body) } }
     local response = core.httpclient():post({ url = "http://relay/", dst = "unix@" .. socket, timeout = timeout, headers = headers, body = body })
@@ -84,9 +95,11 @@ do
     return response.status, length and #(response.body or "") == tonumber(length[0]) and response.body
   end
 
-  -- The relay's instruction; nil if it is down or full. A referral changes nothing, so a relay that has died may get it again.
+  -- Ask the relay for a routing decision, and return its instruction; nil if the relay is down or overloaded. Asking is
+  -- idempotent, so it is repeated if the relay dies.
   function referrals.refer(txn, lane, referral)
-    if not txn:get_var(Var.ARRIVAL) then return end -- the relay's own call
+    -- The relay's own calls, which have no arrival time, are never referred back to it.
+    if not txn:get_var(Var.ARRIVAL) then return end
     describe_request(txn, lane, referral)
     local timeout = RELAY_TIMEOUT_MS + (referral.server and tonumber(guard.cut(referral.decision, "timeout")) or 0)
     local needs_members = referral.tried or (referral.server and referral.cause ~= "range")
@@ -104,7 +117,8 @@ do
     end
   end
 
-  -- The request's ticket with `Route.old` of guard/routing/monotonic.zig; nil if it has none.
+  -- Return the request's monotonic-read state, changed to accept an older response (`Route.old` in
+  -- guard/routing/monotonic.zig); nil if it has none.
   function referrals.waived_ticket(txn)
     local ticket = txn:get_var(Var.FLOOR)
     return ticket and (string.gsub(ticket, "^%a+", "old"))
@@ -120,7 +134,8 @@ do
     if ticket then txn:set_var(Var.FLOOR, ticket) end
   end
 
-  -- For other forms than JSON-RPC, it has the fields that the clients of IRI, HORNET and beacon nodes read.
+  -- Return the body and HTTP status of an error response with `message`. Outside JSON-RPC, the body has the fields that
+  -- clients of IRI, HORNET and beacon nodes read.
   function referrals.error_body(txn, message)
     local pool = txn:get_var(Var.POOL)
     if guard.form(pool) ~= "jsonrpc" then return string.format('{"code":503,"message":"%s","error":"%s"}', message, message), 503 end
@@ -129,7 +144,8 @@ do
     return is_batch and "[" .. errors .. "]" or errors, 200
   end
 
-  -- The policy's method for logs, if the request may read those of recent blocks. Only the relay can tell for a batch.
+  -- Return the name of the policy's method for logs, if the request may read logs of recent blocks. A batch always
+  -- counts as recent, because only the relay can tell.
   local function checked_logs_method(txn)
     if not txn:get_var(Var.READS_LOGS) then return end
     local pool, decision = txn:get_var(Var.POOL), txn:get_var(Var.DECISION)
@@ -138,7 +154,8 @@ do
     return not is_old and guard.logs_method(pool)
   end
 
-  -- The response is checked in any case, so a guess does no harm.
+  -- Choose the request's node while the relay is unavailable, and return the choice as an instruction. The response is
+  -- checked in any case, so a guess does no harm.
   local function select_without_relay(txn, logs_method)
     local has_late_nodes, has_checked_logs = guard.log_checks(txn:get_var(Var.POOL))
     if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = referrals.NOT_INDEXED } end
@@ -158,14 +175,16 @@ do
     if not (needs_body or is_repeat or txn:get_var(Var.REQUIRED) or match(txn:get_var(Var.FLOOR) or "", "^ask")) then return end
     if is_repeat then attempts.log(txn) end
     local referral = { cause = "undecided", logs_method = logs_method }
-    -- Whether a third party may get a repeat, and whether a least-pruned node must have the floor, depends on the calls.
+    -- For some retries the relay needs the body: the calls determine whether a third party may serve them, and whether
+    -- a least-pruned node must first catch up with the client.
     local depends_on_calls = is_repeat and (has_third_parties(txn) or txn:get_var(Var.HISTORIC)) and not txn:get_var(Var.UNBUFFERED)
     if needs_body or depends_on_calls then referral.body = txn.f:req_body() end
     local instruction = referrals.refer(txn, lane, referral) or select_without_relay(txn, logs_method)
     referrals.take_variables(txn, instruction)
     if instruction.refusal then txn:set_var(Var.UNAVAILABLE, (referrals.error_body(txn, instruction.refusal))) end
     if instruction.action ~= "exhausted" then return end
-    txn:set_loglevel(core.debug) -- the previous attempt's line stays the last
+    -- No attempt was made, so the previous attempt's line stays the request's last in the access log.
+    txn:set_loglevel(core.debug)
     end_uncached(txn)
     end_with(txn, txn:reply({ status = NO_SUCH_NODE, headers = { [Header.PICK] = { "0" } } }))
   end, 4)

@@ -1,8 +1,7 @@
-"""Referrals: whatever a lane cannot decide at once, it leaves to the relay (`nodegate.relay.routing`).
+"""Rules for *referrals*, in which HAProxy leaves a routing decision to the relay (`nodegate.relay.routing`).
 
-The guard's converters pass most requests and responses without Lua. For the others, Lua sends the relay the request, the response
-and the record of the nodes, and carries out its instruction. See docs/decisions/failover.md.
-"""
+The guard's converters pass most requests and responses without Lua. For the others, Lua sends the relay the request,
+the response and the record of the nodes, and carries out its instruction. See docs/decisions/failover.md."""
 
 from __future__ import annotations
 
@@ -19,20 +18,23 @@ from nodegate.haproxy.contract.referrals import RECORD_PATH
 from nodegate.haproxy.contract.variables import Var
 
 IS_REJECTED = cond(f"var({Var.IN_DOUBT})", "-m", "str", "=")
-"""The condition that an earlier rule has referred the response, and `nodegate_finish` is to carry out the instruction."""
+"""The condition that an earlier rule has asked the relay about the response, and `nodegate_finish` has yet to carry out
+the relay's instruction."""
 
 
 @dataclass(frozen=True, slots=True)
 class Referrals:
-    """The actions of one lane. `arguments` are `LANE` of `referrals.lua`."""
+    """Builds the rules with which one lane asks the relay for routing decisions."""
 
     arguments: Words
+    """The lane's arguments for each Lua action: `SOCKET RETRIES MAX_BYTES TRAITS` (see `referrals.lua`)."""
 
     def action(self, phase: str, name: str, *when: str) -> Words:
         return words(phase, f"lua.nodegate_{name}", *self.arguments, *(("if", *when) if when else ()))
 
     def review(self, check: str, *when: str) -> Words:
-        """A rule that refers a response under this condition, if Lua's `check` doubts it too."""
+        """A rule that runs the named `check` of `reviews.lua` under the condition `when`, and asks the relay if the
+        response fails that check."""
         return words("tcp-response", "content", "lua.nodegate_review", check, *self.arguments, "if", *when)
 
 
@@ -43,7 +45,10 @@ def has_referrals(gateway: GatewaySpec, pool: str, lane: str) -> bool:
 def referrals_of(
     gateway: GatewaySpec, pool: str, retries: int, *, is_sticky: bool, is_hurried: bool
 ) -> Referrals:
-    """A lane `is_sticky` if it balances by hash, and `is_hurried` if its inspection of responses ends early."""
+    """Create the builder for a lane's rules that call the relay.
+
+    - `is_sticky`: the lane balances by hash, so that a retry can be steered.
+    - `is_hurried`: the lane stops inspecting a response after two seconds."""
     policy = gateway.guarded.of(pool)
     has_room = policy is not None and policy.buffer > MAX_HISTORY_BYTES
     traffic = gateway.traffic_of(pool)
@@ -54,20 +59,23 @@ def referrals_of(
 
 
 def keeping_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
-    """Keep what it takes to send the request again: it is gone once a node responds. Must precede the rewriting of its path."""
+    """Rules that copy the request into variables so that the relay can resend it: HAProxy drops the request once a node
+    responds. They must precede the rewriting of the path."""
     traffic = gateway.traffic_of(pool)
     if traffic.method_key is None:
-        yield set_var(Var.TARGET, 'pathq,regsub("[|]","%7C",g)')  # a ticket's fields are separated by that
+        # `|` is escaped, because it separates the fields that the guard gets for monotonic reads.
+        yield set_var(Var.TARGET, 'pathq,regsub("[|]","%7C",g)')
     if traffic.grpc:
         return
     if traffic.method_key is None:
         yield set_var(Var.HEADERS, "req.hdrs")
-    # A larger body is not fully buffered.
+    # A body above `MAX_BUFFERED_BYTES` is not kept, because HAProxy may have only a part of it.
     yield set_var(Var.RESEND, "req.body", *cond("req.body_size", "le", MAX_BUFFERED_BYTES))
 
 
 def header_lines() -> tuple[Words, ...]:
-    """For the frontend `calls`, before it removes the relay's headers. The first trip of a referred request logs it."""
+    """Rules for the frontend `calls` that read the relay's headers `WAITED` and `REFERRAL` before they are removed. A
+    request that the relay resends during a routing decision is not logged, because its original is."""
     waited = f"%[var({Var.WAITED})]"
     return (
         set_var(Var.WAITED, f"req.hdr({WAITED})"),
@@ -79,11 +87,12 @@ def header_lines() -> tuple[Words, ...]:
 
 
 def admission_line() -> Words:
-    """That first trip has also counted it for methods, rate limits and API keys."""
+    """The rule that admits a request which the relay resends during a routing decision. The original has already
+    counted for methods, rate limits and API keys."""
     return words("http-request", "allow", "if", *if_found(Var.REFERRED))
 
 
 def record_line() -> Words:
-    """For the frontend `reads`: serve the record of the nodes."""
+    """The rule in the frontend `reads` that serves the guard's snapshot of the nodes to the relay."""
     is_query = (*cond("path", RECORD_PATH), *cond(f"req.hdr({REFERRAL})", "-m", "found"))
     return words("http-request", "use-service", "lua.nodegate_record", "if", *is_query)

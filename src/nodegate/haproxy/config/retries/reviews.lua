@@ -1,13 +1,14 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: refers a response that a rule doubts, and carries out the relay's instruction. failover.py has the
--- rules, and referrals.lua explains LANE.
+-- Appended to guard.lua: asks the relay about a doubtful response, and carries out the relay's instruction. failover.py
+-- has the rules, and referrals.lua explains LANE.
 --
 --   ${NODEGATE_LOOKUPS}              a sample: the value for txn.lookups, if the request is a lookup or a write
 --   ${NODEGATE_FOUND_ELSEWHERE}      a sample: absent if the native binding knows no better node for the lookup
 --   ${NODEGATE_INSPECTED}            a sample: present if the native binding has found no fault in the response
 --   lua.nodegate_review CHECK LANE   an action on a response, while HAProxy can still retry
---   lua.nodegate_correct_status      an action on a response with a client error's status: gives a result the status 200
+--   lua.nodegate_correct_status      an action on a response with a client error's status: gives a result the status
+--                                    200
 --   lua.nodegate_finish LANE         an action on the last response, if it is not the first or is still in doubt
 --   lua.nodegate_confirm LANE        an action on the response to a resent transaction
 
@@ -24,8 +25,10 @@ do
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local UNAVAILABLE = "no node is known to have the newest block, try again soon"
   local NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
-  local REFERRED = "=" -- in txn.in_doubt
-  local REFUSALS = { [401] = true, [402] = true, [403] = true, [425] = true, [429] = true } -- these statuses have rules of their own
+  -- The value of txn.in_doubt while a check of the response, or the relay's instruction for it, is pending.
+  local REFERRED = "="
+  -- HTTP statuses with which a node refuses a call. Other rules handle them, so they are never corrected to 200.
+  local REFUSALS = { [401] = true, [402] = true, [403] = true, [425] = true, [429] = true }
 
   local function has_whole_body(txn)
     local length = txn.f:res_body_len() or 0
@@ -33,7 +36,8 @@ do
     return length >= txn.f:res_body_size()
   end
 
-  -- Client libraries take status 400 for a failure without reading the body, and the checks below would skip its result.
+  -- Change a 4xx status to 200 if the body has a JSON-RPC result. Client libraries would take the response for a
+  -- failure without reading it, and the other checks would skip it.
   local function correct_status(txn)
     local f, status = txn.f, txn.f:status()
     if status // 100 ~= 4 or REFUSALS[status] or guard.form(txn:get_var(Var.POOL)) ~= "jsonrpc" then return end
@@ -46,16 +50,18 @@ do
 
   core.register_action("nodegate_correct_status", { "tcp-res" }, correct_status)
 
-  -- ---- Each check returns the fields of a referral if it doubts the response.
+  -- ---- Response checks. For a doubtful response, each returns the fields to send to the relay.
 
   local checks = {}
 
-  -- Also records what the node has and lacks.
+  -- Have the guard grade a lookup's response, and name the nodes that may have more. The guard also records which items
+  -- this node has and lacks.
   local function read_lookups(txn)
     local f = txn.f
     local is_diverted = (txn:get_var(Var.AHEAD) or f:srv_name()) ~= f:srv_name()
     for poll = 0, BODY_POLLS do
-      local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
+      -- With the native binding, the rule's converter has already waited for the body.
+      local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn)
       local ids, is_usable, grades, lacks_old, needs_heads = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
       if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, may_be_old = lacks_old, needs_heads = needs_heads } end
       core.msleep(BODY_POLL_MS)
@@ -65,7 +71,8 @@ do
   function checks.lookup(txn)
     if not txn:get_var(Var.LOOKUPS) then return end
     local found = read_lookups(txn)
-    if txn:get_var(Var.PINNED) then return end -- the relay wants this node's own response
+    -- The relay has pinned the request because it wants this node's own response.
+    if txn:get_var(Var.PINNED) then return end
     found.lacks_old_item = found.may_be_old and txn:get_var(Var.HISTORY_LANE) ~= nil
     if found.alternatives ~= "" or found.lacks_old_item or found.needs_heads then return found end
   end
@@ -75,7 +82,8 @@ do
     local function classify() return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "", txn:get_var(Var.RESEND) or "") end
     local outcome, method, needs_more, _, unmatched = classify()
     if not outcome then return end
-    if not is_counted then -- do the converter's work
+    -- The native converter has not seen this response, so Lua waits for the body and counts the outcome.
+    if not is_counted then
       for _ = 1, BODY_POLLS do
         if not needs_more or has_whole_body(txn) then break end
         core.msleep(BODY_POLL_MS)
@@ -84,7 +92,8 @@ do
       guard.count(f:be_name(), f:srv_name(), outcome, method)
       if unmatched then guard.count(f:be_name(), f:srv_name(), "unmatched", unmatched) end
     end
-    if outcome == "ok" or outcome == "client" or f:status() == 502 or f:status() == 503 then return end -- HAProxy retries on these
+    -- Successes and clients' errors need no retry, and HAProxy retries on 502 and 503 by itself.
+    if outcome == "ok" or outcome == "client" or f:status() == 502 or f:status() == 503 then return end
     if outcome == "internal" then txn:set_var(Var.DOUBTFUL, 1) end -- the node may have taken a transaction first
     if failover.is_repeatable(txn) then return { fault = outcome } end
   end
@@ -93,7 +102,8 @@ do
 
   function checks.invalid(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "invalid" } end
 
-  -- The rules of history.py name the server of a doubtful response, unless they have not seen it to its end.
+  -- Doubt a response that may lack pruned data. During HAProxy's inspection, the rules of history.py must have flagged
+  -- it. Afterwards any read of history is doubted, because those rules have not seen the whole response.
   function checks.history(txn, _, is_inspecting)
     local may_lack = not is_inspecting or txn:get_var(Var.MAY_LACK) == txn.f:srv_name()
     local is_discarded = txn.f:status() == failover.RETRIED_STATUS
@@ -121,7 +131,8 @@ do
     return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
   end
 
-  -- A response that may lack old data is retried at a trusted least-pruned node, or else refused. IRI's are all in that lane.
+  -- Handle a response that may lack old data while the relay is unavailable: retry at a trusted least-pruned node, or
+  -- else refuse it. IRI's responses pass, because all IRI nodes count as least pruned.
   local function history_without_relay(txn, referral)
     local oldest = servers.balanced("pool_" .. referral.pool .. ":history")
     local is_doubted = txn:get_var(Var.MAY_LACK) == referral.server and referral.form ~= "command"
@@ -147,7 +158,8 @@ do
     end
   end
 
-  -- A plain retry can replace most responses. Without one, those that may be wrong are refused.
+  -- Decide on a doubtful response while the relay is unavailable. Retry in HAProxy if possible; otherwise refuse a
+  -- response that may be wrong, and accept any other.
   local function review_without_relay(txn, lane, referral)
     local cause = referral.cause
     if cause == "history" and referral.pool then return history_without_relay(txn, referral) end
@@ -156,7 +168,8 @@ do
       if not is_older(txn) then return { action = "proceed" } end
     end
     local is_miss = cause == "lookup" and not referral.is_usable and not referral.lacks_old_item
-    -- The next node may be pruned, or lack the client's pending transactions.
+    -- A stale response is not retried if the next node could silently lack old data, or the client's pending
+    -- transactions.
     local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) and not reads_pending(txn)
     local is_worth_retry = is_older_worth_retry or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
     local untried = is_miss and alternative_for(txn, referral)
@@ -188,7 +201,8 @@ do
     referral.is_hurried = is_inspecting and lane.hurried
   end
 
-  -- The node is done with a complete response, and the relay's own calls may need its slot.
+  -- Ask the relay about a response. If it is complete, first release the node's connection slot, which the relay's own
+  -- calls may need.
   local function refer_response(txn, lane, referral)
     local f = txn.f
     if has_whole_body(txn) then guard.release_slot(txn[0], f:be_name(), f:srv_name(), f:queue(f:be_name()) > 0) end
@@ -208,9 +222,12 @@ do
     if instruction and instruction.server == txn.f:srv_name() then return instruction end
   end
 
-  -- Refer the response if `checks[name]` doubts it. True if it is not to be checked further. An instruction that replaces
-  -- the response is kept for `nodegate_finish`, and so is the doubt if HAProxy ends its inspection meanwhile. `is_checked`: a
-  -- rule's converter has counted the fault, or found the response older.
+  -- Run `checks[name]` on the response, and ask the relay if it is doubtful. Return true if no further check should
+  -- run. `nodegate_finish` later carries out an instruction that replaces the response, or repeats a review that the
+  -- end of HAProxy's inspection has interrupted.
+  --
+  -- - `is_inspecting`: HAProxy is in its `tcp-response` rules, and so can still retry.
+  -- - `is_checked`: a rule's converter has already counted the fault, or found the response stale.
   local function review(txn, lane, name, is_inspecting, is_checked)
     if kept_instruction(txn) then return true end
     for _, is_rechecked in ipairs({ false, true }) do
@@ -237,17 +254,18 @@ do
     review(txn, referrals.lane_of(...), name, true, native or name == "older")
   end, 5)
 
-  -- HAProxy had no retry left for a response that was discarded, so it counts again.
+  -- Undo the discarding of a response for which HAProxy had no retry left, and mark it to be checked again.
   local function restore_response(txn, status)
     txn.http:res_set_status(status)
     txn:set_var(Var.TRIED, (string.gsub(txn:get_var(Var.TRIED), " ?#?%d* ?%S+$", "")))
     txn:unset_var(Var.STEERED_TO)
     txn:set_var(Var.IN_DOUBT, REFERRED)
-    -- The new ticket was for the retry. It would credit this earlier response with blocks that its node has got since.
+    -- The monotonic-read state was renewed for the retry. It would credit this earlier response with blocks that its
+    -- node has got since.
     if txn:get_var(Var.FORMER_FLOOR) then txn:set_var(Var.FLOOR, txn:get_var(Var.FORMER_FLOOR)) end
   end
 
-  -- For a response that HAProxy has not inspected to the end.
+  -- Run all checks on a response whose inspection HAProxy has not completed.
   local function review_again(txn, lane)
     local doubt = txn:get_var(Var.IN_DOUBT)
     local is_uninspected = doubt == txn.f:srv_name()
@@ -259,7 +277,8 @@ do
     end
   end
 
-  -- On a trip for a referral, the first trip concludes. The relay may compare the two responses.
+  -- Accept the response, and update the statistics of its retries. If the relay has fetched it for comparison with
+  -- another response, only report how complete its lookups are.
   local function accept(txn)
     if not txn:get_var(Var.REFERRED) then
       if txn:get_var(Var.TRIED) then attempts.conclude(txn, txn.f:status(), txn.f:res_body() or "") end
@@ -274,7 +293,8 @@ do
     for name, value in string.gmatch(instruction.headers or "", "([^:\n]+): ([^\n]*)") do reply:add_header(name, value) end
     local id, server = match(instruction.responder or "", "^(%d+) (%S+)")
     if id then txn:set_var(Var.RESPONDER, id .. " " .. server) end
-    -- A pinned request, or one in the lane of the least-pruned nodes, has not recorded what its response shows.
+    -- The guard must record which block the client is about to see. That has not happened if the relay fetched the
+    -- response from a pinned node or the least-pruned nodes' lane.
     local ticket = id and txn:get_var(Var.HISTORIC) and referrals.waived_ticket(txn)
     if ticket then guard.floor_check(id .. "|=behind|" .. ticket, server, text) end
     if instruction.resent_to then txn:set_var(Var.RESENT_TO, instruction.resent_to) end
@@ -296,8 +316,9 @@ do
     return outcome ~= "ok" and method ~= "batch" and not is_null
   end
 
-  -- The client gets a rejected response if no further attempt follows, so that has to pass the remaining checks. A node's
-  -- fault is spared them: they would record it as a read, and the next node would have to catch up with the failing one.
+  -- True if a rejected response is neither truncated nor stale, so that the client may get it if no retry follows. A
+  -- plain error skips these checks: they would record it as a read, and the next node would have to catch up with the
+  -- failing one.
   local function may_reach_client(txn, instruction)
     if instruction.is_fault and is_only_error(txn) then return true end
     return not (checks.range(txn) or checks.older(txn))
@@ -313,7 +334,8 @@ do
       end
       restore_response(txn, tonumber(status))
     end
-    local is_invalid = failover.suspect_if_invalid(txn) -- one that was too slow to be inspected
+    -- An invalid response gets this far if it arrived after HAProxy's inspection had ended.
+    local is_invalid = failover.suspect_if_invalid(txn)
     if is_invalid then review(txn, lane, "invalid", false) else review_again(txn, lane) end
     local instruction = kept_instruction(txn)
     if is_invalid and not instruction then return act.DENY end
@@ -326,10 +348,12 @@ do
       txn:set_var(Var.ADVICE, instruction.advice or "")
     end
     if is_invalid and instruction.action ~= "respond" then return act.DENY end
-    if lane.grpc then return end -- a rule refuses its older responses
+    -- Lua cannot replace a gRPC response. A rule in monotonic.py refuses stale ones instead.
+    if lane.grpc then return end
     end_uncached(txn)
     if instruction.action ~= "respond" and not instruction.refusal then
-      txn:unset_var(Var.CACHE) -- the repeat must not find the rejected response there
+      -- The rejected response must not be cached, or the retry would get it again.
+      txn:unset_var(Var.CACHE)
       if may_reach_client(txn, instruction) then return end
       instruction.refusal = UNAVAILABLE
     end
@@ -338,7 +362,8 @@ do
 
   -- ---- Transactions
 
-  -- A success in the dialect of the node's `failure`. JSON-RPC 1.0 has both fields, and some clients read up to the newline.
+  -- Build a success response in the same JSON-RPC dialect as the node's error response `failure`. JSON-RPC 1.0 has both
+  -- `result` and `error`, and some clients need the final newline.
   local function response_like(failure, id, result)
     local others = string.find(failure, '"result":%s*null') and '"error":null' or '"jsonrpc":"2.0"'
     return "{" .. others .. ',"id":' .. id .. ',"result":' .. result .. "}" .. (match(failure, "\n$") or "")

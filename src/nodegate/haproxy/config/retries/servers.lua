@@ -11,7 +11,7 @@ local function now_ms()
   return time.sec * 1000 + time.usec // 1000
 end
 
--- trust.zig has the rule that the following apply.
+-- True if the server with this id is a trusted node. guard/chain/trust.zig has the rule.
 local function is_trusted(txn, id) return guard.is_trusted(txn:get_var(Var.POOL), tonumber(id)) end
 local function has_third_parties(txn) return not is_trusted(txn, 0) end
 
@@ -22,7 +22,7 @@ local function has_block(txn, name)
   return not block or name == txn:get_var(Var.AHEAD) or guard.has_block(txn:get_var(Var.POOL), block, name)
 end
 
--- The same, and false if the server does not offer the request's method.
+-- True if the server has the blocks and logs that the request needs, and offers its method.
 local function can_serve(txn, name)
   local serving = txn:get_var(Var.SERVING)
   return has_block(txn, name) and (not serving or string.find("," .. serving .. ",", "," .. name .. ",", 1, true) ~= nil)
@@ -32,8 +32,10 @@ local servers = {}
 
 do
   local LIST_SECONDS = 1
-  local MAX_UNCACHED = 16 -- servers in a lane
-  local MAX_LISTED = 32 -- names in a header
+  -- The list of a backend's servers is cached only if it is longer than this.
+  local MAX_UNCACHED = 16
+  -- Maximum number of server names in a response header for the relay.
+  local MAX_LISTED = 32
   local MASK = 0xffffffff
 
   function servers.is_up(f, backend, name)
@@ -41,7 +43,8 @@ do
     return exists and (up == 1 or up == true)
   end
 
-  -- A backend's servers that take requests, by name. Those of a large one are cached, because reading their state is slow.
+  -- `servers.of` lists a backend's servers that take requests, sorted by name. It caches long lists here, because
+  -- reading the servers' state is slow.
   local lists = {}
   function servers.of(backend)
     local now, list = core.now().sec, lists[backend]
@@ -58,7 +61,7 @@ do
     return list
   end
 
-  -- Those that load balancing may choose: backups only while there is no primary.
+  -- List the backend's servers that load balancing may choose: the primaries, or the backups if there is no primary.
   function servers.balanced(backend)
     local all, primaries = servers.of(backend), {}
     for _, server in ipairs(all) do
@@ -67,8 +70,8 @@ do
     return #primaries > 0 and primaries or all
   end
 
-  -- Those of the list that it `accepts`, best first: primaries, then deprioritised nodes (weight 1), then backups. `seed`
-  -- rotates each group. Among those that are no backups, third parties come last.
+  -- Sort a list of servers: trusted nodes, then third parties, then backups. Deprioritised nodes (weight 1) come last
+  -- in the first two groups. `seed` rotates equal servers, and the optional predicate `accepts` filters the list.
   function servers.ranked(pool, list, seed, accepts)
     local groups, all = { {}, {}, {}, {}, {} }, {}
     for _, server in ipairs(list) do
@@ -84,7 +87,8 @@ do
     return all
   end
 
-  -- The lanes of a crowded pool share its main backend. backend/credentials.py explains the trusted one.
+  -- Return the name of the backend for the decision's lane, or the pool's main backend if the lane has none. A call
+  -- that requires trusted nodes gets the backend's trusted variant (backend/credentials.py).
   local function backend_of(pool, decision)
     local lane = "pool_" .. pool .. ":" .. (guard.cut(decision, "lane") or "")
     local backend = core.backends[lane] and lane or "pool_" .. pool
@@ -100,7 +104,8 @@ do
     return listed
   end
 
-  local names = {} -- by backend and id
+  -- A cache of server names by backend and id.
+  local names = {}
   function servers.with_id(backend, id)
     local all, key = core.backends[backend].servers, backend .. " " .. id
     local known = names[key] and all[names[key]]
@@ -112,7 +117,8 @@ do
     return names[key] and all[names[key]]
   end
 
-  -- The ids of all servers of a backend, for a `Query` of shortlist.zig.
+  -- `servers.ids` returns the ids of all of a backend's servers, packed for a `Query` of shortlist.zig. It caches them
+  -- here.
   local id_lists = {}
   function servers.ids(backend)
     local now, lane = core.now().sec, id_lists[backend]
@@ -123,9 +129,10 @@ do
     return id_lists[backend].ids
   end
 
-  -- The SDBM hash of the keys that fall on a server's first point of HAProxy's ring. Early releases of 3.0 to 3.2, such as
-  -- Debian 13's, derive it from the id by Bob Jenkins' integer hash.
+  -- By HAProxy branch, the first patch release that places a server on the hash ring by its plain id. Earlier ones,
+  -- such as Debian 13's, apply Bob Jenkins' integer hash to the id.
   local FIRST_PLAIN_PATCH = { ["3.0"] = 13, ["3.1"] = 10, ["3.2"] = 7 }
+  -- Return the SDBM hash that a key must have to fall on the server's first point of HAProxy's hash ring.
   local function ring_position(id)
     local branch, patch = match(core.get_info().Version, "^(%d+%.%d+)%.?(%d*)")
     if (tonumber(patch) or 0) >= (FIRST_PLAIN_PATCH[branch] or 0) then return id * 4096 end
@@ -137,12 +144,15 @@ do
     return (id ~ 0xb55a4f09 ~ id >> 16) * 3221225473 & MASK
   end
 
-  -- Have HAProxy's next retry go to the server with this id. A retry ignores `use-server`, but hashes txn.hash_key again.
+  -- By server id, a cached key that HAProxy hashes to that server.
   local hash_keys = {}
+  -- Have HAProxy's next retry go to the server with this id. A retry ignores `use-server`, but hashes txn.hash_key
+  -- again.
   function servers.steer(txn, id)
     local FACTOR, position, number = 65599, not hash_keys[id] and ring_position(id), 0
     local square = FACTOR * FACTOR & MASK
-    while not hash_keys[id] do -- a few hundred rounds, until three more bytes can make up the difference
+    -- Try numeric prefixes until three more bytes can give the key the wanted hash. That takes a few hundred rounds.
+    while not hash_keys[id] do
       number = number + 1
       local prefix, hash = tostring(number), 0
       for index = 1, #prefix do hash = hash * FACTOR + string.byte(prefix, index) & MASK end
@@ -157,7 +167,8 @@ do
     local server = servers.with_id(backend, tonumber(id))
     if not server then return end
     local is_draining = server:is_draining()
-    if is_draining ~= true and is_draining ~= 1 then return server:get_name() end -- its type depends on HAProxy's version
+    -- `is_draining` is a boolean or a number, depending on HAProxy's version.
+    if is_draining ~= true and is_draining ~= 1 then return server:get_name() end
   end)
 
   core.register_action("nodegate_serving_node", { "http-req" }, function(txn)
@@ -170,12 +181,13 @@ do
     if best then txn:set_var(Var.AHEAD, best) end
   end)
 
-  -- Sets txn.pinned to the node that txn.pick names, unless that is in txn.tried. Without such a node, txn.pick becomes the
-  -- value for the response. contract/headers.py describes both.
+  -- Pin the request to the node that the relay has named in txn.pick. If that node is unavailable or already tried,
+  -- txn.pick becomes the value of the response's header (`PICK` in contract/headers.py).
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
     local pool, decision, pick = txn:get_var(Var.POOL), txn:get_var(Var.DECISION), txn:get_var(Var.PICK)
     local named, _, tried = match(pick, " =(.+)"), attempts.of(txn)
-    if not named then -- from a relay of 0.6.0, during a rollback
+    -- During a rollback, a relay of release 0.6.0 names no node, and expects a list of the lane's servers.
+    if not named then
       local listed = servers.listing(pool, decision, tonumber(match(pick, "^%d+")) or 0, match(pick, "primary$"))
       local first = table.move(listed, 1, math.min(#listed, MAX_LISTED), 1, {})
       return txn:set_var(Var.PICK, concat({ #first, table.unpack(first) }, " "))

@@ -8,14 +8,15 @@ from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.config.retries.referrals import Referrals
 
 MIN_RETRIES = 5
-"""In a lane whose methods all have such statuses, since a single node may have the data."""
+"""Minimum retries in a lane whose methods all have `retry_statuses`, since only a single node may have the data."""
 
 METHODS_PER_LINE = 30
-"""A line has at most `syntax.MAX_WORDS` words."""
+"""Maximum method names in one rule, because a configuration line has at most `syntax.MAX_WORDS` words."""
 
 
 def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
-    """One rule for all methods with the same statuses, because each rule costs every response of the lane."""
+    """Rules that try another node after one of a method's `retry_statuses`. Methods with the same statuses share a
+    rule, because HAProxy evaluates each rule for every response."""
     if lane is None:
         return ()
     methods: dict[tuple[int, ...], list[str]] = {}
@@ -30,7 +31,8 @@ def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
 
 
 def retries(configured: int, lane: LaneConfig | None) -> int:
-    """The lane's retries, given the pool's; 0 stays 0."""
+    """The lane's number of retries: the `configured` one, raised to `MIN_RETRIES` if all of its methods have
+    `retry_statuses`. 0 stays 0."""
     searches = lane is not None and 0 < len(lane.methods) == len(lane.retry_statuses)
     if configured and searches:
         return max(configured, MIN_RETRIES)

@@ -1,10 +1,9 @@
 """Transactions survive a dying node: a method with `resend` is retried like an idempotent one.
 
-The first node may have accepted the transaction and passed it on, so that the next one returns an error such as "already
-known". `reviews.lua` then responds with the transaction's hash, which the guard has computed from the request. It does
-so only if an earlier attempt has reached a node, because a client's own duplicate must get the node's error. The relay
-resends what HAProxy cannot, and says so in the header `RESENT`. See docs/decisions/failover.md.
-"""
+The first node may have accepted the transaction and passed it on, so that the next one returns an error such as
+"already known". `reviews.lua` then responds with the transaction's hash, which the guard has computed from the request.
+It does so only if an earlier attempt has reached a node, because a client's own duplicate must get the node's error.
+The relay resends what HAProxy cannot, and says so in the header `RESENT`. See docs/decisions/failover.md."""
 
 from __future__ import annotations
 
@@ -15,11 +14,12 @@ from nodegate.haproxy.config.retries.referrals import Referrals
 from nodegate.haproxy.contract.variables import Var
 
 IS_TRANSACTION = if_found(Var.TRANSACTION)
-"""The condition that the request may be resent."""
+"""The condition that the request submits a transaction which may be resent to another node."""
 
 
 def attempt_lines() -> tuple[Words, ...]:
-    """Note an attempt that a node may have accepted. They must precede the rules that accept a response.
+    """Rules that note when a node may have accepted a transaction although its attempt failed. They must precede the
+    rules that accept a response.
 
     These rules start again for each attempt that gets a connection. A condition on the status waits until there is one,
     the connection is closed, or the lane's inspect delay is over."""
@@ -34,17 +34,20 @@ def attempt_lines() -> tuple[Words, ...]:
 
 
 def request_line(*when: str) -> Words:
-    """It must precede the rules that read `IS_TRANSACTION`."""
+    """The rule that stores the hash of a resendable transaction. It must precede the rules that read
+    `IS_TRANSACTION`."""
     return set_var(Var.TRANSACTION, "lua.nodegate_transaction", *when)
 
 
 def review_rule(referrals: Referrals) -> Words:
-    """Refer an error for a method with `fill`: the transaction may have been executed nevertheless."""
+    """The rule that passes an error of a transaction method with the policy key `fill` to the relay, because the node
+    may have executed the transaction nevertheless."""
     return referrals.review(
         "unfilled", *IS_TRANSACTION, *IS_UNREAD, *cond("res.body", "-m", "sub", '"error"')
     )
 
 
 def response_line(referrals: Referrals) -> Words:
-    """It may end the response's rules, so it must be the last."""
+    """The rule that turns an "already known" error for a resent transaction into a success. It may end the response's
+    rules, so it must be the last."""
     return referrals.action("http-response", "confirm", *if_found(Var.RESENT))
