@@ -27,6 +27,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
+from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import BLOCK_SERVER, Line, Words, stick_table, words
 from nodegate.haproxy.config.retries.referrals import Referrals
 from nodegate.haproxy.contract.decision import Part
@@ -207,9 +208,10 @@ def _unavailable(gateway: GatewaySpec, pool: str) -> Words:
     traffic = gateway.traffic_of(pool)
     if traffic.grpc:
         return GRPC_UNAVAILABLE
-    return words(
-        *("return", "status", 200 if style_of(traffic) is Style.JSON_RPC else 503),
-        *("content-type", "application/json", "hdr", "Cache-Control", "no-store"),
-        *("hdr", "X-Nodegate-Rule", BLOCK_UNAVAILABLE),
-        *("lf-string", Line(f"%[var({Var.UNAVAILABLE}),{ESCAPE_DEL}]")),
+    return return_action(
+        200 if style_of(traffic) is Style.JSON_RPC else 503,
+        {**UNCACHED, "X-Nodegate-Rule": BLOCK_UNAVAILABLE},
+        JSON,
+        "lf-string",
+        Line(f"%[var({Var.UNAVAILABLE}),{ESCAPE_DEL}]"),
     )

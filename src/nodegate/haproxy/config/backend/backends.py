@@ -38,6 +38,7 @@ from nodegate.haproxy.config.firewall import api_keys, rules, tokens
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import any_of, cond, if_found, set_var
+from nodegate.haproxy.config.language.responses import JSON, return_action
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, milliseconds, words
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.relay.audits import sampling_lines
@@ -439,13 +440,7 @@ def _no_websocket(traffic: Traffic) -> Words:
     body = errors.body(error_responses.style_of(traffic), 403, "this pool does not allow WebSockets")
     return words(
         "http-request",
-        "return",
-        "status",
-        403,
-        "content-type",
-        "application/json",
-        "string",
-        body,
+        *return_action(403, {}, JSON, "string", body),
         "if",
         *cond("req.hdr(upgrade)", "-m", "found"),
     )

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from nodegate.common.model import Traffic
+from nodegate.haproxy.config.language.responses import UNCACHED, header_words
 from nodegate.haproxy.config.language.syntax import Line, Words, words
 from nodegate.haproxy.contract.errors import (
     GRPC_CODES,
@@ -94,20 +95,8 @@ def overloaded(style: Style, pool: str, retry: str) -> Words:
         content = words("hdr", "grpc-status", GRPC_CODES[429], "hdr", "grpc-message", text, *pushback)
     else:
         content = _content(style, 503, text, of_pool=True, by_call=True)
-    return words(
-        "status",
-        503,
-        *content,
-        "hdr",
-        "Cache-Control",
-        "no-store",
-        "hdr",
-        "Retry-After",
-        retry_after(style, f"%[{retry}]"),
-        "hdr",
-        "X-Nodegate-Rule",
-        "queue",
-    )
+    headers = {**UNCACHED, "Retry-After": retry_after(style, f"%[{retry}]"), "X-Nodegate-Rule": "queue"}
+    return words("status", 503, *content, *header_words(headers))
 
 
 def _retry_seconds(policy: str) -> str:

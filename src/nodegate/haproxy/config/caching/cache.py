@@ -33,6 +33,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
+from nodegate.haproxy.config.language.responses import JSON, return_action
 from nodegate.haproxy.config.language.syntax import (
     CACHE_LOOKUP,
     CACHE_SPLIT,
@@ -139,19 +140,8 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
 
 def _return_hit_line() -> Words:
     """Return the rule that responds with a cache hit whose body is in `txn.cache`."""
-    return words(
-        "http-request",
-        "return",
-        "status",
-        200,
-        "content-type",
-        "application/json",
-        "hdr",
-        "X-Cache",
-        f"%[{_lookup_bytes(0, 5)},rtrim(-)]",
-        "lf-string",
-        f"%[{_lookup_bytes(6)}]",
-    )
+    headers = {"X-Cache": f"%[{_lookup_bytes(0, 5)},rtrim(-)]"}
+    return words("http-request", *return_action(200, headers, JSON, "lf-string", f"%[{_lookup_bytes(6)}]"))
 
 
 def _deliver_line() -> Words:

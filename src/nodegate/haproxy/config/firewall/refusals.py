@@ -20,6 +20,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var_fmt,
     unless_found,
 )
+from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import Backend, Line, Words, words
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import BATCH_ID, NO_ID, Outcome, RefusalField
@@ -136,17 +137,7 @@ def _rpc_responses() -> tuple[Words, ...]:
         set_var(Var.ID, f"{from_guard('id')},{error_responses.ESCAPE_DEL}"),
         set_var_fmt(Var.ERROR, error),
         words("http-request", "use-service", "lua.nodegate_errors", "if", *is_batch),
-        words(
-            "http-request",
-            "return",
-            "status",
-            200,
-            "hdr",
-            "X-Nodegate-Rule",
-            f"%[var({Var.RULE})]",
-            "if",
-            *no_id,
-        ),
+        words("http-request", *return_action(200, _RULE_HEADER), "if", *no_id),
         *(
             _response(style, status, text, *cond(f"var({Var.STATUS})", "eq", status))
             for status in (200, *STATUSES)
@@ -190,30 +181,15 @@ def _field(field: RefusalField) -> str:
     return f"var({Var.DECISION}),field({field},|)"
 
 
+_RULE_HEADER = {"X-Nodegate-Rule": f"%[var({Var.RULE})]"}
 _MESSAGE = f"%[var({Var.REASON}),json(utf8s)] (rule %[var({Var.RULE}),json(utf8s)])"
 
 
 def _response(style: errors.Style, status: int, text: str, *when: str) -> Words:
-    after = errors.retry_after(style, f"%[var({Var.RETRY},1)]")
-    retry = ("hdr", "Retry-After", after) if status in {429, 503} else ()
-    return words(
-        "http-request",
-        "return",
-        "status",
-        status,
-        "content-type",
-        "application/json",
-        "hdr",
-        "Cache-Control",
-        "no-store",
-        "hdr",
-        "X-Nodegate-Rule",
-        f"%[var({Var.RULE})]",
-        *retry,
-        "lf-string",
-        text,
-        *if_clause(when),
-    )
+    headers = UNCACHED | _RULE_HEADER
+    if status in {429, 503}:
+        headers["Retry-After"] = errors.retry_after(style, f"%[var({Var.RETRY},1)]")
+    return words("http-request", *return_action(status, headers, JSON, "lf-string", text), *if_clause(when))
 
 
 _GATEWAY_HEADERS = "authorization,cache-control,traceparent,tracestate,x-api-key"
@@ -223,26 +199,13 @@ _GATEWAY_HEADERS = "authorization,cache-control,traceparent,tracestate,x-api-key
 def _preflight(policy: EnforcedPolicy) -> tuple[Words, ...]:
     is_preflight = if_outcome(Outcome.PREFLIGHT)
     lookup = f"map_str({map_reference(MESSAGES)})"
+    headers = {
+        "Access-Control-Allow-Methods": f"%[str({policy.name}/cors/methods),{lookup}]",
+        "Access-Control-Allow-Headers": f"%[str({policy.name}/cors/headers),{lookup}],{_GATEWAY_HEADERS}",
+        "Access-Control-Max-Age": f"%[str({policy.name}/cors/age),{lookup}]",
+        "Vary": "Origin",
+    }
     return (
         set_var(Var.VERDICT, "str(served)", *is_preflight),
-        words(
-            "http-request",
-            "return",
-            "status",
-            204,
-            "hdr",
-            "Access-Control-Allow-Methods",
-            f"%[str({policy.name}/cors/methods),{lookup}]",
-            "hdr",
-            "Access-Control-Allow-Headers",
-            f"%[str({policy.name}/cors/headers),{lookup}],{_GATEWAY_HEADERS}",
-            "hdr",
-            "Access-Control-Max-Age",
-            f"%[str({policy.name}/cors/age),{lookup}]",
-            "hdr",
-            "Vary",
-            "Origin",
-            "if",
-            *is_preflight,
-        ),
+        words("http-request", *return_action(204, headers), "if", *is_preflight),
     )

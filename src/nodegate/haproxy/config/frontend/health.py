@@ -16,6 +16,7 @@ from nodegate.common.model.lanes import MAIN_LANE, backend_name
 from nodegate.haproxy.config.frontend.client_address import speaks_proxy_protocol
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
+from nodegate.haproxy.config.language.responses import TEXT, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.contract.variables import Var
 
@@ -121,43 +122,17 @@ def empty_get_lines() -> tuple[Words, ...]:
     ready = f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv"
     is_check = if_found(Var.READY)
     none_ready = cond(f"var({Var.READY})", "eq", 0)
-    respond = ("http-request", "return", "status")
-    uncached = ("hdr", "Cache-Control", "no-store")
+    unavailable = return_action(503, {**UNCACHED, "X-Nodegate-Rule": "no-node", "Retry-After": 1})
     return (
         set_var(Var.READY, ready, *empty_get),
         *(words("http-request", f"unset-var({name})", "if", *is_check) for name in (Var.RULE, Var.REASON)),
         set_var(Var.RULE, "str(no-node)", *none_ready),
-        words(
-            *respond,
-            503,
-            *uncached,
-            "hdr",
-            "X-Nodegate-Rule",
-            "no-node",
-            "hdr",
-            "Retry-After",
-            1,
-            "if",
-            *none_ready,
-        ),
+        words("http-request", *unavailable, "if", *none_ready),
         set_var(Var.VERDICT, "str(served)", *is_check),
-        words(*respond, 200, *uncached, "if", *is_check),
+        words("http-request", *return_action(200, UNCACHED), "if", *is_check),
     )
 
 
 def _response(status: int, *condition: str) -> Words:
     text = f"%[var({Var.READY})] ready, %[var({Var.WANTED})] wanted"
-    return words(
-        "http-request",
-        "return",
-        "status",
-        status,
-        "content-type",
-        "text/plain",
-        "hdr",
-        "Cache-Control",
-        "no-store",
-        "lf-string",
-        text,
-        *condition,
-    )
+    return words("http-request", *return_action(status, UNCACHED, TEXT, "lf-string", text), *condition)

@@ -14,6 +14,7 @@ from nodegate.haproxy.config.frontend import client_address, proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
+from nodegate.haproxy.config.language.responses import TEXT, return_action
 from nodegate.haproxy.config.language.syntax import Frontend, Words, milliseconds, words
 from nodegate.haproxy.config.relay import finalized, grpc, handover
 from nodegate.haproxy.config.retries import failover, referrals
@@ -167,8 +168,7 @@ def exporter(gateway: GatewaySpec) -> Frontend:
     Its socket is private: users go through the admin API, which can require a token."""
 
     def respond(path: str, kind: str, text: str) -> Words:
-        content = ("status", 200, "content-type", "text/plain", kind, text)
-        return words("http-request", "return", *content, "if", *cond("path", path))
+        return words("http-request", *return_action(200, {}, TEXT, kind, text), "if", *cond("path", path))
 
     return Frontend(
         name="exporter",

@@ -25,6 +25,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var_fmt,
     unless_found,
 )
+from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
 from nodegate.haproxy.contract.errors import Style, body, retry_after
 from nodegate.haproxy.contract.headers import DECLINED, OWN_CALL
@@ -372,28 +373,9 @@ def _responses(when: str, refused: Words, *, has_lua: bool) -> tuple[Words, ...]
     else:
         kind = "string"
         text = body(Style.PLAIN, REFUSED, "the node's provider is throttling requests")
+    wait = retry_after(Style.JSON_RPC, f"%[var({Var.RETRY},1)]")
+    headers = {**UNCACHED, "Retry-After": wait, "X-Nodegate-Rule": f"%[var({Var.REFUSAL})]"}
     return tuple(
-        words(
-            when,
-            "return",
-            "status",
-            status,
-            "content-type",
-            "application/json",
-            "hdr",
-            "Cache-Control",
-            "no-store",
-            "hdr",
-            "Retry-After",
-            retry_after(Style.JSON_RPC, f"%[var({Var.RETRY},1)]"),
-            "hdr",
-            "X-Nodegate-Rule",
-            f"%[var({Var.REFUSAL})]",
-            kind,
-            text,
-            "if",
-            *refused,
-            *these,
-        )
+        words(when, *return_action(status, headers, JSON, kind, text), "if", *refused, *these)
         for status, these in ((REFUSED, if_found(Var.TERMS)), (503, ()))
     )

@@ -7,6 +7,7 @@ from functools import cache
 from nodegate.common.settings import FabioSettings
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
 from nodegate.haproxy.config.language.lua import LuaProgram
+from nodegate.haproxy.config.language.responses import TEXT, return_action
 from nodegate.haproxy.config.language.syntax import Userlist, Words, words
 from nodegate.haproxy.config.service_routes import maps
 from nodegate.haproxy.config.service_routes.maps import Services, Users, treatment_of
@@ -89,8 +90,7 @@ def access_lines() -> tuple[Words, ...]:
 
 
 def _denied(*when: str) -> Words:
-    response = ("status", 403, "content-type", "text/plain", "string", "access denied")
-    return words("http-request", "return", *response, *when)
+    return words("http-request", *return_action(403, {}, TEXT, "string", "access denied"), *when)
 
 
 def authentication_lines(services: Services, fabio: FabioSettings) -> tuple[Words, ...]:
