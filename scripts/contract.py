@@ -24,7 +24,7 @@ pub fn letters(self: Outcome) [2]u8 {
 }"""
 
 
-ZIG_VARIABLES = (Var.AHEAD, Var.DECISION, Var.LOOKUPS, Var.POOL, Var.RESEND, Var.VERDICT)
+ZIG_VARIABLES = (Var.NEXT_SERVER, Var.DECISION, Var.LOOKUPS, Var.POOL, Var.RESEND, Var.VERDICT)
 """Those that Zig reads itself. HAProxy's rules pass it the others."""
 
 

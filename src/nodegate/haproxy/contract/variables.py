@@ -258,7 +258,7 @@ class Var(StrEnum):
     # Sticky sessions and routing by block height (`affinity`).
     HASH_KEY = "txn.hash_key"
     """The value hashed to pick a node: the client's network, or a random number."""
-    AHEAD = "txn.ahead"
+    NEXT_SERVER = "txn.next_server"
     """The server for the next attempt, which overrides load balancing. Usually its node has a new block that others may
     lack."""
     BALANCED = "txn.balanced"

@@ -129,7 +129,7 @@ pub const fields = struct {
 };
 
 pub const variables = struct {
-    pub const ahead = "txn.ahead";
+    pub const next_server = "txn.next_server";
     pub const decision = "txn.decision";
     pub const lookups = "txn.lookups";
     pub const pool = "txn.pool";

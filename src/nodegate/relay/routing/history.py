@@ -23,7 +23,7 @@ from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.headers import PICK, SERVER
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.jsonrpc import is_error
-from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, Worth
+from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.routing import faults, floors, heads, iri_transactions, steps
@@ -57,14 +57,14 @@ async def review(ctx: RoutingContext) -> Instruction | None:
     # Only the relay's executor can resend a transaction to fill in the fields that its result lacks.
     if ctx.rules.fill:
         return await steps.hand_over(ctx, RetryReason.BEHIND) if gaps.reason else None
-    if not gaps.counts and gaps.need != STATE_INDEX:
+    if not gaps.node_has_data and gaps.need != STATE_INDEX:
         if is_left_to_executor(ctx):
             return None
         gaps = await _cleared(ctx, gaps)
-    if gaps.counts and gaps.worth is Worth.NOT_FOUND and not ctx.rules.compare_heads:
+    if gaps.node_has_data and gaps.kind is ResponseKind.NOT_FOUND and not ctx.rules.compare_heads:
         # The block is recent. But nothing has shown which node is highest, so the archive node may have it first.
         return await _fetch_more(ctx, gaps._replace(need=ctx.query.need), is_optional=True)
-    if gaps.counts:
+    if gaps.node_has_data:
         return None
     if not ctx.query.reaches_head:
         return await _fetch_more(ctx, gaps, is_optional=ctx.rules.live or _is_just_sent(ctx))
@@ -102,11 +102,11 @@ async def _fetch_more(ctx: RoutingContext, own: Gaps, *, is_optional: bool) -> I
         if response.is_whole and ctx.query.is_unproven(own, response.server, response.start):
             return None
         gaps = _gaps(ctx, response.server, response.status, response.start, is_whole=response.is_whole)
-        if not gaps.counts:
+        if not gaps.node_has_data:
             asked.append(response.server)
-        elif gaps.worth is not Worth.FAILURE and (not gaps.reason or ctx.query.is_settled([own, gaps])):
+        elif gaps.kind is not ResponseKind.FAILURE and (not gaps.reason or ctx.query.is_settled([own, gaps])):
             is_empty_after_error = is_error(ctx.text) and not is_error(response.start)
-            if gaps.worth is Worth.NOT_FOUND and not is_empty_after_error:
+            if gaps.kind is ResponseKind.NOT_FOUND and not is_empty_after_error:
                 return None
             return steps.deliver(ctx, Step(RetryReason.BEHIND, refusal=TOO_LARGE), response)
     if is_optional or ctx.query.has(own.need, *asked):
@@ -133,7 +133,7 @@ def _gaps(ctx: RoutingContext, server: str, status: int, text: bytes, *, is_whol
         return ctx.query.gaps(server, status, text, found, is_whole=is_whole)
     # The request reads a list that starts at the oldest item (`oldest_first`), which a pruned node shortens silently.
     if referral.may_hide_gap and status == HTTPStatus.OK:
-        return Gaps(is_in_doubt=True, need=HISTORY, counts=ctx.query.has(HISTORY, server))
+        return Gaps(is_in_doubt=True, need=HISTORY, node_has_data=ctx.query.has(HISTORY, server))
     body = text if referral.verb == "POST" else b""  # only GraphQL says "not found" in its body
     return ctx.query.gaps(server, status, body, Classification(outcome=CallOutcome.OK))
 
@@ -157,7 +157,7 @@ async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
         # pruned data, so the second response shows the same gaps.
         text = await node(referral.body or b"")
         whole = _gaps(ctx, referral.server, referral.status, text, is_whole=True)
-        if not text or whole.worth is not Worth.RESULT:
+        if not text or whole.kind is not ResponseKind.RESULT:
             return gaps
         gaps = whole
     return await ctx.gateway.doubts(referral.pool).cleared(ctx.query, gaps, text, node, archive)

@@ -120,7 +120,7 @@ class PoolState:
     history: History = field(default_factory=History)
     schedule: Schedule = field(default_factory=Schedule)
     head: BlockRef | None = None
-    passed: frozenset[str] = frozenset()
+    compared: frozenset[str] = frozenset()
     """The ids of the nodes whose block hashes have been compared at least once. `disputes` records any failures."""
     has_finality: bool = False
     """True once the nodes have reported a `finalized` block, so that finality need not be assumed from depth."""
@@ -147,7 +147,7 @@ class PoolState:
             if dispute.confirmed:
                 mismatches[name] = (*mismatches.get(name, ()), dispute.mismatch)
         trusted = {
-            node.id for node, _, _, _ in candidates if node.id in self.passed or metered_interval(node)
+            node.id for node, _, _, _ in candidates if node.id in self.compared or metered_interval(node)
         }
         history = self.history if self.history.is_current else History()
         return Consensus(
@@ -172,7 +172,7 @@ class PoolState:
             self,
             disputes=self.disputes.without(node_ids),
             doubts=self.doubts.without(node_ids),
-            passed=self.passed.difference(node_ids),
+            compared=self.compared.difference(node_ids),
         )
 
     def next_round(
@@ -353,7 +353,7 @@ class PoolState:
         results = list(votes.compare_blocks(reports, agreed, planned.unit, trust))
         forked = {each.node_id for each in results if each.mismatch is not None}
         sound = {name: report for name, report in reports.items() if name not in forked}
-        passed = self.passed | {each.node_id for each in results}
+        compared_ids = self.compared | {each.node_id for each in results}
         heads = {name: max((planned.low, *report.hashes)) for name, report in reports.items()}
         results += votes.compare_finality(sound, heads, planned.unit, trust)
         compared: list[votes.Result] = []
@@ -379,7 +379,7 @@ class PoolState:
             self,
             disputes=disputes,
             has_just_ejected=bool(disputes.ejected - self.disputes.ejected),
-            passed=passed,
+            compared=compared_ids,
             schedule=self.schedule.after(nodes, [each.node.id for each in planned.members], planned.at),
             doubts=self.doubts.after(results, planned.at),
             conflicts=planned.conflicts,

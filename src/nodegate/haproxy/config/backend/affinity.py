@@ -53,7 +53,7 @@ GRPC_UNAVAILABLE = words(
 )
 
 _UNDECIDED = "?"
-"""The value of `txn.ahead` if the request requires a block, and no node with that block has been found yet."""
+"""The value of `txn.next_server` if the request requires a block, and no node with that block has been found yet."""
 
 _DEFAULT_BALANCE = PoolSettings().balance
 
@@ -128,8 +128,8 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
         return ()
     via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
     return (
-        set_var(Var.AHEAD, BLOCK_SERVER, *if_guard("newest"), "or", *via_websocket),
-        set_var(Var.REQUIRED, "int(1)", *if_equals(Var.AHEAD, _UNDECIDED)),
+        set_var(Var.NEXT_SERVER, BLOCK_SERVER, *if_guard("newest"), "or", *via_websocket),
+        set_var(Var.REQUIRED, "int(1)", *if_equals(Var.NEXT_SERVER, _UNDECIDED)),
         *(_method_lines(pool) if gateway.traffic_of(pool).metered else ()),
     )
 
@@ -185,7 +185,7 @@ def selection_lines(
     """Return the rules that ask the relay to choose the node, and that respond with an error if no node suits.
 
     The relay is asked for a repeated request, for one that needs new blocks or logs, and if any condition in
-    `undecided` holds. The rules must follow the others that set `Var.AHEAD`.
+    `undecided` holds. The rules must follow the others that set `Var.NEXT_SERVER`.
     """
     causes = [if_found(Var.TRIED), *undecided]
     if routes_by_height(gateway, pool):

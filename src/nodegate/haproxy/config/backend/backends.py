@@ -294,7 +294,7 @@ class _LaneRules:
         if self.has_referrals:
             yield from self._selection()
         if self.policy is not None:
-            yield words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD))
+            yield words("use-server", f"%[var({Var.NEXT_SERVER})]", "if", *if_found(Var.NEXT_SERVER))
         if self.sticky:
             yield from writer_lines(self.gateway, self.name, self.lane)
 

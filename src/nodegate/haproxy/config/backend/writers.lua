@@ -3,7 +3,7 @@
 -- Appended to guard.lua: moves a transaction whose order does not matter from a node with a long queue to another node.
 -- writers.py has the rule.
 --
---   lua.nodegate_leave_queue   an action: sets txn.ahead to the least busy trusted node, if the request's own node
+--   lua.nodegate_leave_queue   an action: sets txn.next_server to the least busy trusted node, if the request's own node
 --                              has a long queue
 
 do
@@ -30,7 +30,7 @@ do
 
   -- The name of the server that the request is about to go to, if that is known.
   local function destination(txn, backend)
-    if txn:get_var(Var.AHEAD) then return txn:get_var(Var.AHEAD) end
+    if txn:get_var(Var.NEXT_SERVER) then return txn:get_var(Var.NEXT_SERVER) end
     local pool, key = txn:get_var(Var.POOL), txn:get_var(Var.HASH_KEY)
     local follows_write = key and not txn:get_var(Var.BALANCED)
     local written_to = follows_write and tonumber(guard.last_write(key .. "|" .. pool) or "")
@@ -52,7 +52,7 @@ do
       local is_deprioritised = server.weight == 1
       if load < least and not is_deprioritised then
         least = load
-        txn:set_var(Var.AHEAD, server.name)
+        txn:set_var(Var.NEXT_SERVER, server.name)
       end
     end
   end)

@@ -242,7 +242,9 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     if sticky:
         # Remember the client's sticky node for cache lookups, unless the request was diverted to another node.
         lines.append(
-            words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))
+            words(
+                "http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.NEXT_SERVER)
+            )
         )
     config = gateway.guarded.lanes(pool).get(lane)
     causes = [(*cacheable, *good)]

@@ -149,8 +149,8 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             words("http-request", "return", "status", 204, "if", *if_found(Var.ANNOUNCED)),
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.DECISION, f"str({OWN_WRITE})", *cond(f"req.hdr({ONCE})", "-m", "found")),
-            set_var(Var.AHEAD, f"req.hdr({SERVER})"),
-            # Unlike `txn.ahead`, `txn.pinned` also selects the server in pools that do not route by block height.
+            set_var(Var.NEXT_SERVER, f"req.hdr({SERVER})"),
+            # Unlike `txn.next_server`, `txn.pinned` also selects the server in pools that do not route by block height.
             set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.BALANCED, f"req.hdr({BALANCED})"),
             set_var(Var.TRUST, f"req.hdr({TRUSTED_ONLY})"),

@@ -201,7 +201,7 @@ do
   -- Return 1 if a retry has strayed to a third party that is neither chosen for it nor the client's own node. The own
   -- node is the first one whose response was discarded for its content.
   core.register_fetches("nodegate_is_stray", function(txn)
-    if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.AHEAD) then return 0 end
+    if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.NEXT_SERVER) then return 0 end
     if txn.f:srv_name() == txn:get_var(Var.PINNED) then return 0 end
     if failover.may_detour_to_third_party(txn) then return 0 end
     -- A call that prefers trusted nodes has returned to the client's own node, because no trusted one was left.

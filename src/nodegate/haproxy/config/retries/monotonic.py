@@ -40,7 +40,7 @@ def applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
 
 def request_lines() -> tuple[Words, ...]:
     """Rules that route a request to a node with the newest block that the client has seen. They must follow the other
-    rules that set `Var.AHEAD` or read `Var.HASH_KEY`."""
+    rules that set `Var.NEXT_SERVER` or read `Var.HASH_KEY`."""
     fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.TARGET, Var.DECISION)
     request = ",".join((f"var({Var.POOL})", *(f"concat(|,{name})" for name in fields)))
     return (
@@ -48,7 +48,9 @@ def request_lines() -> tuple[Words, ...]:
         # the same read.
         set_var(Var.FLOOR, f"var({Var.CACHE}),field(5,|)"),
         set_var(Var.FLOOR, f"{request},lua.nodegate_floor_route"),
-        set_var(Var.AHEAD, f"var({Var.FLOOR}),field(2,|)", *cond(f"var({Var.FLOOR})", "-m", "beg", "use")),
+        set_var(
+            Var.NEXT_SERVER, f"var({Var.FLOOR}),field(2,|)", *cond(f"var({Var.FLOOR})", "-m", "beg", "use")
+        ),
     )
 
 

@@ -2,7 +2,7 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: the nodes for calls that prefer trusted ones. preference.py has the rule.
 --
---   lua.nodegate_prefer_trusted   an action: sets txn.ahead to a trusted node with a free slot, and directs the first
+--   lua.nodegate_prefer_trusted   an action: sets txn.next_server to a trusted node with a free slot, and directs the first
 --                                 retry to another
 
 local preference = {}
@@ -56,21 +56,21 @@ do
       if txn:get_var(need) then return end
     end
     local backend = txn.f:be_name()
-    local chosen = core.backends[backend].servers[txn:get_var(Var.AHEAD) or ""]
+    local chosen = core.backends[backend].servers[txn:get_var(Var.NEXT_SERVER) or ""]
     local has_all_nodes = txn.f:nbsrv(backend) >= txn.f:nbsrv("pool_" .. txn:get_var(Var.POOL))
-    if chosen and is_trusted(txn, chosen:get_puid()) and has_all_nodes then txn:unset_var(Var.AHEAD) end
+    if chosen and is_trusted(txn, chosen:get_puid()) and has_all_nodes then txn:unset_var(Var.NEXT_SERVER) end
   end
 
   core.register_action("nodegate_prefer_trusted", { "http-req" }, function(txn)
     if txn:get_var(Var.HASH_KEY) then txn:set_var(Var.OWN_KEY, txn:get_var(Var.HASH_KEY)) end
     local list, id, chosen, own = free_servers(txn), home_id(txn), nil, nil
     for _, server in ipairs(list) do
-      if server.name == txn:get_var(Var.AHEAD) then chosen = server end
+      if server.name == txn:get_var(Var.NEXT_SERVER) then chosen = server end
       if server.id == id then own = server end
     end
     local first = chosen or own or list[1]
     if not first then return overflow(txn) end
-    txn:set_var(Var.AHEAD, first.name)
+    txn:set_var(Var.NEXT_SERVER, first.name)
     -- The retry is steered in advance, because no rule runs after a refused connection.
     preference.steer(txn, first.name)
   end)

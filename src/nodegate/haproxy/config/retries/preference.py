@@ -14,7 +14,7 @@ from nodegate.haproxy.contract.variables import Var
 
 def request_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """The rule that chooses a trusted node for a call with `prefer_trusted`, unless the relay has already chosen the
-    node. It must follow all other rules that set `Var.AHEAD`."""
+    node. It must follow all other rules that set `Var.NEXT_SERVER`."""
     if pool not in gateway.mixed:
         return ()
     is_open = (*unless_found(Var.PINNED), *unless_found(Var.STEERED_TO))

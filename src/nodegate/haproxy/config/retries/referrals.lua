@@ -4,7 +4,7 @@
 -- referrals.py has the rules, and contract/referrals.py the fields. LANE stands for the arguments SOCKET RETRIES
 -- MAX_BYTES TRAITS.
 --
---   lua.nodegate_own_or_trusted LANE   an action: sets txn.ahead to a trusted node if the lane lacks the client's own
+--   lua.nodegate_own_or_trusted LANE   an action: sets txn.next_server to a trusted node if the lane lacks the client's own
 --   lua.nodegate_select LANE           an action on a request for which no suitable node is known
 
 local referrals = { NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon" }
@@ -23,7 +23,7 @@ do
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
 
   -- The variables that a referral sends and an instruction may replace, by the name of their field in both messages.
-  local EXCHANGED = { ahead = Var.AHEAD, own_node = Var.OWN_NODE, steered_to = Var.STEERED_TO, indexed = Var.INDEXED, unindexed = Var.UNINDEXED }
+  local EXCHANGED = { ahead = Var.NEXT_SERVER, own_node = Var.OWN_NODE, steered_to = Var.STEERED_TO, indexed = Var.INDEXED, unindexed = Var.UNINDEXED }
   -- The further fields of a referral that are copied from the variable of the same name.
   local SENT = {
     "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
@@ -191,7 +191,7 @@ do
 
   core.register_action("nodegate_own_or_trusted", { "http-req" }, function(txn, ...)
     local pool, backend = txn:get_var(Var.POOL), txn.f:be_name()
-    if not has_third_parties(txn) or txn:get_var(Var.PINNED) or servers.is_up(txn.f, backend, txn:get_var(Var.AHEAD) or "?") then return end
+    if not has_third_parties(txn) or txn:get_var(Var.PINNED) or servers.is_up(txn.f, backend, txn:get_var(Var.NEXT_SERVER) or "?") then return end
     local own_id = guard.home_of(pool, txn:get_var(Var.DECISION))
     if own_id == 0 then referrals.take_variables(txn, referrals.refer(txn, referrals.lane_of(...), { cause = "own_node" }) or {}) end
     own_id = tonumber(match(txn:get_var(Var.OWN_NODE) or "", "^%d+")) or own_id
@@ -200,6 +200,6 @@ do
       if server.id == own_id then return end
     end
     local best = servers.ranked(pool, balanced, own_id, function(server) return is_trusted(txn, server.id) end)[1]
-    if best then txn:set_var(Var.AHEAD, best.name) end
+    if best then txn:set_var(Var.NEXT_SERVER, best.name) end
   end, 4)
 end

@@ -58,7 +58,7 @@ do
   -- this node has and lacks.
   local function read_lookups(txn)
     local f = txn.f
-    local is_diverted = (txn:get_var(Var.AHEAD) or f:srv_name()) ~= f:srv_name()
+    local is_diverted = (txn:get_var(Var.NEXT_SERVER) or f:srv_name()) ~= f:srv_name()
     for poll = 0, BODY_POLLS do
       -- With the native binding, the rule's converter has already waited for the body.
       local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn)

@@ -3,7 +3,7 @@
 -- Appended to guard.lua: HAProxy's servers, and the choices among them that need no waiting.
 --
 --   lua.nodegate_server_name    a converter, with a BACKEND: from the id of a server to its name, unless it is draining
---   lua.nodegate_serving_node   an action: sets txn.ahead to one of the servers in txn.serving
+--   lua.nodegate_serving_node   an action: sets txn.next_server to one of the servers in txn.serving
 --   lua.nodegate_pick           an action on a request from the relay: chooses its node
 
 local function now_ms()
@@ -19,7 +19,7 @@ local function has_third_parties(txn) return not is_trusted(txn, 0) end
 local function has_block(txn, name)
   if string.find(txn:get_var(Var.UNINDEXED) or "", " " .. name .. " ", 1, true) then return false end
   local block = txn:get_var(Var.REQUIRED) and guard.required_block(txn:get_var(Var.DECISION))
-  return not block or name == txn:get_var(Var.AHEAD) or guard.has_block(txn:get_var(Var.POOL), block, name)
+  return not block or name == txn:get_var(Var.NEXT_SERVER) or guard.has_block(txn:get_var(Var.POOL), block, name)
 end
 
 -- True if the server has the blocks and logs that the request needs, and offers its method.
@@ -174,11 +174,11 @@ do
   core.register_action("nodegate_serving_node", { "http-req" }, function(txn)
     local home, best, best_score = txn:get_var(Var.HASH_KEY) or math.random(1 << 30), nil, -1
     for name in string.gmatch(txn:get_var(Var.SERVING), "[^,]+") do
-      if name == txn:get_var(Var.AHEAD) then return end
+      if name == txn:get_var(Var.NEXT_SERVER) then return end
       local score = txn.c:crc32(home .. name, 1) -- rendezvous hashing keeps a client at one node
       if score > best_score and servers.is_up(txn.f, txn.f:be_name(), name) and has_block(txn, name) then best, best_score = name, score end
     end
-    if best then txn:set_var(Var.AHEAD, best) end
+    if best then txn:set_var(Var.NEXT_SERVER, best) end
   end)
 
   -- Pin the request to the node that the relay has named in txn.pick. If that node is unavailable or already tried,

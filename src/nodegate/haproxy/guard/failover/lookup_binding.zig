@@ -211,7 +211,7 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
 }
 
 fn isDiverted(sample: *Sample) bool {
-    const next_server = failover.variable(sample, contract.variables.ahead) orelse return false;
+    const next_server = failover.variable(sample, contract.variables.next_server) orelse return false;
     return fetches.server_name.of(sample) and !std.mem.eql(u8, next_server, sample.bytes());
 }
 

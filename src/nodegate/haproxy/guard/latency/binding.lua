@@ -36,7 +36,7 @@ core.register_fetches("nodegate_may_hedge", function(txn)
   if f:status() or txn:get_var(Var.UNBUFFERED) then return end
   -- A steered, pinned or retried request is not hedged: HAProxy would choose the second node without regard to a new
   -- block, a quorum read, or nodes that have failed.
-  if txn:get_var(Var.AHEAD) or txn:get_var(Var.PINNED) or txn:get_var(Var.TRIED) then return end
+  if txn:get_var(Var.NEXT_SERVER) or txn:get_var(Var.PINNED) or txn:get_var(Var.TRIED) then return end
   -- Hedging adds load, so the lane must have no queue and be at most half full.
   if f:nbsrv(backend) > 1 and f:queue(backend) == 0 and f:be_conn_free(backend) >= f:be_conn(backend) then return "1" end
 end)

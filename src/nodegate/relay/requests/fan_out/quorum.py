@@ -328,7 +328,7 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
         gaps = await sender.results.doubts.cleared(
             votes.query, votes.query.gaps(server, response.status, text, found), text, fetch
         )
-    if gaps.counts:
+    if gaps.node_has_data:
         votes.add(node, pick, vote, response)
     else:
         votes.doubtful.append((node, pick, vote, response))

@@ -44,7 +44,7 @@ class Doubts:
 
         - `node`: sends a call like the one that has returned the response.
         - `archive`: sends a call to a node with the longest index."""
-        if gaps.counts or gaps.pruned or gaps.undated or is_error(response):
+        if gaps.node_has_data or gaps.pruned or gaps.undated or is_error(response):
             return gaps
         if query.rules.transaction_lookup and query.since:
             found = await node(encode_call(query.rules.transaction_lookup, [query.since]))

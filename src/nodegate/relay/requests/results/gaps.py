@@ -40,11 +40,11 @@ _SPELLINGS = {"*": rb'[^"]*', ":": rb":\s*", ",": rb",\s*"}
 _LACKS_DATA = frozenset({ErrorClass.NOT_FOUND, ErrorClass.MISSING, ErrorClass.PRUNED})
 
 
-class Worth(IntEnum):
+class ResponseKind(IntEnum):
     """The kinds of response, ordered from the most to the least useful for the client."""
 
     RESULT = auto()
-    CLIENTS_ERROR = auto()
+    CLIENT_ERROR = auto()
     NOT_FOUND = auto()
     FAILURE = auto()
 
@@ -52,7 +52,7 @@ class Worth(IntEnum):
 class Gaps(NamedTuple):
     """What one node's response lacks, such as pruned parts or items that were not found."""
 
-    worth: Worth = Worth.RESULT
+    kind: ResponseKind = ResponseKind.RESULT
     unfound: tuple[bytes, ...] = ()
     """The excerpts of the response that report an item as not found. The node may be behind, or pruned."""
     pruned: int = 0
@@ -63,15 +63,15 @@ class Gaps(NamedTuple):
     """Whether the result may lack more than its text shows."""
     need: Need = Need()
     """The old data that a node must have before this response can be believed."""
-    counts: bool = True
+    node_has_data: bool = True
     """Whether the responding node has the data in `need`, so that the client may get this response."""
 
     @property
     def reason(self) -> RetryReason | None:
         """Why another node may have more: one that is ahead (`BEHIND`), or only one with more history (`PRUNED`)."""
-        if self.unfound or self.worth is Worth.NOT_FOUND:
+        if self.unfound or self.kind is ResponseKind.NOT_FOUND:
             return RetryReason.BEHIND
-        return None if self.counts else RetryReason.PRUNED
+        return None if self.node_has_data else RetryReason.PRUNED
 
     @property
     def missing(self) -> int:
@@ -81,16 +81,16 @@ class Gaps(NamedTuple):
         """Whether this response is more complete than an earlier one.
 
         Any result replaces one that is in doubt: that may be a shorter list, which has fewer gaps to show."""
-        if earlier.is_in_doubt and not earlier.counts and self.worth is Worth.RESULT:
+        if earlier.is_in_doubt and not earlier.node_has_data and self.kind is ResponseKind.RESULT:
             return True
         return self._rank < earlier._rank
 
     @property
-    def _rank(self) -> tuple[Worth, int, bool]:
-        return self.worth, self.missing, not self.counts
+    def _rank(self) -> tuple[ResponseKind, int, bool]:
+        return self.kind, self.missing, not self.node_has_data
 
 
-FAILURE = Gaps(Worth.FAILURE)
+FAILURE = Gaps(ResponseKind.FAILURE)
 
 
 class Query(NamedTuple):
@@ -112,16 +112,18 @@ class Query(NamedTuple):
         is_result = status < HTTPStatus.BAD_REQUEST and found.outcome is CallOutcome.OK
         is_empty = is_result and not self.rules.is_partial and _NOT_FOUND.search(text) is not None
         if is_empty or status == HTTPStatus.NOT_FOUND or found.error_class in _LACKS_DATA:
-            gaps = Gaps(Worth.NOT_FOUND, need=Need() if self._is_recent else self.need)
+            gaps = Gaps(ResponseKind.NOT_FOUND, need=Need() if self._is_recent else self.need)
         elif not is_result:
             return (
-                FAILURE if found.outcome.is_fault or found.error_class is None else Gaps(Worth.CLIENTS_ERROR)
+                FAILURE
+                if found.outcome.is_fault or found.error_class is None
+                else Gaps(ResponseKind.CLIENT_ERROR)
             )
         else:
             gaps = self._gaps_of_result(text, is_whole=is_whole) if self.rules.is_partial else Gaps()
         if self.lacks_state(server):
             gaps = gaps._replace(is_in_doubt=True, need=STATE_INDEX)
-        return gaps._replace(counts=self.has(gaps.need, server))
+        return gaps._replace(node_has_data=self.has(gaps.need, server))
 
     def has(self, need: Need, *servers: str) -> bool:
         """Whether these servers together have as much of the needed data as any node of the pool."""
@@ -192,18 +194,20 @@ class Query(NamedTuple):
 
     def is_settled(self, responses: Sequence[Gaps]) -> bool:
         """True if no further attempt can help: a node with the old data has found all that the other nodes have."""
-        counting = [own for own in responses if own.counts and own.need.data]
+        counting = [own for own in responses if own.node_has_data and own.need.data]
         is_list = self.rules.is_partial and bool(self.rules.new_texts)
 
         def covers(own: Gaps, other: Gaps) -> bool:
-            if len(counting) > 1 and (own.worth, own.missing) <= (other.worth, other.missing):
+            if len(counting) > 1 and (own.kind, own.missing) <= (other.kind, other.missing):
                 # A node with the old data was asked again after it had caught up, and lacks no more than the other.
                 return True
-            if own.worth is not Worth.NOT_FOUND:
+            if own.kind is not ResponseKind.NOT_FOUND:
                 return set(own.unfound) <= set(other.unfound)
             # "Not found" for a list does not say which item is missing, so it settles nothing. A single item that a
             # node with the old data lacks can only be new.
-            return not is_list and (other.worth is Worth.NOT_FOUND or not (other.pruned or self.rules.cursor))
+            return not is_list and (
+                other.kind is ResponseKind.NOT_FOUND or not (other.pruned or self.rules.cursor)
+            )
 
         return len(responses) > 1 and any(all(covers(own, other) for other in responses) for own in counting)
 

@@ -97,7 +97,7 @@ class Executor:
                     break
                 spent = spent.after_attempt(clock() - started, rejection, is_lost=last.response is None)
                 if (repeat := self._repeat(job, rejection, spent, judge)) is None:
-                    if best.gaps and not best.gaps.counts:
+                    if best.gaps and not best.gaps.node_has_data:
                         raise ConnectionResetError("no node with the data has completed a response")
                     break
                 job = repeat
@@ -201,7 +201,7 @@ def _is_better(last: _Outcome, earlier: _Outcome) -> bool:
     if earlier.gaps is None or earlier.gaps.reason is None:
         return True
     final = None if last.rejection else last.response
-    if final and (not earlier.gaps.counts or final.headers.get(RULE) == NO_BLOCK):
+    if final and (not earlier.gaps.node_has_data or final.headers.get(RULE) == NO_BLOCK):
         return True
     return (last.gaps or FAILURE).improves_on(earlier.gaps)
 

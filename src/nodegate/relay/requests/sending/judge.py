@@ -51,7 +51,7 @@ class GapJudge:
     def needed_data(self) -> tuple[Data, ...]:
         """The kinds of old data that the next node must have, because the nodes so far have lacked them."""
         return tuple(
-            dict.fromkeys(data for each in self._judged if not each.counts for data in each.need.data)
+            dict.fromkeys(data for each in self._judged if not each.node_has_data for data in each.need.data)
         )
 
     def is_settled(self) -> bool:

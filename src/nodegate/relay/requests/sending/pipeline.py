@@ -23,7 +23,7 @@ from nodegate.relay.jsonrpc import join_batch
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.messages.bodies import HttpResponse, Read, without_framing
 from nodegate.relay.requests.messages.scanner import is_array
-from nodegate.relay.requests.results.gaps import Gaps, Worth
+from nodegate.relay.requests.results.gaps import Gaps, ResponseKind
 from nodegate.relay.requests.results.pools import Results
 from nodegate.relay.requests.results.transactions import resend_executed, with_missing_fields
 from nodegate.relay.requests.sending.batch_repeats import (
@@ -83,7 +83,7 @@ async def _complete_transaction(
     async def fetch(body: bytes) -> bytes | None:
         return (await _follow_up(executor, job, body))[1]
 
-    resent = await resend_executed(rule, job.call, fetch) if gaps.worth is Worth.NOT_FOUND else None
+    resent = await resend_executed(rule, job.call, fetch) if gaps.kind is ResponseKind.NOT_FOUND else None
     completed = await with_missing_fields(rule, job.call.params, resent or response.plain_body(), fetch)
     if text := completed or resent:
         response.body = text

@@ -19,7 +19,7 @@ from nodegate.enforcement.program import result_rules
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.requests.results import transactions
 from nodegate.relay.requests.results.doubts import KEEP_SECONDS, Doubts
-from nodegate.relay.requests.results.gaps import FAILURE, Gaps, Query, Worth
+from nodegate.relay.requests.results.gaps import FAILURE, Gaps, Query, ResponseKind
 
 POLICY = load_policy("rebased").policy
 METHODS = POLICY.methods
@@ -60,7 +60,7 @@ def test_no_recorded_result_counts_that_differs_from_the_archive_nodes(release: 
     ]
     assert len(differing) >= 8
     for call, result in differing:
-        assert not gaps(call["method"], call["params"], result).counts, call
+        assert not gaps(call["method"], call["params"], result).node_has_data, call
 
 
 @pytest.mark.parametrize("pool", [EQUAL, UNEQUAL])
@@ -112,7 +112,7 @@ def test_no_past_checkpoint_is_safe_while_the_nodes_starts_are_unknown(heights: 
 @pytest.mark.parametrize(("cursor", "counts"), [(9500, False), (9980, True), (10_003, True)])
 def test_a_last_page_of_checkpoints_must_end_near_the_head(cursor: int, counts: bool) -> None:
     page = {"data": [{"sequenceNumber": str(cursor + each)} for each in range(1, 5)], "hasNextPage": False}
-    assert gaps("iota_getCheckpoints", [str(cursor), 20, False], page).counts is counts
+    assert gaps("iota_getCheckpoints", [str(cursor), 20, False], page).node_has_data is counts
 
 
 @pytest.mark.parametrize(("is_descending", "counts"), [(True, True), (False, False)])
@@ -121,7 +121,7 @@ def test_only_a_pages_newest_transactions_may_lack_their_checkpoint(
 ) -> None:
     page = {"data": [{"digest": "a", "effects": {}}, {"digest": "b", "checkpoint": "9"}], "hasNextPage": True}
     params = [{"options": {"showEffects": True}}, "c", 2, is_descending]
-    assert gaps("iotax_queryTransactionBlocks", params, page).counts is counts
+    assert gaps("iotax_queryTransactionBlocks", params, page).node_has_data is counts
 
 
 @pytest.mark.parametrize(("archive_lacks", "is_settled"), [("a", True), ("b", False)])
@@ -144,8 +144,8 @@ def test_a_volunteer_cannot_add_a_transaction_that_the_clients_node_would_have(
     fields: dict[str, str], is_unproven: bool
 ) -> None:
     lookup, found = query("iota_getTransactionBlock", ["a"]), response({"digest": "a", **fields})
-    assert lookup.is_unproven(Gaps(Worth.NOT_FOUND), "volunteer", found) is is_unproven
-    assert not lookup.is_unproven(Gaps(Worth.NOT_FOUND), "archive", found)
+    assert lookup.is_unproven(Gaps(ResponseKind.NOT_FOUND), "volunteer", found) is is_unproven
+    assert not lookup.is_unproven(Gaps(ResponseKind.NOT_FOUND), "archive", found)
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ async def test_a_type_without_a_display_is_remembered_for_an_hour(
         cleared = await doubts.cleared(
             query(*call), gaps(*call, item(None)), response(item(None)), node, archive
         )
-        assert cleared.counts is counts
+        assert cleared.node_has_data is counts
     assert archive.await_count == calls
     assert json.loads(node.await_args.args[0])["params"][1]["showType"]
 
@@ -191,11 +191,11 @@ def test_an_object_without_a_display_is_in_doubt_only_where_an_index_begins_late
 
 
 def test_a_response_is_replaced_only_by_a_more_complete_one() -> None:
-    two, one, not_found = Gaps(pruned=2), Gaps(pruned=1), Gaps(Worth.NOT_FOUND)
+    two, one, not_found = Gaps(pruned=2), Gaps(pruned=1), Gaps(ResponseKind.NOT_FOUND)
     assert [each.improves_on(two) for each in (one, two, not_found, FAILURE)] == [True, False, False, False]
     assert two.improves_on(not_found)
-    assert two.improves_on(Gaps(is_in_doubt=True, counts=False))
-    assert not not_found.improves_on(Gaps(is_in_doubt=True, counts=False))
+    assert two.improves_on(Gaps(is_in_doubt=True, node_has_data=False))
+    assert not not_found.improves_on(Gaps(is_in_doubt=True, node_has_data=False))
 
 
 async def filled(result: Any, *responses: Any) -> tuple[Any, list[Any]]:
