@@ -2,8 +2,7 @@
 and Python calls it through `library`. `nodegate.haproxy.contract.decision` describes its output.
 
 - `validation`: the JSON parser, the policy, and the checks of a request
-- `chain`: what each node has, and what each client has seen
-- `routing`: selects a node by that record, and checks its response
+- `chain`: each node's chain head, and the newest block that each client has seen
+- `routing`: selects a node that has the block which a request needs, and checks that its response is not stale
 - `failover`: classifies responses and lookups
-- `cache`, `keys`, `latency`: the head cache, API keys and hedging
-"""
+- `cache`, `keys`, `latency`: the head cache, API keys and hedging"""

@@ -52,8 +52,8 @@ fn isKey(holder: []const u8) bool {
     return holder.len > key_prefix.len and holder[0] == key_prefix[0];
 }
 
-/// Return the request's API key if it is marked as public, or else null. The pointer is valid as long as the current
-/// key table, `table.current()`.
+/// Return the request's API key if it is public (meant for many users, as in a web page), or else null. The pointer is
+/// valid until this thread next calls `table.current()`.
 pub fn publicKey(decision: []const u8) ?*const Key {
     const stored = table.current() orelse return null;
     if (!stored.has_public_keys) return null;
@@ -88,7 +88,8 @@ pub fn clientId(decision: []const u8) []const u8 {
     return withNetwork(holder, "/", decision);
 }
 
-/// The client id of a request with a valid key; empty for others, and for trusted networks.
+/// Return the client id of a request with a valid API key: `key:NAME` or `key:NAME/ADDRESS`. Return an empty string for
+/// a request without one, or from a trusted network.
 pub fn keyClientId(decision: []const u8) []const u8 {
     const holder = holderOf(decision);
     if (!isKey(holder)) return "";

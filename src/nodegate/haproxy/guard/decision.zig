@@ -1,4 +1,5 @@
-//! The decision string: writing it, and extracting its parts. `contract/decision.py` documents the format.
+//! The guard's decision on a request: a string that tells HAProxy's rules whether the request is allowed, what it costs
+//! and where it goes. This file writes it and extracts its parts. `contract/decision.py` documents the format.
 
 const std = @import("std");
 const contract = @import("contract.zig");
@@ -10,7 +11,7 @@ const fields = contract.fields;
 
 pub const any_block = contract.any_block;
 
-/// A yes-or-no field of the decision.
+/// A boolean field of the guard's decision on a request, written as the character `0` or `1`.
 pub const Flag = enum(u8) {
     no = '0',
     yes = '1',
@@ -80,7 +81,8 @@ pub fn isNumber(part: Part) bool {
 }
 
 const key_offset = fields.key.start;
-/// The offset in a decision at which the client's limits end. Only allowed requests have further fixed-width fields.
+/// The byte offset in a decision string just after the client's concurrency and rate limits. From here on, the format
+/// differs between allowed and refused requests.
 const limits_end = fields.idempotent.start;
 
 inline fn span(decision: []const u8, comptime field: contract.Span) *const [field.length]u8 {
@@ -95,8 +97,8 @@ inline fn needsRules(decision: []const u8, comptime value: contract.Rules) bool 
     return decision[fields.rules.start] == @backingInt(value);
 }
 
-/// True if an allowed request's decision has this outcome. Only the second letter is compared, because all outcomes
-/// that allow a request share the first.
+/// True if the decision on an allowed request starts with this outcome's two-letter code, such as `ok`. Only the second
+/// letter is compared, because the codes of allowed requests all begin with `o`.
 inline fn hasOutcome(decision: []const u8, comptime outcome: contract.Outcome) bool {
     return decision[1] == comptime outcome.letters()[1];
 }
@@ -113,12 +115,13 @@ pub fn isRefusedBy(decision: []const u8, comptime rule: []const u8) bool {
     return std.mem.startsWith(u8, decision[@min(limits_end, decision.len)..], "|" ++ rule ++ "|");
 }
 
-/// True for an allowed request that the relay has yet to handle.
+/// True if the request is allowed, and the decision routes it to the relay instead of directly to a node.
 pub fn isForRelay(decision: []const u8) bool {
     return isAllowed(decision) and hasOutcome(decision, .fan_out);
 }
 
-/// True for an allowed request that needs neither the relay nor HAProxy's extra rules, and so has no API key.
+/// True for an allowed request that needs neither the relay nor HAProxy's optional rules, such as those for API keys
+/// and per-method rate limits. Callers use this as a cheap proof that the request has no API key.
 pub inline fn isPlain(decision: []const u8) bool {
     return isAllowed(decision) and !hasOutcome(decision, .fan_out) and !hasOutcome(decision, .extra_rules);
 }
@@ -139,14 +142,16 @@ pub fn isFinalized(decision: []const u8) bool {
     return eql(extract(decision, .route), @tagName(contract.Route.finalized));
 }
 
-/// Return the height of the newest block that the request needs, or 0 unless some nodes may lack that block.
+/// Return the height of the newest block that the request asks for, if some of the pool's nodes may still lack that
+/// block. Otherwise return 0. `NEWEST_BLOCK` in contract/decision.py lists the special values.
 pub fn newestOf(decision: []const u8) u64 {
     if (!isAllowed(decision)) return 0;
     const digits: []const u8 = span(decision, fields.newest_block);
     return if (eql(digits, "0000000000000000")) 0 else std.fmt.parseInt(u64, digits, 10) catch 0;
 }
 
-/// Split a decision into the text before and the text after the value of `cost`, its last field for the access log.
+/// Return the text of a decision before and after the number in its access log field `"cost":N`, so that the caller can
+/// insert another cost.
 pub inline fn aroundLoggedCost(decision: []const u8) ?struct { []const u8, []const u8 } {
     const call = extract(decision, .call);
     const end = @intFromPtr(call.ptr) - @intFromPtr(decision.ptr) + call.len;
@@ -209,7 +214,8 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
         for (0..fields_before_reason) |_| _ = refusal.next();
         return refusal.rest();
     }
-    // Input with only one line is not a whole decision, but only the fields for the access log.
+    // Input without a newline is not a whole decision, but just its line of access log fields. It is returned unchanged
+    // if the caller wants that line, and all other parts are empty.
     if (end == decision.len) return if (part == .call) decision else "";
     const lines: usize = switch (part) {
         .id => 1,
@@ -240,7 +246,7 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
 /// rule, the status, the method and the error code.
 const fields_before_reason = 5;
 
-/// The text that precedes each access log field's value in a decision, from the previous value's closing quote.
+/// The JSON text before the values of the first four access log fields in a decision, in order.
 const labels = [_][]const u8{ "\"key\":\"", "\",\"method\":\"", "\",\"class\":\"", "\",\"lane\":\"" };
 
 /// Parse one of a decision's fixed-width numbers. Return null if the decision lacks it.
@@ -292,8 +298,10 @@ pub const Limits = struct {
     }
 };
 
-/// Fair queuing: the ms by which a request is deprioritised, given its account's units in the last 10 s (null if not
-/// counted). The delay is logarithmic so that a busy client's later requests do not overtake its earlier ones.
+/// Return a request's penalty in HAProxy's queue in ms, which lets light clients go before heavy ones. It grows only
+/// logarithmically with usage, so that a busy client's later requests do not overtake its earlier ones.
+///
+/// - `units`: the compute units that the client has spent in the last 10 s; null for a client exempt from limits.
 pub fn queueDelay(units: ?i64) i64 {
     const used: u64 = @intCast(@max(0, units orelse trusted_units));
     return 2000 * @as(i64, 64 - @clz(used));

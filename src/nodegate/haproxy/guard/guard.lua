@@ -56,8 +56,9 @@ end
 for name, sample in pairs(SAMPLES) do guard.setenv(name, sample) end
 
 local entries = Map.new(MAP_FILE, Map._str)
--- This thread's state for each policy, by name: the active `version`, and as `pointer` the map entry ("VERSION LINES")
--- that it last tried to load.
+-- This thread's state for each policy, by name:
+-- - `version`: the version that the thread enforces.
+-- - `pointer`: the policy's entry in HAProxy's map ("VERSION LINES") when the thread last tried to load it.
 local active = {}
 for name in string.gmatch(POOLS, "=([^,]+)") do active[name] = { version = "none" } end
 
@@ -106,16 +107,17 @@ core.register_cli({ "nodegate", "heights" }, "nodegate heights POOL HEAD|OLD|FIR
   if not guard.set_heights(words[#words - 1], words[#words]) then applet:send("no such pool\n") end
 end)
 
--- This action records the hashes that the relay's response header lists as not finalized yet, with their block heights.
--- See chain/recent_hashes.zig.
+-- In a response header, the relay lists block and transaction hashes that are not finalized yet, as `HASH=HEIGHT`. This
+-- action stores them in the guard, so that lookups of them skip the persistent cache (chain/recent_hashes.zig).
 core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
   for hash, height in string.gmatch(txn.f:res_fhdr(Header.UNFINALIZED), "(%S+)=(%d+)") do
     guard.unfinalized(txn:get_var(Var.POOL), hash, tonumber(height))
   end
 end)
 
--- Attach the previous worker's shared memory (shared.zig), or create a new segment. Its handle is stored under the
--- library's name, which contains a digest, so only workers with the same memory layout share a segment.
+-- Attach the previous worker's shared memory (shared.zig), or create a new segment. The segment's id is kept in a file
+-- next to the guard's library. The file's name contains the library's digest, so only workers with the same memory
+-- layout share a segment.
 local function share_state()
   local path, previous = LIBRARY .. ".shm", ""
   local file = io.open(path)

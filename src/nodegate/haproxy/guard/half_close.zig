@@ -12,8 +12,8 @@ const sockets = @import("sockets.zig");
 /// The minimum time after a request, in ms, within which a client's EOF counts as a half-close instead of an abort. The
 /// client's process may be preempted between sending and closing.
 const min_grace_ms = 25;
-/// The round trips that are added to the time within which a client's EOF counts as a half-close. Its FIN may wait for
-/// an acknowledgement, or be lost and sent again.
+/// A client's EOF counts as a half-close, not an abort, if it follows the request within a grace period. That period
+/// includes this many round trips, because the FIN may wait for an acknowledgement, or be lost and sent again.
 const grace_round_trips = 3;
 const max_grace_ms = 1000;
 
@@ -159,8 +159,9 @@ fn awaitsResponse(connection: *const Connection) bool {
 /// are used, because HAProxy may read late. An EOF on a Unix socket, as from the relay, is always an abort.
 fn classify(descriptor: c_int, ms_since_read: i64, is_tls: bool) End {
     const info = sockets.tcpInfo(descriptor) orelse return .departure;
-    // With TLS, only HAProxy's last read dates the request: the kernel counts the closing alert as data too, and the
-    // handshake's acknowledgements look like an EOF.
+    // The request's age normally comes from the kernel's time of the last received data. With TLS, HAProxy's last read
+    // is used instead: the kernel counts the closing alert as data too, and the handshake's acknowledgements look like
+    // an EOF.
     const ms_since_request: i64 = if (is_tls) ms_since_read else @max(ms_since_read, info.ms_since_data_received);
     const ms_since_end = @min(info.ms_since_ack_received, info.ms_since_data_received);
     const delay_ms = ms_since_request - ms_since_end;
@@ -174,7 +175,8 @@ fn hideHalfClose(connection: *Connection, input: *Input) void {
         input.end = classify(connection.descriptor(), clock.monotonic() - input.read_at_ms, is_tls);
     if (input.end == .departure) return;
     connection.flags &= ~input_has_ended;
-    // Shutting down the reading side makes HAProxy see the EOF again later, even if TLS has ended without a FIN.
+    // The EOF is now hidden from HAProxy, which must still see it after the response. Shutting down the socket's
+    // reading side makes later reads return EOF, even if the client has ended TLS without a FIN.
     _ = std.c.shutdown(connection.descriptor(), std.c.SHUT.RD);
 }
 
@@ -209,8 +211,8 @@ fn Wrapper(comptime index: usize) type {
             const input = inputOf(connection, registered_xprt.?[index]) orelse return bytes;
             if (bytes > 0) input.* = .{ .read_at_ms = clock.monotonic() };
             if (connection.flags & input_has_ended == 0) return bytes;
-            // An EOF that comes with new bytes may be hidden too, because they may complete a request. If they do not,
-            // the next read reports the EOF.
+            // A half-closing client's EOF is hidden from HAProxy while a response is due. It is also hidden if it comes
+            // with new bytes, which may complete a request. If they do not, the next read reports the EOF.
             if (bytes > 0 or awaitsResponse(connection)) hideHalfClose(connection, input);
             return bytes;
         }

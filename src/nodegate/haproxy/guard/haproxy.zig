@@ -68,7 +68,8 @@ fn luaLimit(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, admit(api.toString(lua, 1), used) orelse return 0);
 }
 
-/// Check a request against its client's rate and concurrency limits. Return the rule that refuses it, or null.
+/// Check a request against its client's rate and concurrency limits. Return the name of the exceeded limit, such as
+/// `budget-10s`, or null if the request may proceed.
 inline fn admit(decision: []const u8, used: decisions.Usage) ?[]const u8 {
     const limits: decisions.Limits = .of(decision);
     const exceeded = limits.exceeded(used);
@@ -77,7 +78,8 @@ inline fn admit(decision: []const u8, used: decisions.Usage) ?[]const u8 {
     return address_limits.admit(key, decision, limits, exceeded);
 }
 
-/// Extract one part of a decision. The parts that identify the client also depend on the stored API keys.
+/// Return one value of the guard's decision on a request, such as its cost or lane. The client id and the session id
+/// are not in the decision's text, and are derived from its address and API key.
 inline fn partOf(decision: []const u8, comptime part: decisions.Part) []const u8 {
     return switch (part) {
         .client_id => accounts.clientId(decision),
@@ -192,7 +194,7 @@ const find_http_meth = api.symbol(*const fn ([*]const u8, c_int) callconv(.c) u8
 var native = false;
 var string_type: c_int = 0;
 var number_type: c_int = 0;
-/// HAProxy's sample types, as offsets from `number_type`.
+/// The numeric codes of HAProxy's sample types, relative to the code of its integer type, which is found at startup.
 const type_offset = struct {
     const any_address = 1;
     const ipv4 = 2;
@@ -265,7 +267,8 @@ fn verifyLayout() error{Unknown}!void {
         .units_1m = try findTableFetch("sc2_gpc0_rate"),
     };
     last_server = try findTableFetch("sc1_get_gpt0");
-    // These two fetches are two entries apart in HAProxy's keyword table, with `req.body_len` between them.
+    // HAProxy's table of fetches lists `req.body`, `req.body_len` and `req.body_size` in a row. So the distance from
+    // the first to the third is twice the size of an entry.
     const distance = @intFromPtr(fetches.size) -% @intFromPtr(fetches.body);
     try expect(distance >= 2 * @sizeOf(Fetch) and distance <= 4 * @sizeOf(Fetch) and distance % 16 == 0);
     const next: *const Fetch = @ptrFromInt(@intFromPtr(fetches.body) + distance / 2);
@@ -435,7 +438,8 @@ fn formatSecond(seconds: u64) void {
 
 /// The converter that takes a decision, and returns the rate or concurrency limit that its request exceeds, if any.
 fn exceededLimit(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-    // This slice stays valid while the fetches below overwrite the sample, because counters use no buffer.
+    // The counter fetches below overwrite `sample`. This slice stays valid anyway, because they return integers and
+    // leave its buffer alone.
     const decision = sample.bytes();
     var used: decisions.Usage = .{};
     if (counters.concurrent.of(sample)) used.concurrent = sample.value.number;

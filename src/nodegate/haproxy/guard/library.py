@@ -130,7 +130,7 @@ def refresh_keys(file: Path) -> None:
 
 
 def key_refusal(secret: str, pool: str, origin: str, guard: Guard | None = None) -> str:
-    """Check an API key for a pool and an origin, and return the name of the rule that refuses it, or "" if it is
+    """Check an API key for a pool and an origin, and return why it is refused, such as `key-expired`, or "" if it is
     allowed. The key may be a stored one, or defined in the policy of `guard`. Raises GuardUnavailable."""
     policy = None if guard is None else guard._policy
     rule = ctypes.create_string_buffer(32)
@@ -140,7 +140,8 @@ def key_refusal(secret: str, pool: str, origin: str, guard: Guard | None = None)
 
 
 def classify_status(status: int) -> CallOutcome:
-    """Classify a node's REST response as HAProxy does. Raises GuardUnavailable."""
+    """Return the outcome of a REST call from its HTTP status, with the same code that HAProxy uses. Raises
+    GuardUnavailable."""
     return CallOutcome(_library().guard_classify_status(status).decode())
 
 
@@ -198,8 +199,11 @@ class Guard:
         return parse_batch(self._invoke(self._library.guard_calls, request, MAX_BATCH_DECISION_BYTES), body)
 
     def classify(self, status: int, body: bytes, method: str = "") -> Classification:
-        """Classify a node's JSON-RPC response by the policy's error table, as HAProxy does. `body` may be only its
-        beginning, or compressed. With `method`, a null result may be a fault."""
+        """Classify a node's JSON-RPC response as a success or as one of the errors that the policy lists, with the same
+        code that HAProxy uses.
+
+        - `body`: the response's body. It may be truncated or compressed.
+        - `method`: the called method. It is needed only to recognise a null result that is the node's fault."""
         found = _Classification()
         self._library.guard_classify(
             self._policy, _slice(method.encode()), status, _slice(body), ctypes.byref(found)
@@ -214,11 +218,13 @@ class Guard:
         )
 
     def may_lack(self, responses: bytes) -> bool:
-        """True if any of the JSON-RPC responses may be an error or lack data. The text may be cut off at both ends."""
+        """Scan part of a batch's response, and return True if it may contain an error, or a null, unconfirmed or pruned
+        result. False lets the caller skip parsing it. The text may be cut off at both ends."""
         return bool(self._library.guard_may_lack(self._policy, _slice(responses)))
 
     def is_miss(self, method: str, response: bytes) -> bool:
-        """True if `method` looks up an item, and the response says that the item is unknown or not yet in a block."""
+        """True if `method` looks up something like a transaction by its hash, and the response says that it is unknown
+        or not yet in a block."""
         return bool(self._library.guard_is_miss(self._policy, _slice(method.encode()), _slice(response)))
 
     def transaction(self, method: str, body: bytes) -> str | None:

@@ -111,8 +111,8 @@ fn isContested(name: []const u8) bool {
     return pool.isContested(clock.monotonic());
 }
 
-/// Whether the request that this thread is validating is a write. The write is recorded for its API key's session after
-/// the validation, because only the decision identifies the session.
+/// Whether the request that this thread is validating is a write, such as a transaction. For read-your-writes, it must
+/// be recorded for its API key's session. That happens after validation, when the key is known.
 threadlocal var is_write = false;
 
 fn addWriter(pool: []const u8, client: []const u8) void {
@@ -151,8 +151,8 @@ fn luaLoad(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, true);
 }
 
-/// set_heights(POOL, HEIGHTS): set a pool's block heights; false if the pool is unknown or a number is invalid. HEIGHTS
-/// has the fields of `Heights`, separated by `|`.
+/// set_heights(POOL, HEIGHTS): set a pool's head, finalized height and pruning boundaries, from the `|`-separated
+/// numbers of `encode_heights` in protocol/wire.py. Returns false if the pool is unknown or a number is invalid.
 fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
     if (!pools.contains(name)) return api.pushBoolean(lua, false);
@@ -178,13 +178,14 @@ fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, true);
 }
 
-/// restore_heights(): use the previous worker's heights until the daemon reports them.
+/// restore_heights(): after a reload, load each pool's block heights (head, finalized and so on) from the memory shared
+/// with the previous worker. They are used until the daemon sends new ones.
 fn luaRestoreHeights(_: *Lua) callconv(.c) c_int {
     var names_of_pools = pools.keyIterator();
     while (names_of_pools.next()) |name| {
         defer node_heights.unlock();
         const shared = node_heights.lock(name.*) orelse continue;
-        // No block counts as cacheable yet, because the reload may have turned the persistent cache off.
+        // The persistent cache is bypassed until the daemon's next update, because the reload may have turned it off.
         shared.heights.cacheable = -1;
         setHeights(name.*, shared.heights);
     }
@@ -228,8 +229,8 @@ fn luaRangeBlocks(lua: *Lua) callconv(.c) c_int {
 
 threadlocal var heights_buffer: [10 * 21]u8 = undefined;
 
-/// Format a pool's block heights as `|`-separated numbers: those of `set_heights`, then 1 if a recent reorg is
-/// unsettled, or else 0. The slice is valid until this thread's next call.
+/// Format a pool's block heights (head, pruning boundaries, finalized, newest cacheable) as `|`-separated numbers. A
+/// last number is 1 if its nodes may disagree about a recent reorg. The slice is valid until this thread's next call.
 pub fn formatHeights(name: []const u8) []const u8 {
     const heights: validation.Heights = if (pools.getPtr(name)) |pool| pool.readHeights() else .{};
     return std.fmt.bufPrint(&heights_buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{

@@ -12,7 +12,8 @@ from pathlib import Path
 from nodegate.haproxy.guard.library import load
 
 CHARGED = "charged"
-"""The prefix of every billing receipt. On its own, it marks admitted calls for which there is nothing to settle."""
+"""The word with which `charge` reports that an API key's quota admits a request. It is followed by the data for billing
+the request later, unless there is nothing to bill."""
 
 _NO_TICKET = "a" * 16
 _MAX_RECEIPT_BYTES = 4096
@@ -49,15 +50,18 @@ def count_in(directory: Path) -> None:
 
 
 def charge(decision: str) -> str:
-    """Reserve a request's calls in its API key's quotas, as HAProxy does at admission. Return a receipt to settle
-    later, or the name of the quota's rule that refuses the request."""
+    """Reserve a request's calls in its API key's quotas, as HAProxy does at admission. Return the string to pass to
+    `settle` after the response, or the name of the exceeded quota, such as `key-quota-day`."""
     out = ctypes.create_string_buffer(_MAX_RECEIPT_BYTES)
     length = _library().guard_charge(_encode(decision), out)
     return out.raw[:length].decode()
 
 
 def without_hold(key: str, tally: str) -> str:
-    """Return a billing receipt that reserves no quota, for calls whose quota another receipt has reserved."""
+    """Build the string with which `settle` bills calls to the API key named `key`. Unlike `charge`, this reserves no
+    quota, so it is for calls that are reserved already.
+
+    - `tally`: the calls, as `METHOD CALLS UNITS` for each method."""
     return f"{CHARGED}:{_NO_TICKET}|{key}|{tally}"
 
 
@@ -67,17 +71,20 @@ def is_served(status: int, *, is_own_error: bool) -> bool:
 
 
 def settle(receipt: str, pool: str, *, is_served: bool) -> None:
-    """Release the quota that a receipt has reserved, and bill its calls if they were served."""
+    """Finish a request's billing: release its quota reservation and, if it was served, add its calls to the API key's
+    usage. `receipt` is the string that identifies both, as `charge` returns it."""
     _library().guard_settle(_encode(receipt), _encode(pool), is_served)
 
 
 def adopt(receipt: str) -> bool:
-    """Make this process responsible for settling a receipt. Return False if its request is not in flight."""
+    """Take over a request's quota reservation from HAProxy, so that this process must bill or release it with `settle`.
+    Return False if `receipt` names no current reservation, for example because a node has forged it."""
     return bool(_library().guard_adopt(_encode(receipt)))
 
 
 def void(receipt: str) -> None:
-    """Prevent the billing of a receipt that another process will settle."""
+    """Mark the request that `receipt` identifies as free of charge, so that HAProxy adds nothing to its API key's usage
+    when the response is sent."""
     _library().guard_void(_encode(receipt))
 
 

@@ -1,5 +1,5 @@
-//! The state behind the consistency guarantees: what nodes have, and what clients have seen and written. Also the
-//! counters of `keys/address_limits.zig`.
+//! The guard's shared memory. For consistent reads, it holds each node's chain head, each client's recent writes, and
+//! the newest block that each client has seen. It also holds the counters of `keys/address_limits.zig`.
 //!
 //! All threads share it, and so do the old and the new worker of a reload, because both serve clients for a while. It
 //! is a System V segment that is marked for removal at once, so the kernel frees it when the last worker exits. Until
@@ -24,7 +24,8 @@ const Table = @import("table.zig").Table;
 
 /// The number of pools whose state fits into shared memory. Further pools overwrite the state of others.
 const max_pools = 1024;
-/// The number of pools that can get a large node table. Further pools track only as many nodes as a small table holds.
+/// Each pool tracks its nodes' heights in a small table, and gets a large one if it has too many nodes. This is the
+/// number of large tables. Once all are taken, further pools track only the nodes that fit into the small one.
 const max_large_pools = 64;
 
 /// The guard's state in shared memory. All zeros is the initial state, and pages take up memory only once they are
@@ -70,20 +71,22 @@ const Segment = extern struct {
 var current: ?*Segment = null;
 threadlocal var locked = false;
 
-/// Lock the state and return it; null if out of memory. Call `unlock` in both cases. The cache's lock may be held
-/// before this one, but must not be taken after it.
+/// Lock the guard's shared state and return it; null if out of memory. Call `unlock` in both cases. The cache's lock
+/// may be held before this one, but must not be taken after it.
 pub fn lock() ?*State {
     verify(!locked); // the mutex is not recursive
-    // This needs no synchronisation, because `luaShare` sets `current` before HAProxy starts its threads.
+    // Without shared memory, the state is allocated privately on first use. Threads cannot race here, because in
+    // HAProxy the state is set up before they start.
     if (current == null) current = createPrivate();
     const segment = current orelse return null;
-    // The lock of a killed worker is taken over. Its unfinished update costs one node's or client's record at most.
+    // If a worker was killed while it held the mutex, the mutex is recovered. The worker's unfinished update corrupts
+    // the data of one node or client at most.
     if (std.c.pthread_mutex_lock(&segment.mutex) == .OWNERDEAD) _ = pthread_mutex_consistent(&segment.mutex);
     locked = true;
     return @ptrCast(&segment.state);
 }
 
-/// True if this thread holds the lock.
+/// True if this thread holds the lock of the guard's shared state.
 pub fn isLocked() bool {
     return locked;
 }
@@ -95,8 +98,8 @@ pub fn unlock() void {
     _ = std.c.pthread_mutex_unlock(&current.?.mutex);
 }
 
-/// Allocate a node table for a large pool, and return its index, or null if all are taken. The caller must hold the
-/// lock.
+/// Allocate one of the large tables of node heights to a pool with many nodes. Return its index, or null if all are
+/// taken. The caller must hold the shared state's lock.
 pub fn takeLargeTable() ?u16 {
     const state = lockedState();
     if (state.large_tables_taken == max_large_pools) return null;
@@ -104,7 +107,8 @@ pub fn takeLargeTable() ?u16 {
     return state.large_tables_taken - 1;
 }
 
-/// Return the large node table with this index. The caller must hold the shared state's lock.
+/// Return the table of node heights that `takeLargeTable` has allocated under this index. The caller must hold the
+/// shared state's lock.
 pub fn largeTable(index: u16) *node_table.Large {
     return &lockedState().large_tables[index];
 }
@@ -188,8 +192,9 @@ fn create() ?Handle {
     return .{ .id = id, .token = segment.token };
 }
 
-/// share(HANDLE): attach the previous worker's state, or else create a new one. Returns the handle of a new one, false
-/// if the system has no shared memory, and otherwise nil. Only the first call has an effect.
+/// share(HANDLE): attach the previous worker's shared memory, which HANDLE identifies, and return nil. If that fails,
+/// create a new segment and return its handle, or false if the system has no shared memory. Later calls return nil and
+/// have no effect.
 fn luaShare(lua: *Lua) callconv(.c) c_int {
     if (current != null) return 0;
     if (Handle.parse(api.toString(lua, 1))) |previous| {

@@ -10,8 +10,8 @@ from nodegate.common.errors import Unavailable
 from nodegate.haproxy.guard.library import load
 
 PERIODS = 4
-"""How often the watchdog's timer expires within its timeout. Each expiry sends SIGCONT, which resumes a stopped
-daemon."""
+"""The number of timer ticks into which the watchdog's timeout is divided. Each tick sends SIGCONT, which resumes a
+stopped daemon. After this many ticks without a reset, the daemon is restarted."""
 
 
 class WatchdogTimer:

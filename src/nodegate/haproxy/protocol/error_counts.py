@@ -38,8 +38,8 @@ def with_blameless(counts: ErrorCounts, blameless: Mapping[ServerKey, int]) -> E
 
 
 def with_totals(counts: ErrorCounts, totals: Mapping[ServerKey, int]) -> ErrorCounts:
-    """Return the error counts, updated with a new reading of HAProxy's counters. Servers that are gone, or have never
-    counted anything, are left out."""
+    """Return the error counts, updated with the current values of HAProxy's counters. Servers that are gone, or have
+    never counted anything, are left out."""
     return {
         key: _advanced(counts.get(key, ErrorCount()), total)
         for key, total in totals.items()

@@ -1,4 +1,4 @@
-"""The guard's report on nodes' response times (`guard/latency`). No I/O."""
+"""Queries and parses the nodes' response times, as the guard measures them (`guard/latency`). No I/O."""
 
 from __future__ import annotations
 

@@ -48,8 +48,8 @@ _NON_NODE_BACKENDS = (
 """Name prefixes of the backends whose servers are not nodes."""
 _STOPPED = 0
 _UNIX = "-"
-"""The address that HAProxy reports for a server on a Unix socket. A node's server is on one only if the gateway
-rewrites its requests."""
+"""The address that HAProxy reports for a server on a Unix socket. A node has this address if its requests take a detour
+through a local socket to be rewritten."""
 _SERVER_ROW = "2"
 _STATE_COLUMNS = (
     "be_name", "srv_name", "srv_id", "srv_addr", "srv_port", "srv_op_state", "srv_admin_state", "srv_uweight",
@@ -167,9 +167,9 @@ class ServerReport:
     ids: Mapping[int, Server]
     """One server for each numeric id. A node's servers in different lanes have the same id."""
     state_rows: Sequence[Row] = field(compare=False)
-    """The raw rows of `show servers state`, kept so that the next report can skip unchanged servers."""
+    """The raw rows of `show servers state`, kept so that the next poll need not parse unchanged servers."""
     stat_rows: Sequence[Row] = field(compare=False)
-    """The raw rows of `show stat`, kept so that the next report can skip unchanged servers."""
+    """The raw rows of `show stat`, kept so that the next poll need not parse unchanged servers."""
 
 
 def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -> ServerReport:
@@ -210,8 +210,9 @@ def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -
 
 
 def _updated(previous: ServerReport, states: Sequence[Row], stats: Sequence[Row]) -> ServerReport | None:
-    """Update the previous report by parsing only the rows that have changed. Return None if servers may have been
-    added, deleted or renamed. This relies on HAProxy listing servers in the same order in both replies."""
+    """Update the previous poll's servers and counters by parsing only the rows that have changed. Return None if
+    servers may have been added, deleted or renamed. This relies on HAProxy listing servers in the same order in both
+    replies."""
     if stats == previous.stat_rows and states == previous.state_rows:
         return previous
     if not len(stats) == len(states) == len(previous.stat_rows) == len(previous.state_rows):
@@ -233,7 +234,8 @@ def _updated(previous: ServerReport, states: Sequence[Row], stats: Sequence[Row]
         server, counters = _parse_server(cells, row)
         key = (server.backend, server.name)
         old = servers[key]
-        # A different host means that this row is a renamed node's old server, which only a full parse handles.
+        # After its Host header has changed, a node has two servers until the old one is deleted. If this row is the old
+        # one, the caller must parse all rows to keep the two apart.
         if old.host != server.host:
             return None
         servers[key] = server
@@ -275,7 +277,7 @@ def parse_sessions(stat: str) -> int:
 def parse_failures(stat: str) -> dict[tuple[str, str], int]:
     """Failed attempts by backend and server name, for servers that have any. Raises Malformed."""
     # Retries and redispatches are included, because HAProxy counts a failure as an error only if no retry follows. Some
-    # are not the node's fault, but counting them only delays the server's deletion.
+    # are not the node's fault, which is harmless: the caller uses the count only to postpone deleting a server.
     rows = stat_rows(stat, ("type", "pxname", "svname", "econ", "wretr", "wredis"))
     return {(backend, name): count for backend, name, *counts in rows if (count := sum(map(_count, counts)))}
 

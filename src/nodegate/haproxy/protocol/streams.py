@@ -154,10 +154,12 @@ def move_request(stream: Stream, version: str) -> str | None:
     """Return the command that makes a waiting request fail over to another server. Return None if this HAProxy version
     has no command for that, or if HAProxy moves the request itself (`config.retries.hedging`)."""
     is_main_lane = pool_and_lane(stream.backend)[1] == MAIN_LANE
-    # A request that the main lane has already retried may have been hedged, and is not moved again.
+    # In the pool's default lane, HAProxy itself retries slow requests on another node. A request is moved at most once,
+    # so one that has been retried is left alone.
     if is_main_lane and stream.retries:
         return None
-    # The guard's `disconnect` command is available here, because only pools with a policy have further lanes.
+    # The guard's `disconnect` command cuts the connection to the node, which makes HAProxy retry. The guard is sure to
+    # be loaded, because only pools with a policy have lanes besides the default one.
     if not is_main_lane and stream.connection:
         return f"nodegate disconnect {stream.connection.descriptor} {stream.connection.local_port}"
     # HAProxy 2 retries a request whose stream is shut down. From 3.0 on, the client would lose its connection instead.

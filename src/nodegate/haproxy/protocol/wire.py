@@ -61,7 +61,7 @@ def target(server: Server) -> str:
 
 def add_server(server: Server, transport: Transport, number: int) -> tuple[str, ...]:
     """The commands that add a server, enable its health check and set its state. `number` is a server id that is unused
-    in the backend. Raises Unsafe as `server_options`."""
+    in the backend. Raises Unsafe if the server's name or options are invalid."""
     options = " ".join(command_word(word) for word in server_options(server, transport))
     return (
         f"add server {target(server)} {target_address(server, transport)} {options} id {number}",
@@ -178,13 +178,14 @@ def set_cache_trust(pool: str, chain: int, distrusted: Iterable[int]) -> str:
 
 
 def set_cache_state(pool: str, *numbers: int) -> str:
-    """The command that updates the pool state by which the head cache invalidates entries. `PoolState` in
-    `guard/cache/store.zig` describes the numbers."""
+    """The command that sends the head cache a pool's height, block time and other values that decide when its entries
+    are stale. `numbers` are described by `PoolState` in `guard/cache/store.zig`."""
     return f"nodegate seen {command_word(pool)} {' '.join(map(str, numbers))}"
 
 
 def purge_cache_entries(method: str, text: str) -> str:
-    """Purge the cache entries of `method` whose call contains `text`; empty matches all."""
+    """The command that deletes the head cache's entries for calls of `method` that contain `text`. An empty argument
+    matches everything."""
     return f"nodegate forget {method.encode().hex()}|{text.encode().hex()}"
 
 

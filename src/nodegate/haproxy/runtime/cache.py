@@ -14,8 +14,8 @@ from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 MAX_DISTRUSTED = 1500
-"""The most nodes per pool that one runtime command can exclude from caching. Cache entries from further nodes are left
-to expire."""
+"""The most nodes per pool whose responses the guard can be told to drop from the head cache, since the list must fit
+into one runtime command. Cached responses from further nodes stay until they expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +59,8 @@ class Cache:
         trust: Mapping[str, Cacheable],
         servers: Mapping[int, Server],
     ) -> None:
-        """Send the guard the state by which it invalidates cache entries, if that has changed. Raises Refused or
-        Unavailable.
+        """Send the guard each pool's head, chain id and distrusted nodes if they have changed, so that it can
+        invalidate entries of the head cache. Raises Refused or Unavailable.
 
         - `process`: the current worker's pid. A new worker gets the whole state again.
         - `pools`: each pool's current state, from which its cache generations and head are derived.

@@ -62,8 +62,8 @@ def commands_for(change: Change, transports: Transports, ids: Mapping[str, int])
 def for_old_config(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -> tuple[Plan, Routing]:
     """Adapt a plan and its desired routing to an HAProxy that has rejected a reload, and keeps its old configuration.
 
-    Servers keep their current naming, because per-node Host headers need a reload. The policies' maps stay unchanged,
-    because they could name lanes that HAProxy does not have."""
+    No server switches between being named after its node's id and after its Host header, because that needs a reload.
+    The policies' maps stay unchanged, because they could name lanes that HAProxy does not have."""
     unnamed = {server.backend for server in running.values() if server.host is None}
 
     def named(server: Server) -> Server:
@@ -234,8 +234,10 @@ class ServerChanges:
             await self._runtime.send(commands)
 
     def _holders(self, added: Mapping[str, Server]) -> dict[int, str]:
-        """Return the node that occupies each numeric server id. A server that is about to be renamed counts as another
-        node, because its successor cannot have the same id while both exist."""
+        """Return the name of the node that occupies each numeric server id, so that new servers get free ids.
+
+        A node whose Host header changes briefly has an old and a new server, which cannot share an id. Its old server
+        is therefore listed as `NAME:HOST`, as if it were another node."""
         holders = {}
         for number, runs in self.ids.items():
             new = added.get(runs.name)
@@ -274,7 +276,8 @@ block ranges."""
 
 
 def _is_urgent(before: Heights | None, after: Heights) -> bool:
-    """Whether the guard must get a pool's new heights at once, instead of at the next routine update.
+    """Whether the guard must get a pool's new head and pruning boundaries at once, instead of at the next routine
+    update.
 
     It must if the persistent cache has become usable. It also must if a node has lost more old blocks or receipts than
     steady pruning explains, because the node would return wrong results for them."""

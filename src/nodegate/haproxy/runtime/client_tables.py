@@ -43,12 +43,13 @@ class Ranking:
         self._by_refusals: list[tuple[int, int, bytes]] = []
 
     def add_requests(self, lines: bytes) -> None:
-        """Rank the clients in these dumped lines of the stick table `CLIENTS` by their request rate."""
+        """Rank the clients in these dumped lines of a stick table by their request rate."""
         for key, total, rate in _REQUESTS.findall(lines):
             self._add(self._by_requests, (int(rate), int(total), key))
 
     def add_costs(self, lines: bytes) -> None:
-        """Rank the clients in these dumped lines of the stick table `CLIENTS_1M` by their cost and their refusals."""
+        """Rank the clients in these dumped lines of a stick table by their compute units and by their refused requests
+        in the last minute."""
         for key, cost, refusals in _COSTS.findall(lines):
             if cost != b"0":
                 self._add(self._by_cost, (int(cost), 0, key))
@@ -96,7 +97,8 @@ class ClientTables:
             return dict(zip(_TABLES, replies, strict=True)), 0
         clients = set(also)
         if top:
-            # With shared limits, a client may have one entry per gateway, so more entries must be ranked.
+            # If a cluster shares its rate limits, a client may have one stick table entry per gateway. Finding the
+            # `top` clients takes that many times more entries.
             depth = top * (1 + len(guarded.sharing.peer_suffixes))
             clients.update((await self._ranked(depth)).clients(depth))
         keys = list(_keys_of(clients, guarded))

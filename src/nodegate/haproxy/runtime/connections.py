@@ -67,7 +67,8 @@ class ClientConnections:
         (listing,) = await self._runtime.send([idle_connections.SHOW_DESCRIPTORS])
         connections = await asyncio.to_thread(idle_connections.parse_descriptors, listing)
         replies = await self._runtime.send([idle_connections.show_socket(each) for each in connections])
-        # A connection must have been silent since before the listing, or it may carry a request that arrived since.
+        # A connection that HAProxy listed as idle may have received a request since. So it counts as idle only if its
+        # last traffic was before this function started.
         min_silence_ms = max(idle_connections.MIN_SILENCE_MS, (time.monotonic() - start) * 1000)
         found = map(idle_connections.parse_socket, connections, replies)
         return [each for each in found if each is not None and each.silent_ms > min_silence_ms]

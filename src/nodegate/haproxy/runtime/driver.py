@@ -74,15 +74,15 @@ from nodegate.haproxy.runtime.store import Store, make_private
 log = logging.getLogger("nodegate.dataplane")
 
 RELOAD_RETRY_DELAY = 60.0
-"""Seconds before a static config that HAProxy rejected is tried again. Validating it costs CPU."""
+"""Seconds before a configuration that HAProxy rejected is tried again. Validating it costs CPU."""
 
 STOP_GRACE = 10.0
 """Seconds that in-flight requests get during a graceful stop."""
 
 
 class _RejectedReload(Exception):
-    """Aborts a reconciliation under `all_or_nothing` when HAProxy rejects a reload. It is no NodegateError, because the
-    reconciler would only record one of those."""
+    """Aborts a reconciliation that must apply all of its changes or none, when HAProxy rejects a reload. It does not
+    derive from NodegateError, which the reconciler would catch and merely record."""
 
 
 class HaproxyDriver:
@@ -152,8 +152,8 @@ class HaproxyDriver:
     async def ensure(self, static: StaticConfig | None = None) -> str | None:
         """Make sure that HAProxy runs. Returns a message on what was done, None if nothing was needed.
 
-        A responding HAProxy is adopted as it is. A dead one is restarted with its former servers and `static`, which
-        defaults to the last one passed here or to `apply`, or else to its last configuration. Raises as
+        A responding HAProxy is adopted as it is. A dead one is restarted with its former servers and the configuration
+        `static`. The default is the one last passed here or to `apply`, or else the one stored on disk. Raises as
         `Lifecycle.start`."""
         async with self._lock:
             if static is not None:
@@ -235,8 +235,8 @@ class HaproxyDriver:
         self._file_warning = warning
 
     def _access_of(self, config_hash: str) -> Access | None:
-        """Return the access rules of a worker whose configuration has this hash; None unless it is the desired
-        configuration."""
+        """Return the settings that decide which clients a worker admits, given the hash of its configuration. Return
+        None if that is not the daemon's current configuration, the only one for which they are known."""
         static = self._static
         if config_hash != static.config_hash:
             return None
@@ -245,7 +245,10 @@ class HaproxyDriver:
         return self._access[1]
 
     async def apply(self, plan: Plan, wanted: Routing, static: StaticConfig) -> tuple[str, ...]:
-        """Apply the changes in order, then persist `wanted` for HAProxy's next start. The plan was made for `static`.
+        """Apply the plan's changes to HAProxy in order, save the result for its next start, and return the errors.
+
+        - `wanted`: the servers and maps that the plan leads to.
+        - `static`: the rest of the configuration, for which the plan was made.
 
         A reload applies all of `wanted`; what a configuration file cannot express (draining) is left for the next
         reconciliation. If HAProxy rejects the reload, the other changes are applied to the old configuration."""
@@ -268,8 +271,8 @@ class HaproxyDriver:
                     refused += await self._change_in_old_config(changes, failed)
                 else:
                     refused += await self._servers.apply(changes, self._static.transports, failed)
-            # After a rejected reload, `wanted` may have nodes in pools that HAProxy lacks. The stored configuration is
-            # more accurate in that case, and is kept.
+            # The desired servers are saved for HAProxy's next start, unless a reload was rejected and some could not be
+            # added. They may belong to pools that HAProxy lacks, so the stored configuration is more accurate.
             if not (reload and failed) and (plan.changes or self._written is not static):
                 refused += await asyncio.to_thread(self._persist, wanted, failed)
             return tuple(refused)
@@ -323,13 +326,14 @@ class HaproxyDriver:
             return ""
 
     async def set_heights(self, heights: Mapping[str, Heights]) -> None:
-        """Send each pool's heights to the guard. Raises as `MapChanges.set_heights`."""
+        """Send each pool's head, finalized height and pruning boundaries to the guard. Raises as
+        `MapChanges.set_heights`."""
         if GUARD in self._static.maps:
             await self._maps.set_heights(heights, self.pid)
 
     async def set_trust(self, pools: Mapping[str, Trust], routing: Routing) -> None:
-        """Send each pool's trusted nodes to the guard. HAProxy must already have `routing`. Raises Refused or
-        Unavailable."""
+        """Send each pool's trusted nodes to the guard. The servers in `routing` must already exist in HAProxy. Raises
+        Refused or Unavailable."""
         guarded = {name: trust for name, trust in pools.items() if self._static.guarded.of(name) is not None}
         if not self._servers.ids and any(trust.owners for trust in guarded.values()):
             # A reload has reassigned the servers' numeric ids, so they must be read again.
@@ -350,7 +354,8 @@ class HaproxyDriver:
     async def set_pools(
         self, pools: Mapping[str, PoolSnapshot], trust: Mapping[str, Cacheable] | None = None
     ) -> None:
-        """Send the pools' state to the cache, which invalidates stale entries. Raises as `Cache.update`."""
+        """Send each pool's head and cacheable nodes to the head cache, so that it invalidates stale entries. Raises
+        Refused or Unavailable."""
         if any(policy.cached for policy in self._static.guarded.used):
             with self._tolerating_old_guard():
                 await self.cache.update(self.pid, pools, trust or {}, self._servers.ids)
@@ -408,7 +413,8 @@ class HaproxyDriver:
         self._process.become()
 
     async def _reload(self, change: Change, wanted: Routing) -> str | None:
-        """Reload with the wanted static config. Returns None on success, otherwise an error message."""
+        """Reload HAProxy with the desired configuration and the servers in `wanted`. Returns None on success, otherwise
+        an error message."""
         static = self._static
         now = asyncio.get_running_loop().time()
         if self._rejected is not None:
@@ -433,7 +439,8 @@ class HaproxyDriver:
         return None
 
     def notes(self) -> tuple[str, ...]:
-        """Advice about the running HAProxy, for `nodegate status`."""
+        """Return the warnings that `nodegate status` shows about HAProxy: an outdated OpenSSL, or too low a limit on
+        open files."""
         return tuple(filter(None, (*self._bundled_tls.warnings, self._file_warning)))
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:

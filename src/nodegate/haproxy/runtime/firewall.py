@@ -59,7 +59,8 @@ class BanFile:
             bans: tuple[Ban, ...] = ()
             if text is not None:
                 bans = _BANS.validate_json(text)["bans"]
-                # The file has been parsed, so a failure to rewrite it must not be treated as damage.
+                # `keep` rewrites the ban file and registers it for repair. A write error is ignored here, because the
+                # handler below would discard the valid file as damaged.
                 with suppress(Unavailable):
                     await asyncio.to_thread(keep, self._file, text)
         except (Unavailable, ValueError, KeyError) as error:
@@ -100,8 +101,8 @@ class BanFile:
     async def save(self, now: Instant, *, at_once: bool = False) -> None:
         """Write the bans to their file if they have changed. A disk failure sets `fault`.
 
-        - `at_once`: skip the pause after the previous write, and use the reserved space if the disk is full. Automatic
-          bans are saved without it, so that an attack cannot use up the reserve."""
+        - `at_once`: write even if the last write was very recent, and use the gateway's emergency disk space if the
+          disk is full. Automatic bans are saved without it, so that an attack cannot use up the reserve."""
         reserve = Purpose.CHANGES if at_once else None
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -239,7 +240,8 @@ class HaproxyFirewall:
             zeroed = await self._parse(await self._show(tables.BAN_TABLES, " data.gpt0 eq 0"))
             found = replace(found, lifted=zeroed.lifted)
         found = replace(found, bans=self.file.with_nodes(found.bans, now))
-        # The result is stored only if no ban was set or lifted during the read, which could make it stale.
+        # The bans just read from HAProxy are remembered only if none was set or lifted during the read, because they
+        # could otherwise be stale.
         if changes == self._changes:
             self.file.learn(found.bans, found.lifted)
             self._last_bans = found

@@ -44,8 +44,8 @@ from nodegate.haproxy.runtime.tables import read_counter
 from nodegate.haproxy.runtime.workers import all_workers
 
 PART_RECORDS = 5000
-"""The most usage records in one `UsagePart`. Compressed, they usually take 60 KiB, and under 400 KiB even with random
-names of the greatest length."""
+"""The number of API key usage counters per chunk. The daemon reads, stores and shares usage in such chunks. Compressed,
+one usually takes 60 KiB, and under 400 KiB even with random names of the greatest length."""
 
 MAX_RECORDS = 1_000_000
 """The most records in a file of usage counters. A file whose header claims more is treated as corrupt."""
@@ -98,7 +98,8 @@ class KeyFiles:
         return {_EPOCH + timedelta(int(name[1])): path for name, path in found if name}
 
     def read_counters(self, day: date, file: Path) -> tuple[str, list[UsagePart]]:
-        """Return a counter file's id, and the parts of its usage that have changed since the last read. Blocks.
+        """Read one day's file of API key usage. Return the file's id, and the chunks of counters that have changed
+        since the last read. Blocks.
 
         A corrupt file is moved aside. From a truncated file, the complete records are read."""
         try:
@@ -178,10 +179,10 @@ def _first_columns(key: EnforcedKey) -> str:
 
 
 def _parts(day: date, source: str, chunk: memoryview, records: memoryview) -> list[UsagePart]:
-    """Decode a chunk of a counter file into usage parts: per pool, one for calls and one for notifications. Records
-    with the same key and method are summed, because two processes may each have added one.
+    """Decode a chunk of the API keys' usage file. Each pool gets one `UsagePart` for calls and one for notifications.
+    Records with the same key and method are summed, because two processes may each have added one.
 
-    - `source`: the chunk's name, from which each part's source is built.
+    - `source`: the chunk's name, from which each result's unique name is built.
     - `records`: all records of the file, in which the pools' names are looked up."""
     pools = {0: ""}
     sums: defaultdict[str, dict[tuple[str, str], UsageCount]] = defaultdict(dict)
@@ -202,8 +203,8 @@ def _parts(day: date, source: str, chunk: memoryview, records: memoryview) -> li
 
 
 def _pool_suffix(records: memoryview, number: int) -> str:
-    """Return the suffix `@POOL` for a usage part's source, or "" if the file is too short. The pool's name is stored in
-    the record at position `number`, counted from 1."""
+    """Return `@POOL`, the suffix that labels a chunk of usage counters with its pool. The pool's name is read from
+    entry `number` of the usage file, counted from 1. Return "" if the file is too short."""
     if number * _RECORD.size > len(records):
         return ""
     *_, pool = _RECORD.unpack_from(records, (number - 1) * _RECORD.size)

@@ -132,8 +132,8 @@ class Lifecycle:
             try:
                 await wait_for_addresses([each for each in binds if each not in configured], held)
             except Conflict as error:
-                # Unsafe makes the caller try the next configuration. An occupied address that is only in old settings
-                # must not block the start, because the daemon can reconfigure only a running HAProxy.
+                # A listen address that only an outdated configuration has is in use. Raising Unsafe makes the caller
+                # try the next configuration instead of giving up: the daemon can reconfigure only a running HAProxy.
                 raise Unsafe(str(error)) from error
             await wait_for_addresses([each for each in binds if each in configured], held)
 
@@ -156,15 +156,15 @@ class Lifecycle:
                 return await attempt(text)
             except Unsafe as error:
                 first_error = first_error or error
-        # The loop has run at least once, because the static config is always a candidate.
+        # The loop has tried at least one configuration, and every attempt has failed.
         assert first_error is not None
         raise first_error
 
     async def reload(
         self, static: StaticConfig, wanted: Routing, maps_before: Mapping[str, Mapping[str, str]]
     ) -> None:
-        """Reload seamlessly with `static` and the wanted servers. Raises Unsafe, Refused, Conflict (address in use) or
-        BadDocument (certificate), and then leaves everything unchanged."""
+        """Reload HAProxy seamlessly with the configuration `static` and the wanted servers. Raises Unsafe, Refused,
+        Conflict (address in use) or BadDocument (certificate), and then leaves everything unchanged."""
         store = self._store
         before = await asyncio.to_thread(store.config)
         copies = await asyncio.to_thread(store.certificates)

@@ -30,7 +30,8 @@ PIPE_BYTES = 1_048_576
 
 def start_child_writer(paths: Paths) -> tuple[int, int]:
     """Start the log writer as a child of this process. Returns HAProxy's end of the pipe and the writer's pid."""
-    # The writer's lock is taken before the pipe exists, or `AccessLog` might find it unread and start a second writer.
+    # This file lock marks a log writer as running. It is taken before the pipe is created, or the daemon's periodic
+    # check might find a pipe without a reader, and start a second log writer.
     with _lock(paths.lost_lines):
         reader, lines = _new_pipe(paths.log_pipe)
         try:
@@ -58,8 +59,8 @@ def start_detached_writer(paths: Paths) -> int:
 
 
 def has_writer(lost: Path) -> bool | None:
-    """Whether a log writer is running, as its lock on the lost-lines file shows; None if that file is missing.
-    Blocks."""
+    """Whether the access log's writer process is running. It holds a lock on the file `lost`, in which it counts lost
+    lines. Return None if that file is missing. Blocks."""
     try:
         with lost.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

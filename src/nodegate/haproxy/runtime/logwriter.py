@@ -80,7 +80,8 @@ class Log:
         try:
             before = os.pread(self._lost, DIGITS, 0)
             if before.isdigit() and not more:
-                # Nothing is written, because the daemon takes the counter file's mtime for the time of the last loss.
+                # An unchanged count is not rewritten, because the daemon reads the file's mtime as the time when a log
+                # line was last lost.
                 return
             total = more
             if before.isdigit():

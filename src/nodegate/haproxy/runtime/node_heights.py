@@ -18,12 +18,12 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 log = logging.getLogger(__name__)
 
 MAX_LISTED_NODES = 1000
-"""The most nodes per pool whose heights the guard tracks (`guard/chain/node_table.zig`). Of a larger pool it gets only
-the best few, which turns monotonic reads off."""
+"""The most nodes per pool whose heights the guard tracks (`guard/chain/node_table.zig`). For a larger pool, the daemon
+sends only a few nodes' heights, and clients lose the guarantee of monotonic reads."""
 
 SHORT_REPORT_NODES = 48
-"""The number of nodes in a shortened report of heights to the guard. Even with the longest names, this many fit into
-one runtime command, and into the guard of release 0.5.0."""
+"""The number of nodes whose heights are sent to the guard if it cannot take a pool's full list. Even with the longest
+names, this many fit into one runtime command, and into the guard of release 0.5.0."""
 
 MAX_PART_BYTES = 14_000
 """The most bytes of node heights in one runtime command, which must fit into HAProxy's smallest buffer."""
@@ -36,7 +36,8 @@ MAX_TRUSTED = 1000
 further ones as third parties."""
 
 CLOCK_MARGIN = 0.05
-"""Seconds that are subtracted from a probe's recorded start time, because the record may come from another gateway."""
+"""Seconds by which a probe's start time is backdated before it is sent to the guard. This allows for clock skew,
+because another gateway may have run the probe."""
 
 _HASH_DIGITS = re.compile(r"(?:0x|[0-9a-fA-F]{52}(?=.{12}$))([0-9a-fA-F]{12})")
 """Matches the 12 hex digits of a block hash by which the guard tells blocks apart. They are the first after `0x`, or
@@ -50,9 +51,10 @@ RunningIds = Mapping[tuple[str, str | None], int]
 def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[str]:
     """Encode the heights of these nodes for the guard: a header, then `ID,HEIGHT,PREFERRED,SERVER` for each node.
 
-    The header is `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`: four values of `PoolHeights`, and whether all of the pool's
-    nodes are listed. It continues with the ids of nodes that are load balancers themselves, which an older guard
-    ignores. It ends with the ids of forked nodes, each after a `!`, which an older guard may refuse.
+    The header is `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`: the pool's height, its block time, the newest block that all
+    preferred nodes have, the newest that all nodes have, and whether all of the pool's nodes are listed. It continues
+    with the ids of nodes that are load balancers themselves, which an older guard ignores. It ends with the ids of
+    forked nodes, each after a `!`, which an older guard may refuse.
 
     - `ids`: HAProxy's numeric server ids, by node id."""
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
@@ -98,8 +100,8 @@ def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
 
 
 def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bool = False) -> Iterator[str]:
-    """Yield the runtime commands that send a pool's node heights to the guard. With `short`, only the best
-    `SHORT_REPORT_NODES` nodes are sent."""
+    """Yield the runtime commands that send a pool's node heights to the guard. With `short`, the list is cut to fit
+    into one command, and trusted nodes are kept first."""
     nodes = sorted(pool.nodes, key=lambda node: (not node.trusted, not node.preferred, -node.height))
     if short or len(nodes) > MAX_LISTED_NODES:
         nodes = nodes[:SHORT_REPORT_NODES]
@@ -140,7 +142,7 @@ def _parts(records: Iterable[str]) -> Iterator[str]:
 
 
 class NodeHeights:
-    """Keeps the guard's record of node heights and trusted nodes up to date, sending only the pools that change."""
+    """Sends the guard the nodes' block heights and the list of trusted nodes, for each pool in which they change."""
 
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime

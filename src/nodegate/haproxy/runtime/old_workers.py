@@ -166,8 +166,8 @@ class OldWorkers:
         if now - worker.listed_at < LIST_INTERVAL and not worker.is_finishing(now):
             return
         if not worker.is_retired and now - worker.replaced_at >= GRACE_SECONDS:
-            # The ACL is read back, because a command that a reload interrupts has the same empty reply as a successful
-            # one.
+            # Adding to this ACL makes the old worker accept no further requests. The ACL is read back to confirm it,
+            # because a command that a reload interrupts has the same empty reply as a successful one.
             _, patterns = await socket.send([f"add acl #{RETIRED_ACL} {RETIRED}", f"show acl #{RETIRED_ACL}"])
             worker.is_retired = RETIRED in patterns
         frontends, reply = await socket.send([wire.SHOW_FRONTENDS, LIST_STREAMS])
@@ -176,8 +176,8 @@ class OldWorkers:
         worker.paths = {each for each in paths if each.backend.startswith(BACKEND_PREFIX)}
         worker.listed_at = now
         is_busy = has_requests(reply)
-        # An idle client connection also keeps the worker from counting as quiet: a request may arrive on it at any
-        # moment, and would be lost if the worker were stopped.
+        # An old worker may be stopped early to save memory once it has no requests. It must have no idle client
+        # connections either, because a request may arrive on one at any moment, and would be lost.
         connections = reports.frontend_counts(frontends, "scur").get(CLIENTS, inf)
         has_idle = connections > sum(each.frontend == CLIENTS for each in paths)
         worker.quiet_since = inf if is_busy or has_idle else min(worker.quiet_since, now)
@@ -187,8 +187,8 @@ class OldWorkers:
             await socket.send([wire.purge_cache_entries("", "")])
 
     async def _release(self, worker: _OldWorker, socket: WorkerSocket, now: float) -> None:
-        """Close an old worker's streams whose node is out of service, or that the current access rules might refuse.
-        The module `release` does the former for the current worker."""
+        """Close an old worker's streams if their node is out of service, or if the current configuration might no
+        longer admit their client."""
         states = {path: self._state_of(path) for path in worker.paths}
         drained = (path for path, state in states.items() if state is ServerState.DRAIN)
         worker.drained_at = {path: worker.drained_at.get(path, now) for path in drained}
@@ -217,8 +217,8 @@ class OldWorkers:
         return worker.is_retired and (old is None or not self._access.keeps_pool(old, pool))
 
     def _state_of(self, path: StreamPath) -> ServerState:
-        """Return the current worker's state for the node that an old stream leads to, even if the lanes have changed. A
-        removed node counts as drained."""
+        """Return the current state (ready, drain or maintenance) of the node to which an old worker's stream leads. The
+        node is found even if its lanes have changed. A removed node counts as drained."""
         backends = (path.backend, backend_name(pool_and_lane(path.backend)[0]))
         for backend in backends:
             if server := self._servers.get((backend, path.server)):

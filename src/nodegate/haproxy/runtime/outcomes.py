@@ -42,7 +42,7 @@ Row = tuple[str, str, str, str]
 
 
 class Collected(NamedTuple):
-    """The guard's counts since the previous collection."""
+    """The call statistics that the guard has counted since the daemon last fetched them."""
 
     calls: tuple[CallCount, ...]
     """The number of calls by node, method and outcome."""
@@ -50,7 +50,7 @@ class Collected(NamedTuple):
     """How often nodes have disagreed in quorum reads, by pool and by the relay's description of the disagreement
     (`relay.requests.fan_out.quorum`)."""
     rescues: tuple[RescueCount, ...] = ()
-    """The number of requests that succeeded after a discarded attempt."""
+    """The numbers of requests that succeeded only on a retry, by the first attempt's node and the retry's reason."""
 
 
 class OutcomeCounters:
@@ -66,10 +66,10 @@ class OutcomeCounters:
         self._errors = self._saved = _load(file)
         self._rows = Counter[Row]()
         """The counts that have been read from the guard, but not yet returned by `take`."""
-        # The lock ensures that replies are applied in the order in which HAProxy wrote them.
+        # This lock serialises reads of HAProxy's counters, so that older values are never applied after newer ones.
         self._lock = asyncio.Lock()
         self.unmatched: UnmatchedErrors = {}
-        """The nodes' errors that match no entry of the error table, most frequent first."""
+        """The nodes' errors that are not among the known errors in the policy, most frequent first."""
 
     def inherit(self, previous: OutcomeCounters) -> None:
         """Continue with the counts from before a reload of the settings."""
@@ -96,7 +96,8 @@ class OutcomeCounters:
             keys = self._with_errors(running)
             last = {server: self._errors.get(server, _NO_ERRORS).total for server in keys}
             if any(running.traffic[key].errors != last[server] for server, key in keys.items()):
-                # The guard is polled after HAProxy's error totals, so that its counts cover every retry in the totals.
+                # The guard's count of retries that were no node's fault is fetched after HAProxy's error counters. That
+                # way, every such retry in the error counters can be subtracted.
                 await self._poll()
                 keys = self._with_errors(running)
             totals = {server: running.traffic[key].errors for server, key in keys.items()}
@@ -111,8 +112,8 @@ class OutcomeCounters:
         return replace(running, traffic={**running.traffic, **corrected})
 
     def _with_errors(self, running: Running) -> dict[ServerKey, tuple[str, str]]:
-        """Find the servers that have errors or had some, and map each one's key in the error counts to its key in the
-        routing."""
+        """Return the servers that have errors or had some, as a mapping from (worker's pid, backend, name in HAProxy)
+        to the server's key in `running`."""
         servers = running.routing.servers
         keys = {key for key, traffic in running.traffic.items() if traffic.errors}
         if names := {name for _, _, name in self._errors}:

@@ -104,7 +104,8 @@ class HaproxyProcess:
                 cause = error.__cause__
                 if isinstance(cause, FileNotFoundError | ConnectionRefusedError):
                     return None
-                # The timeout starts at the first dropped connection, which a busy master may delay.
+                # HAProxy's master drops connections while it re-executes itself, so the query is retried for a while.
+                # That time counts from the first failure, which may itself come late if the master is busy.
                 if deadline is None:
                     deadline = loop.time() + REEXEC_TIMEOUT
                 if isinstance(cause, TimeoutError) or loop.time() > deadline:

@@ -25,11 +25,12 @@ class ProviderCounters:
         self._file = file
 
     async def read(self) -> tuple[Mapping[str, CallCounts], Mapping[str, Seconds]]:
-        """Return the providers' call counts and cooldowns. Raises Unavailable if HAProxy does not respond.
+        """Return the providers' call counts and cooldowns. Both are empty for an HAProxy from an older nodegate. Raises
+        Unavailable if HAProxy does not respond.
 
-        Counts are keyed by `NODE|PID` for calls, and by `NODE|PID|METHODS` for requests. A cooldown is a node's
-        remaining seconds on the wall clock, negative once it is over. Both are empty for an HAProxy from an older
-        nodegate."""
+        - Counts: the key `NODE|PID` has one worker's calls to a node, and `NODE|PID|METHODS` its requests for
+          particular methods.
+        - Cooldowns: by node, the remaining seconds on the wall clock, negative once the cooldown is over."""
         tables = (CALLS, COOLDOWNS, METHODS)
         calls, cooldowns, methods = await self._runtime.send([wire.show_table(name) for name in tables])
         if wire.is_refusal(calls) or wire.is_refusal(cooldowns):

@@ -88,14 +88,14 @@ class StreamReleaser:
         """Tell HAProxy which nodes seem hung: they respond neither to clients nor, so far, to a probe. Raises
         Unavailable.
 
-        This cannot wait until a node is marked down, because the main lane checks a waiting request's node only
-        once."""
+        This cannot wait until a node is marked down, because HAProxy checks only in a request's first seconds whether
+        to move it off a hung node."""
         self._suspects = nodes
         await self._update_hung_map()
 
     async def _update_hung_map(self) -> None:
-        """Send HAProxy the names of the hung servers, if they have changed. Its rules for the main lane fail over the
-        requests that wait at these servers (`config.retries.hedging`)."""
+        """Send HAProxy the names of the hung servers, if they have changed. In each pool's default lane, HAProxy
+        retries the requests that wait at these servers on another node (`config.retries.hedging`)."""
         async with self._map_lock:
             servers = self._routing.servers if self._routing and (self._hung or self._suspects) else {}
             names = {

@@ -17,7 +17,8 @@ MAX_RETIRED_BYTES = 512 * 2**20
 BASE_BYTES = 512 * 2**20
 """The memory that is set aside for the gateway itself, before old HAProxy workers get a share."""
 SPARE_SHARE = 1 / 8
-"""The fraction of the gateway's memory beyond `BASE_BYTES` that old HAProxy workers may use together."""
+"""The fraction of spare memory that old HAProxy workers may use together. Spare memory is what remains after the fixed
+amount for the gateway itself."""
 
 
 class WorkerLoad(NamedTuple):
@@ -61,9 +62,9 @@ class Access:
     policies: Mapping[str, str]
     """Each pool's policy version, or "" for a pool without a policy."""
     service_pools: frozenset[str] = frozenset()
-    """The pools that service routes lead to."""
+    """The pools that are reached through Fabio-style service routes."""
     users: object = ()
-    """The users and passwords of service routes. They are only compared for equality."""
+    """The users and passwords for basic authentication on Fabio-style routes, kept only to detect a change."""
 
     @classmethod
     def of(cls, settings: Settings, static: StaticConfig, users: object) -> Access:
@@ -77,11 +78,11 @@ class Access:
         )
 
     def keeps_listeners(self, old: Access) -> bool:
-        """Whether these rules still have every listen address and trusted proxy of the `old` rules."""
+        """Whether this configuration still has every listen address and trusted proxy of an `old` worker's."""
         return old._entrances() <= self._entrances()
 
     def keeps_pool(self, old: Access, pool: str) -> bool:
-        """Whether these rules would admit every stream that the `old` rules have admitted to the pool."""
+        """Whether this configuration would admit every client that an `old` worker's has admitted to the pool."""
         if pool in old.service_pools and self.users != old.users:
             return False
         return self.policies.get(pool) == old.policies.get(pool) and old._grants(pool) <= self._grants(pool)

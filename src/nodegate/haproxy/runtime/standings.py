@@ -25,8 +25,8 @@ from nodegate.haproxy.runtime.workers import all_workers
 
 
 class StandingsTable:
-    """The replicated stick table with the gateways' heartbeats and exclusions. All methods raise NodegateError if
-    HAProxy does not respond or lacks the table."""
+    """The replicated stick table with the gateways' heartbeats, and the peers to which each has stopped forwarding
+    clients. All methods raise NodegateError if HAProxy does not respond or lacks the table."""
 
     def __init__(self, paths: Paths) -> None:
         self._runtime = RuntimeSocket(paths.runtime_socket)
@@ -52,11 +52,13 @@ class StandingsTable:
     async def write(
         self, me: str, *, standing: int, started: int, renews_lease: bool, exclusions: Mapping[str, bool]
     ) -> None:
-        """Write this gateway's heartbeat, and its exclusions of other gateways, to the stick table.
+        """Write this gateway's heartbeat, and the peers to which it forwards no clients, to the stick table.
 
         - `me`: this gateway's name.
-        - `standing`, `started`: the fields of its `Heartbeat`.
-        - `renews_lease`: whether to renew the entry by which HAProxy responds to checks from release 0.6.0.
+        - `standing`: a code for whether its daemon is connected to the cluster.
+        - `started`: its daemon's start time, in seconds.
+        - `renews_lease`: whether to renew the entry that HAProxy needs to pass health checks from gateways of release
+          0.6.0.
         - `exclusions`: by gateway, True to stop forwarding clients there, or False to resume."""
         entries = {heartbeat_key(me): {"gpt0": started, "gpc0": standing}}
         entries |= {exclusion_key(me, name): {"gpt0": int(is_set)} for name, is_set in exclusions.items()}

@@ -42,7 +42,7 @@ _REPLACED_FILES = re.compile(r".+-[0-9a-f]{12}\.(?:lua|so|so\.shm|pem)|certifica
 _ALIAS_KEY = re.compile(r"(?:[0-9a-f]{32}){1,2}\n?")
 
 Lines = Mapping[str, Sequence[str]]
-"""Server lines by backend."""
+"""The `server` lines of HAProxy's configuration, by backend."""
 
 
 class Store:
@@ -72,7 +72,8 @@ class Store:
 
     def _put_programs(self) -> None:
         write_text(self.paths.map_file(HUNG_SERVERS), "")
-        # Rewriting the stored secrets map keeps its entries, but lowers the providers' quotas to what is left.
+        # The secrets map also holds the providers' quotas. Writing it back lowers them to what is left, because a new
+        # HAProxy counts calls from 0.
         self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})
         for lua in (program.PROGRAM, key_mask.PROGRAM, screening.PROGRAM, log_format.PROGRAM):
             write_text(self.paths.directory / lua.file_name, lua.source)
@@ -119,7 +120,8 @@ class Store:
         last = self.config()
         try:
             if self._drop_damaged_maps():
-                # Without its maps, the stored configuration would serve by the wrong rules.
+                # A damaged map file has been emptied. The stored configuration would misroute or refuse requests
+                # without it, so it is discarded.
                 last = None
             if not unchanged or last is None:
                 self.put_maps(maps)
@@ -161,7 +163,8 @@ class Store:
             self._put_nodes(servers)
             write_text(self.paths.config, _sealed(text))
         except DiskFull:
-            # A full disk is harmless if the stored configuration differs at most by `no strict-limits`.
+            # A full disk is ignored if the file already has this configuration, apart from the optional line
+            # `no strict-limits`. HAProxy can start from that file.
             if text != with_lenient_limits(self.config() or ""):
                 raise
         self.paths.new_config.unlink(missing_ok=True)
@@ -189,7 +192,8 @@ class Store:
                         _delete(path)
 
     def forget(self) -> None:
-        """Retire the configuration after a graceful stop, because its servers will be stale."""
+        """Set the stored configuration aside after a graceful stop, and delete its backup, so that the next start does
+        not use stale servers."""
         kept.release(self.paths.config)
         with suppress(OSError):
             self.paths.config.replace(self.paths.stopped_config)
@@ -207,13 +211,13 @@ class Store:
             self._put_map(name, maps.get(name, {}))
 
     def _put_nodes(self, servers: Lines) -> None:
-        """Write a configuration's node map, which must exist whenever HAProxy reads that configuration."""
+        """Write the map file from server names to node ids. HAProxy cannot load the configuration without it."""
         self._put_map(NODES, parse_node_map(servers, self.alias_key()))
 
     def _put_map(self, name: str, entries: Mapping[str, str]) -> None:
         if name == SECRETS:
-            # The quotas in the map include the calls that the running HAProxy has already counted. A new process counts
-            # from 0, so the file gets only what is left. Otherwise it would overspend until the daemon corrects it.
+            # This map holds each provider's quota, as a limit on the running HAProxy's call counter. The file is for a
+            # new HAProxy, which counts from 0 and would overspend, so it gets only the remaining quota.
             left = _read_map(self.paths.quotas) or {}
             capped = {
                 key: min(value, left[key], key=int)

@@ -30,7 +30,7 @@ _ENTRY = re.compile(r"0x[0-9a-f]+: key=(?P<key>\S+) use=\d+ exp=(?P<exp>-?\d+)(?
 _SIZE = re.compile(r"# table: (\S+), .*used:(\d+)")
 _KEY_CLIENT = re.compile(rf"{KEY_CLIENT_PREFIX}[A-Za-z0-9_.:-]{{1,64}}")
 _POOL_POLICY = re.compile(rf"^([^/|{POOL_SEPARATOR}]+){POOL_SEPARATOR}[^/|]+")
-"""Matches the name of a pool-specific policy at the start of a key."""
+"""Matches the name of a pool-specific policy at the start of a stick table key, and captures its kind of node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,7 +131,7 @@ def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | No
             return only_kind + key.removeprefix(ALL_POLICIES)
         return _POOL_POLICY.sub(r"\1", key)
 
-    # With shared limits, each client has one entry per gateway, and these entries are summed.
+    # If a cluster shares its rate limits, each client has one stick table entry per gateway. These are summed.
     counted = {
         name: _summed((strip_suffix(key), row) for key, row in _entries(reply))
         for name, reply in replies.items()

@@ -42,19 +42,20 @@ fn Window(comptime period: i64) type {
     };
 }
 
-/// One address's counters over 10 seconds and one minute: of its compute units with one key, or of its wrong key
-/// guesses.
+/// One client address's sliding-window counters over 10 seconds and one minute. They count the compute units that it
+/// has spent with one API key. A separate instance counts the address's wrong guesses of keys.
 pub const Usage = struct { short: Window(10_000) = .{}, long: Window(minute) = .{} };
 
 /// Tracks whether more than one address is currently using a public API key.
 pub const Users = struct {
-    /// The hash of the latest user's key name and address; 0 before the first request.
+    /// A hash that identifies the client address which last used the API key; 0 before the first request.
     last: u64 = 0,
     last_at: i64 = 0,
     /// The time in ms until which the key counts as having several users.
     several_until: i64 = 0,
 
-    /// Record a request by this user. True if another one has used the key within the last minute or so.
+    /// Record a request from the client address with the hash `user`. Return true if another address has used the same
+    /// API key within the last minute or so.
     fn visit(self: *Users, user: u64, now: i64) bool {
         if (self.last != user and self.last != 0) self.several_until = self.last_at +| minute;
         self.last = user;
@@ -63,13 +64,13 @@ pub const Users = struct {
     }
 };
 
-/// Apply a public API key's per-address rate limits. Return the name of the rule that refuses the request, or else
-/// count the request and return null. By default, each of several users may take half of the key's rate.
+/// Apply a public API key's per-address rate limits. Return the name of the exceeded limit, or else count the request
+/// and return null. By default, each of several users may take half of the key's rate.
 ///
-/// - `exceeded`: the rule of a key-wide limit that the request exceeds, if any. An address limit takes precedence.
+/// - `exceeded`: the name of a key-wide limit that the request exceeds, if any. An address limit takes precedence.
 pub fn admit(key: *const Key, decision: []const u8, limits: decisions.Limits, exceeded: ?[]const u8) ?[]const u8 {
-    // A request that fills the head cache passes through HAProxy twice. It was counted here the first time, and comes
-    // back with its limits lifted.
+    // A request that fills the head cache passes through HAProxy twice. It was counted the first time, so the second
+    // pass, which is marked by an unlimited concurrency, is skipped.
     if (limits.concurrent == decisions.unlimited) return exceeded;
     const user = hash(0, accounts.keyClientId(decision));
     const now = clock.monotonic();
@@ -97,8 +98,10 @@ fn isExceeded(used: i64, cost: i64, limit: i64) bool {
     return limit > 0 and used > 0 and used +| cost > limit;
 }
 
-/// Return the compute units to count against the client's address for a request. A request for the relay costs at most
-/// a cache hit here, because the relay's calls to nodes pass through HAProxy again and are counted there.
+/// Return the compute units to count against the client's address for a request: normally the request's cost.
+///
+/// A request that goes to the relay counts as 0, because the relay's calls to nodes pass through HAProxy again and are
+/// counted then. If the persistent cache may serve it, it counts at the reduced price of a cache hit.
 fn unitsOf(decision: []const u8) i64 {
     if (decisions.isRefusedBy(decision, contract.over_limit_rule)) return 0;
     if (decisions.isRefused(decision)) return contract.refused_units;

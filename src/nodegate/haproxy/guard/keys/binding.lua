@@ -21,8 +21,11 @@ local function settle(txn, status)
   guard.settle(txn:get_var(Var.CHARGED), txn:get_var(Var.POOL), txn:get_var(Var.VERDICT) or "", status)
 end
 
--- End the request with `reply`. Without native converters, this also bills the request's API key, or passes its receipt
--- to the relay: `txn:done` runs the http-after-response rules, and HAProxy crashes if one of them calls Lua again.
+-- End the request by sending `reply` to the client.
+--
+-- HAProxy's http-after-response rules normally bill a request to its API key. Without native converters they would
+-- re-enter Lua from `txn:done`, which crashes HAProxy. In that case this function bills the request itself, or, for a
+-- call from the relay, returns the billing data in a header.
 local function end_with(txn, reply)
   local receipt = txn:get_var(Var.CHARGED)
   if receipt and not native then
@@ -51,7 +54,7 @@ guard.setenv("NODEGATE_SETTLE", native and NATIVE_SETTLE or "lua.nodegate_settle
 do
   -- The stick table that tracks whether streamed responses have ended or failed. Its name must match counters.py.
   local STREAMED_TABLE = "st_streamed"
-  -- The billing receipt and the pool of each response that this thread is still streaming, by stick table key.
+  -- The responses that this thread is still streaming and must bill to an API key when they end, by stick table key.
   local streamed = {}
 
   core.register_fetches("nodegate_bill_at_end", function(txn)

@@ -112,8 +112,9 @@ export fn guard_refresh_keys(path: [*:0]const u8) void {
     table.refresh(path);
 }
 
-/// Check an API key, and return 0 if it is valid. Otherwise write the name of the refusing rule to `out`, which holds
-/// 32 bytes, and return the name's length. Without a policy, only the keys stored by `nodegate keys` are known.
+/// Check an API key, and return 0 if it is valid. Otherwise write the reason's name, such as `key-expired`, to `out`,
+/// which holds 32 bytes, and return the name's length. Without a policy, only the keys stored by `nodegate keys` are
+/// known.
 export fn guard_key_refusal(
     loaded: ?*const guard.LoadedPolicy,
     secret: guard.String,

@@ -7,11 +7,12 @@ const mapping = @import("mapping.zig");
 
 pub const max_name_bytes = 64;
 
-/// The key name that marks a record as holding a pool's name, in its `method` field, instead of usage.
+/// The usage file stores each pool's name once, in the `method` field of a special entry. That entry has this marker in
+/// place of an API key's name.
 const pool_mark = "@";
 
-/// The prefix of the method name in a record that counts subscription notifications. The count is in `units`, and
-/// `calls` stays 0, so that release 0.4.0 ignores the record.
+/// The prefix of the method name in usage file entries that count subscription notifications instead of calls. Their
+/// count is in `units`, and `calls` stays 0, so that release 0.4.0 ignores them.
 pub const notifications_mark = '~';
 
 /// The usage counters of one API key, pool and method. A record with an empty method has the key's total. Names are
@@ -21,7 +22,7 @@ pub const Record = extern struct {
     units: u64,
     /// Set to 1 once the record is completely written, so that other processes may read it.
     ready: u32,
-    /// The 1-based index of the record that holds the pool's name; 0 for none.
+    /// The pool in which the calls were made, as the 1-based index of the file entry with its name; 0 for no pool.
     pool: u32,
     key: [max_name_bytes]u8,
     method: [max_name_bytes]u8,
@@ -66,7 +67,8 @@ pub const Day = struct {
     /// The number of the file's records that this process has indexed so far.
     indexed: u32 = 0,
     accounts: std.StringHashMapUnmanaged(*Account) = .empty,
-    /// By pool name, the 1-based index of the record that holds the name, as stored in `Record.pool`.
+    /// For each pool's name, the 1-based index of the file entry that stores it. Usage counters refer to their pool by
+    /// this index.
     pools: std.StringHashMapUnmanaged(u32) = .empty,
     arena: std.heap.ArenaAllocator = .init(std.heap.c_allocator),
 

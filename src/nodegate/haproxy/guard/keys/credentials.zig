@@ -26,7 +26,8 @@ pub fn isPolicyKey(policy: *const Policy, text: []const u8) bool {
     return policy.keys.find(text) != null;
 }
 
-/// True if a key is short enough to be guessed. Generated keys are always longer, and so are keys accepted in a path.
+/// True if an API key is short enough to be guessed. That never applies to keys that nodegate generates, or to keys
+/// that it accepts in a URL's path.
 pub fn isGuessable(secret: []const u8) bool {
     return secret.len < min_random_length;
 }
@@ -74,8 +75,9 @@ fn hasGeneratedShape(text: []const u8) bool {
     return isNear(text.len, generated_length) and find(text, 0, '.') == null and isRandom(text);
 }
 
-/// True if a path segment is to be treated as an API key. A key declared in the policy counts only as the first
-/// segment, and only if it looks random enough for `maskPath` to hide it in the access log.
+/// True if a segment of the URL's path is to be treated as an API key. Anything like an `ngk_` key counts in any
+/// position. A key declared in the policy counts only as the first segment, and only if it looks random enough to be
+/// masked in the access log.
 fn isKeySegment(policy: *const Policy, segment: []const u8, is_first: bool) bool {
     if (resemblesStored(segment)) return true;
     if (!is_first or policy.keys.isEmpty() or !isRandom(segment)) return false;

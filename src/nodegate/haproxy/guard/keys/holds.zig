@@ -16,12 +16,12 @@ pub const Amount = extern struct { calls: i64 = 0, units: i64 = 0 };
 pub const Ticket = u64;
 
 const free: Ticket = 0;
-/// The ticket value that locks a slot while a process writes or reads the slot's other fields.
+/// A special reservation id that marks a slot as locked, while a process reads or writes the slot's other fields.
 const busy: Ticket = 1;
 
 const slot_count = 32_768;
 const sum_count = 4096;
-/// The number of occupied slots that a new quota reservation tries before it evicts one that is still in use.
+/// The number of slots that are tried for a new quota reservation before it may evict one that has not expired.
 const max_probes = 64;
 
 /// One quota reservation in the shared file.
@@ -39,8 +39,8 @@ const Slot = extern struct {
 
 const File = extern struct {
     next: Ticket,
-    /// The total reserved amount in each bucket of key hashes. As an upper bound for each key in the bucket, it spares
-    /// most requests a scan of all slots.
+    /// The total reserved quota for each hash bucket of API keys. It is an upper bound for every key in the bucket, so
+    /// a key that is well within its quota needs no scan of the individual reservations.
     sums: [sum_count]Amount,
     slots: [slot_count]Slot,
 };

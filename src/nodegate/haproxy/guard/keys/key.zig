@@ -32,9 +32,11 @@ pub const Key = struct {
     calls_per_month: i64 = 0,
     units_per_day: i64 = 0,
     units_per_month: i64 = 0,
-    /// The key's calls on the day `Table.day` that this gateway's usage file does not include, such as other gateways'.
+    /// The key's calls today that are not in this gateway's usage file, such as calls to other gateways. "Today" is the
+    /// day on which the daemon published the key (`Table.day`).
     other_calls_of_day: i64 = 0,
-    /// The key's calls in the month of `Table.day`, apart from those in this gateway's usage file for that day.
+    /// The key's calls this month that are not in this gateway's usage file for today: those of earlier days and of
+    /// other gateways.
     other_calls_of_month: i64 = 0,
     other_units_of_day: i64 = 0,
     other_units_of_month: i64 = 0,
@@ -52,7 +54,8 @@ pub const Key = struct {
         return self.origins.len > 0 or self.hasAddressLimit();
     }
 
-    /// True for a customer's key, whose addresses share one ban and one limit of subscriptions.
+    /// True if all addresses that use this key count as one client, and so share one ban and one limit of
+    /// subscriptions. That applies to a key that has a customer's plan and is not public.
     pub fn isOneClient(self: *const Key) bool {
         return self.has_plan != 0 and !self.isPublic();
     }
@@ -68,8 +71,8 @@ pub const Match = struct {
     key: *const Key,
     is_previous: bool = false,
 
-    /// Return the name of the rule that refuses the key now for this pool and origin, or null if the key is accepted.
-    /// An empty `pool` is not checked.
+    /// Check whether the API key may be used now for this pool and origin. Return null if so, or else the reason's
+    /// name, such as `key-revoked`. An empty `pool` is not checked.
     pub fn refusal(self: Match, pool: []const u8, origin: ?[]const u8) ?[]const u8 {
         const key = self.key;
         if (key.revoked != 0) return "key-revoked";

@@ -31,7 +31,8 @@ pub const Leaks = struct {
 
     pub fn init(policy: *const Policy, headers: *const Headers, secret: ?[]const u8) Leaks {
         const block = headers.block;
-        // Most requests have no key. Two scans of the whole header block rule out a leak without parsing each line.
+        // Fast path for most requests: if neither the request nor the policy has an API key, only an `ngk_` key could
+        // leak. Headers that contain no such key and no percent-encoding need not be parsed line by line.
         const has_no_key = secret == null and policy.keys.isEmpty();
         const is_clear = has_no_key and find(block, 0, '%') == null and !hasStoredKey(block);
         return .{ .policy = policy, .headers = headers, .secret = secret, .rest = if (is_clear) "" else block };
@@ -98,7 +99,8 @@ fn hasGeneratedKey(policy: *const Policy, text: []const u8) bool {
     const length = credentials.generated_length;
     var start: usize = 0;
     while (start + length <= text.len) {
-        // Scanning back from the candidate's end finds a separator early, which skips most bytes of ordinary text.
+        // A key contains no separator. So each key-sized window is scanned backwards, and the search jumps past the
+        // first separator found, which skips most bytes of ordinary text.
         var word = start + length;
         while (word > start and isWordChar(text[word - 1])) word -= 1;
         if (word > start) {

@@ -83,8 +83,8 @@ pub fn visit(pool: []const u8, decision: []const u8, now: i64) void {
     const had_one = addresses.spread == .one;
     addresses.add(address, now);
     if (!had_one or addresses.spread != .several) return;
-    // The key has just gained a second address. Its new shared session inherits the newest block seen by the first
-    // address, and that address's writes.
+    // A second client address has just used the API key, so its addresses now share one session. To keep the first
+    // address's reads consistent, the session inherits its recent writes and the newest block that it has seen.
     const from = floors.keyOf(pool, addresses.firstAddress());
     const to = floors.keyOf(pool, key);
     state.clients.copy(from, to, now);

@@ -41,7 +41,8 @@ pub const Tally = struct {
         return &self.entries[self.length - 1];
     }
 
-    /// Write the log field `calls`, `METHOD CALLS UNITS …`, if there are several methods.
+    /// Write a batch's usage as the access log field `calls`, with `METHOD CALLS UNITS` for each method. Write nothing
+    /// if all calls have the same method.
     pub fn write(self: *const Tally, out: *decisions.Output) void {
         if (self.length < 2) return;
         out.put(label);
@@ -61,8 +62,8 @@ pub const Tally = struct {
 
     const label = "\",\"calls\":\"";
 
-    /// Fill the tally from the guard's decision for an allowed request. The tally stays empty for a repeated request,
-    /// whose log field `calls` is `-`, so that nothing is billed twice.
+    /// Read a request's calls and compute units per method from the guard's decision. A request that the gateway sends
+    /// again has `-` in the log field `calls`, and yields no entries, so that it is not billed twice.
     fn read(self: *Tally, decision: []const u8, fields: *const LogFields) !void {
         if (fields.calls) |text| return self.parse(text);
         self.entries[0] = .{
@@ -110,7 +111,7 @@ pub const Tally = struct {
 const LogFields = struct {
     key: []const u8,
     method: []const u8,
-    /// A batch's usage by method, as `METHOD CALLS UNITS …`. In the log fields it is optional, and follows `lane`.
+    /// A batch's usage, as `METHOD CALLS UNITS` for each method; null if the request has only one method.
     calls: ?[]const u8 = null,
 
     /// Parse the billing fields of the guard's decision, or return null for a request without an API key.
@@ -135,7 +136,8 @@ const LogFields = struct {
     }
 };
 
-/// The word that begins every billing receipt. `charge` returns it alone for a request admitted with nothing to bill.
+/// The word with which `charge` reports that an API key's quota admits a request. It is followed by the data for
+/// billing the request later, unless there is nothing to bill.
 pub const charged = "charged";
 
 /// The record of an admitted request that awaits billing: its quota reservation, its API key's name and its calls.
@@ -149,7 +151,7 @@ const Receipt = struct {
     const Letters = @Vector(16, u8);
     const key_start = prefix.len + @sizeOf(Letters) + 1;
 
-    /// Parse `charged:TICKET|KEY|TALLY`, where the last part is optional. Return null if `text` is not a receipt.
+    /// Parse `charged:RESERVATION_ID|KEY_NAME|CALLS`, where the last part is optional. Return null for any other text.
     fn parse(text: []const u8) ?Receipt {
         if (text.len <= key_start or !std.mem.startsWith(u8, text, prefix)) return null;
         const letters: Letters = text[prefix.len..][0..16].*;
@@ -172,7 +174,8 @@ const Receipt = struct {
     }
 };
 
-/// An API key's daily and monthly quotas, with the usage that this gateway's counters for today do not include.
+/// An API key's daily and monthly quotas, and how much of each was used on other gateways or earlier days. Today's
+/// usage on this gateway is added at each check.
 const Quotas = struct {
     day: Amount,
     month: Amount,
@@ -195,7 +198,8 @@ const Quotas = struct {
         return quotas;
     }
 
-    /// Return the rule name of the quota that additional usage would exceed, or null if the usage fits.
+    /// Return `key-quota-month` or `key-quota-day` if the additional usage `more` would exceed that quota, or else
+    /// null.
     ///
     /// - `total`: the key's usage today on this gateway.
     fn exceededBy(self: *const Quotas, more: Amount, total: *const counters.Record) ?[]const u8 {
@@ -208,7 +212,7 @@ const Quotas = struct {
         return null;
     }
 
-    /// Return the rule name of a quota that is used up, or null if every quota has something left.
+    /// Return `key-quota-month` or `key-quota-day` if that quota is used up, or null if every quota has something left.
     fn exhausted(self: *const Quotas, total: *const counters.Record) ?[]const u8 {
         return self.exceededBy(.{ .calls = 1, .units = 1 }, total);
     }
@@ -222,8 +226,8 @@ const Quotas = struct {
     }
 };
 
-/// Seconds that a quota reservation lasts on top of twice its request's timeout. The total allows for queueing and for
-/// a hedged request.
+/// A request's quota reservation expires after twice the request's timeout plus this many seconds. That allows for
+/// queueing, and for a second attempt on another node.
 const hold_margin_seconds = 30;
 /// Seconds until a quota reservation that the relay has taken over expires. This is only a fallback: the relay releases
 /// every reservation itself, unless it is killed.
@@ -232,7 +236,7 @@ const adopted_seconds = 3600;
 /// The number of requests whose usage could not be recorded, and that are not yet reported in HAProxy's log.
 pub var uncounted: std.atomic.Value(u64) = .init(0);
 
-/// The lock that protects `directory`, `open_day` and `open_holds`.
+/// The lock that protects this process's open files of usage counters and quota reservations, and their directory.
 var mutex: std.c.pthread_mutex_t = .{};
 threadlocal var locked = false;
 var directory: []const u8 = "";
@@ -291,8 +295,8 @@ threadlocal var receipt_buffer: [max_receipt_bytes]u8 = undefined;
 
 /// Check a request against its API key's quotas, and reserve its calls until they are billed. The result is one of:
 ///
-/// - a receipt to pass to `settle`;
-/// - the name of the rule that refuses the request;
+/// - a string that lists the reserved calls, to pass to `settle` after the response;
+/// - the name of the exceeded quota, such as `key-quota-day`;
 /// - `charged` for a request that is served unbilled: a repeat, or one that cannot be recorded, as on a full disk;
 /// - an empty string if there is nothing to charge, as without a key.
 pub fn charge(decision: []const u8) []const u8 {
@@ -329,9 +333,11 @@ fn hold(decision: []const u8, fields: *const LogFields) ![]const u8 {
     return receipt_buffer[0..out.used];
 }
 
-/// Return the name of the quota rule that refuses a request, or null. The request's `amount` must already be reserved.
+/// Return the name of the API key's quota that a request exceeds, such as `key-quota-day`, or null. The request's
+/// `amount` must already be reserved.
 ///
-/// Reservations are read before the counters, because `settle` updates the counters first. So no call is missed.
+/// A finished call is first added to the usage counters, and then loses its reservation. This function reads the two in
+/// the opposite order, so that it misses no call.
 fn refusal(holds: *holding.Holds, key: []const u8, key_hash: u64, amount: Amount, now: i64) !?[]const u8 {
     const quotas = Quotas.of(key, dayOf(now)) orelse return null;
     const total = (try (try countersAt(now)).accountOf(key)).total.?;
@@ -354,8 +360,8 @@ pub fn isServed(status: i64, is_own_error: bool) bool {
     };
 }
 
-/// Release the quota reservation of the receipt in `text`, and bill its calls if they were served. Does nothing if
-/// `text` is not a receipt.
+/// Finish a request's billing: release its quota reservation and, if it was served, add its calls to the API key's
+/// usage. `text` is the string that `charge` returned for the request. Any other text is ignored.
 pub fn settle(text: []const u8, pool: []const u8, is_served: bool) void {
     const receipt = Receipt.parse(text) orelse return;
     lock();
@@ -379,7 +385,8 @@ fn bill(receipt: Receipt, pool: []const u8) !void {
     }
 }
 
-/// Make this process responsible for billing the receipt in `text`. Return false unless its request is still in flight.
+/// Take over a request's quota reservation, so that this process must bill or release it. `text` is the string that
+/// `charge` returned for the request. Return false if there is no such reservation.
 pub fn adopt(text: []const u8) bool {
     const receipt = Receipt.parse(text) orelse return false;
     lock();
@@ -388,7 +395,8 @@ pub fn adopt(text: []const u8) bool {
     return holds.adopt(receipt.ticket, table.clock() + adopted_seconds);
 }
 
-/// Mark a receipt's calls as not billable, for whichever process later settles the receipt.
+/// Mark a request in flight as free of charge, so that whichever process finishes it adds nothing to the API key's
+/// usage. `text` is the string that `charge` returned for the request.
 pub fn markVoid(text: []const u8) void {
     const receipt = Receipt.parse(text) orelse return;
     lock();

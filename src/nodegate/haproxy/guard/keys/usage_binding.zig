@@ -35,12 +35,13 @@ fn settleResponse(receipt: []const u8, pool: []const u8, verdict: []const u8, st
     usage.settle(receipt, pool, usage.isServed(status, is_own_error));
 }
 
-/// The `STATUS|VERDICT|` prefix of a request whose connection the relay has closed: HAProxy reports 400, and no
-/// verdict.
+/// The start of the input to `handOver` if the relay has closed its connection before the response. HAProxy reports
+/// status 400 and an empty verdict in that case.
 const abandoned = "400||";
 
-/// Extract the billing receipt from `STATUS|VERDICT|RECEIPT`, for HAProxy to pass to the relay. If the relay has closed
-/// its connection, release the quota reservation without billing, and return an empty string.
+/// Return the billing data that HAProxy sends to the relay with a response, so that the relay can bill the call: the
+/// last part of the input `STATUS|VERDICT|RECEIPT`. If the relay has closed its connection, release the call's quota
+/// reservation without billing, and return an empty string.
 fn handOver(input: []const u8) []const u8 {
     if (!std.mem.startsWith(u8, input, abandoned)) return input[std.mem.indexOf(u8, input, usage.charged) orelse 0 ..];
     usage.settle(input[abandoned.len..], "", false);
@@ -72,9 +73,10 @@ fn Converter(comptime function: fn ([]const u8) []const u8) type {
 
 threadlocal var receipt_copy: [usage.max_receipt_bytes]u8 = undefined;
 
-/// The HAProxy converter `nodegate_settle`: bill the receipt in the sample if the current response counts as served.
+/// The HAProxy converter `nodegate_settle`: release the current request's quota reservation, and bill its API key if it
+/// was served. The input is the string that `usage.charge` returned for the request.
 ///
-/// The receipt is copied first, because reading the other variables overwrites both of HAProxy's scratch buffers.
+/// The input is copied first, because reading the other variables overwrites both of HAProxy's scratch buffers.
 fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
     const receipt = receipt_copy[0..@min(sample.bytes().len, receipt_copy.len)];
     @memcpy(receipt, sample.bytes()[0..receipt.len]);
@@ -126,8 +128,8 @@ export fn guard_count_in(directory: Text) void {
     usage.countIn(span(directory));
 }
 
-/// Check and reserve an API key's quota for a request, as `usage.charge` does. Write the receipt or the refusing rule
-/// to `out`, which holds 4096 bytes, and return its length.
+/// Check and reserve an API key's quota for a request. Write the result of `usage.charge` (the data for later billing,
+/// or the exceeded quota's name) to `out`, which holds 4096 bytes, and return its length.
 export fn guard_charge(decision: Text, out: [*]u8) usize {
     const result = protected(usage.charge, .{span(decision)}, nothing);
     @memcpy(out[0..result.len], result);
