@@ -1,4 +1,5 @@
-"""Reports a block to HAProxy before the relay shows it to clients, so that their later reads are no older."""
+"""Announces a new block to HAProxy before the relay sends that block to subscribers. HAProxy can then keep their later
+reads away from nodes that do not have the block yet."""
 
 from __future__ import annotations
 
@@ -15,13 +16,13 @@ from nodegate.haproxy.contract.headers import ANNOUNCED, CLIENT, CLIENT_NETWORK,
 from nodegate.relay.reads import OWN_CLIENT, URL
 
 MAX_HASH_DIGITS = 9_600
-"""The most hex digits of hash prefixes that are announced to HAProxy with a block: 800 prefixes, which fit into a
-header."""
+"""The size limit, in hex digits, for the abbreviated block and transaction hashes that the relay sends to HAProxy when
+it announces a new block. It allows 800 hashes, which fit into one header; further ones are left out."""
 
 MAX_CLIENTS = 100
 MAX_CLIENTS_BYTES = 4000
-"""The size limit for the list of clients that is announced to HAProxy with a block. If the list is longer, or exceeds
-`MAX_CLIENTS`, the block counts as seen by all clients."""
+"""The size limit for the header that tells HAProxy which clients are about to receive a new block. If the list of
+clients is too long, the relay omits the header, and HAProxy assumes that all clients have seen the block."""
 
 TIMEOUT = aiohttp.ClientTimeout(total=5)
 """The timeout for announcing a block to HAProxy. It is long although subscribers wait meanwhile, because even an
@@ -63,7 +64,8 @@ async def announce_block(
     with suppress(aiohttp.ClientError, OSError, TimeoutError):
         # Each announcement opens a new connection, because after a reload a kept-alive one would reach the old worker.
         async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session:
-            # The header's current and former names are tried in turn, because a request head cannot hold both values.
+            # An HAProxy worker of an older release knows the announcement's header under another name. Each name is
+            # tried in a request of its own, because the value is too large to send twice in one.
             for name in reversed(compat.names_of(ANNOUNCED)):
                 async with session.get(URL, headers={**headers, name: block}, timeout=TIMEOUT) as response:
                     if response.status == HTTPStatus.NO_CONTENT:

@@ -1,11 +1,12 @@
-"""Bills API keys for the calls that the relay passes on to clients. `haproxy/guard/keys/usage.zig` has the rule.
+"""Charges API keys for the calls that the relay serves. `haproxy/guard/keys/usage.zig` defines which calls are charged.
 
-Admitting a request reserves its calls against the key's quota, and yields a *receipt*. Settling the receipt bills the
-calls if they were served, and releases them otherwise.
+When the guard admits a request, it reserves the calls against the key's quota, and issues a *receipt*: a string that
+identifies this pending charge. *Settling* the receipt charges the calls if they were served, and releases the quota
+otherwise.
 
 If HAProxy has admitted a request before passing it to the relay, HAProxy settles the receipt, and the relay can only
-void it. For the requests that the relay sends back, the relay gets the receipts, and settles them when it writes to the
-client. So a call is not billed if its response is lost in between."""
+void it. For the requests that the relay sends to nodes through HAProxy, the relay gets the receipts, and settles them
+when it writes to the client. So a call is not charged if its response is lost in between."""
 
 from __future__ import annotations
 
@@ -40,8 +41,8 @@ def billed_only(decision: Decision) -> Decision:
 
 
 class Bill:
-    """The pending charges (receipts) to an API key for one response. As a context manager, it cancels on exit any that
-    were not committed."""
+    """The pending charges to an API key for the calls of one client request. They become final when the response is
+    written to the client. As a context manager, it cancels on exit any that are still pending."""
 
     __slots__ = (
         "_is_closed",
@@ -58,21 +59,24 @@ class Bill:
     def __init__(self, pool: str, outer: str = "") -> None:
         self.pool = pool
         self.key = outer.partition("|")[2]
-        """The API key that is billed; empty until a receipt has named it."""
+        """The API key that pays for the request; empty until HAProxy has reported a charge for it."""
         self.method = ""
-        """The first method in the most recently added billing receipt; empty until one is added."""
+        """The RPC method of the most recently added charge (for a batch, its first method); empty until one is
+        added."""
         self._outer = outer
-        """The header `CHARGED` of the client's request: the billing receipt that HAProxy settles itself, if any."""
+        """Identifies the pending charge that HAProxy made for the client's request before passing it to the relay;
+        empty if it made none. HAProxy finalizes that charge itself, and the relay can only cancel it."""
         self._receipts: list[str] = []
         self._replaced: list[str] = []
-        """Superseded receipts. They are never billed, but keep their quota reserved until the bill is settled."""
+        """Pending charges that `replace` has superseded. The API key never pays them, but they keep part of its quota
+        reserved until the request's other charges are finalized or cancelled."""
         self._is_committed = False
         self._is_postponed = False
         self._is_closed = False
 
     @classmethod
     def of(cls, headers: Mapping[str, str]) -> Self:
-        """Create the bill for a client's request, from the headers that HAProxy has added."""
+        """Start tracking the charges to an API key for a client's request, given the headers that HAProxy has added."""
         return cls(headers.get(ROUTE, "").partition("/")[0], headers.get(CHARGED, ""))
 
     def __enter__(self) -> Self:
@@ -83,27 +87,30 @@ class Bill:
         self._settle(is_served=False)
 
     def add(self, receipt: str) -> None:
-        """Add the billing receipt from a response's header `CHARGED`. An empty one, or one that a node forged, is
-        ignored."""
+        """Add the pending charge for a call that the relay has sent to a node. `receipt` is the value of HAProxy's
+        response header `x-nodegate-charged`. An empty value, or one that a node has forged, is ignored."""
         if not receipt or not receipts.adopt(receipt):
             return
         _, self.key, tally = receipt.split("|", 2)
         self.method = tally.partition(" ")[0]
         self._receipts.append(receipt)
-        # A receipt can arrive after the response has ended, if another node of a broadcast was faster.
+        # A charge can arrive after the client's response has ended, as from the slower node of a broadcast. It is then
+        # finalized at once if the client got a response, and cancelled otherwise.
         if self._is_closed:
             self._settle(is_served=self._is_committed)
 
     def merge(self, part: Bill) -> None:
-        """Move the pending charges of another bill, which covers a part of the same response, into this one."""
+        """Take over the pending charges of `part`, which covers some of the same client request's calls."""
         self._receipts += part._receipts
         self._replaced += part._replaced
         part._receipts.clear()
         part._replaced.clear()
 
     def replace(self, served: Decision) -> None:
-        """Replace the pending charges with the calls of the given decision. Do nothing if the request is part of
-        another request that is billed separately."""
+        """Charge the API key for exactly the calls in the guard's decision `served`, instead of the charges collected
+        so far. For example, a call that was broadcast to several nodes is charged once.
+
+        Do nothing if the request is part of another request that is charged separately."""
         key = self.key or served.key
         if key == NO_KEY or served.allowed is None or self._outer == receipts.CHARGED:
             return
@@ -136,7 +143,8 @@ class Bill:
                 self.commit()
 
     def commit(self) -> None:
-        """Bill the calls so far: their responses are being written to the client."""
+        """Finalize the pending charges to the API key, because the response is being written to the client. Inside a
+        `postponed` block, this takes effect when the block ends."""
         self._is_committed = True
         if not self._is_postponed:
             self._settle(is_served=True)

@@ -43,7 +43,7 @@ def parse_decimal_block(argument: object) -> int | str | None:
 def parse_block(argument: object) -> int | str | None:
     """The number, tag or hash in an argument, which may be an object as in EIP-1898. None if it has none."""
     if isinstance(argument, dict):
-        # geth ignores the case of field names, and null fields.
+        # Like geth, this ignores the case of field names, and skips fields that are null.
         named = [
             value
             for name, value in argument.items()
@@ -68,7 +68,8 @@ def _tag_or_number(text: str) -> int | str | None:
 
 
 def range_bound(argument: object) -> int | None:
-    """The number of a range's first or last block. None if it depends on the state of the chain, or is invalid."""
+    """Parse one end of a block range, such as `fromBlock`, into a block number. Return None if it is invalid, or is a
+    hash or a moving tag such as `latest`."""
     if isinstance(argument, dict):
         return None
     block = parse_block(argument)

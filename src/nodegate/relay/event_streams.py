@@ -1,7 +1,7 @@
-"""Server-sent events that outlive their node: when a node's stream ends, the client's continues with another node's.
+"""Proxies server-sent events with failover: when a node's stream ends, the client's continues with another node's.
 
-Each client has a stream of its own, and its lane chooses the node as for any of its requests. So a third party's events
-reach only that node's clients. The daemon ends the stream of a node that leaves service
+Each client has a stream of its own, for which HAProxy chooses the node as for any of that client's requests. So a third
+party's events reach only that node's clients. The daemon ends the stream of a node that leaves service
 (`nodegate.haproxy.runtime.release`)."""
 
 from __future__ import annotations
@@ -59,16 +59,18 @@ def complete_length(text: bytes | bytearray, start: int = 0) -> int:
     `start`. An empty line ends an event, and a line ends with CR, LF or both."""
     found = max(text.rfind(pair, max(0, start - 1)) for pair in (b"\n\n", b"\r\r", b"\n\r"))
     if found < 0:
-        # Two things may pass without a complete event: the LF of a split CRLF, and a node's keep-alive comment.
+        # No event is complete yet, but the first line can be forwarded anyway if it is a keep-alive comment, or just
+        # the LF of a CRLF that was split between two reads.
         return text.find(b"\n") + 1 if text.startswith((b"\n", b":")) else 0
     return found + (3 if text.startswith(b"\r\n", found + 1) else 2)
 
 
 class EventStream:
-    """One client's stream of server-sent events, which continues on another node when its node's stream ends.
+    """One client's stream of server-sent events, which fails over to another node when the current node's stream ends.
 
     Create it in the task that serves it, because `drop` cancels that task. `current_policy` returns the name of a
-    pool's policy. The public attributes implement `admission.Admitted`."""
+    pool's policy. The public attributes let the relay recheck whether HAProxy would still allow the stream (the
+    protocol `admission.Admitted`)."""
 
     def __init__(
         self, request: Request, name: str, gateway: Client, current_policy: Callable[[str], str]
@@ -122,14 +124,16 @@ class EventStream:
         self._request.start(reply.status, headers, int(length) if length else None)
 
     async def _follow(self, reply: Reply | None, decision: Decision, reservation: Reservation) -> None:
-        """Pass on the events of `reply`, and then those of one node after another, until no node has a stream."""
+        """Forward the events of `reply` to the client, and fail over to another node whenever a stream ends. Return
+        once the search for a node with a stable stream has timed out."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + SEARCH_SECONDS
         attempts: list[Attempt] = []
         while True:
             started = clock()
             if reply is not None:
-                # A lost connection leads to the next node. If the client leaves, this task is cancelled instead.
+                # If the connection to the node breaks, the loop goes on to try another node. If the client leaves, this
+                # task is cancelled instead.
                 with reply, suppress(ConnectionError):
                     await self._copy_events(reply, reservation)
                 reservation.try_resize(REQUEST_BYTES)
@@ -144,7 +148,8 @@ class EventStream:
             reply = await self._reopen(decision, attempts)
 
     async def _reopen(self, decision: Decision, attempts: list[Attempt]) -> Reply | None:
-        # The pool must still exist with the same kind, or HAProxy might send the request to its only remaining pool.
+        # The stream is reopened only if its pool still exists with the same kind of node. If the pool was removed and
+        # just one other is left, HAProxy might send the request to that other pool.
         if is_same_kind(self._current_policy(self.pool), self.policy):
             with suppress(OSError):
                 return await self._open(decision, attempts)
@@ -184,8 +189,10 @@ def _is_event_stream(reply: Reply) -> bool:
 
 
 def _attempts_after(attempts: list[Attempt], reply: Reply) -> list[Attempt]:
-    """Return the failed attempts with this reply's node added. Return an empty list if the lane had no further node, so
-    that the search starts again. After a node's error, the lane chooses only trusted nodes."""
+    """Add the node that sent this reply to the failed attempts, so that HAProxy avoids it for the next event stream.
+    Return an empty list if HAProxy had no node left, so that all are tried again.
+
+    If the node responded with an error, the recorded reason also restricts HAProxy to trusted nodes."""
     number, server, _ = parse_responder(reply.headers.get(ANSWERED, ""))
     if not number or not server:
         return []

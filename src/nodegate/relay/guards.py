@@ -37,7 +37,7 @@ class Guards:
         self._subscriptions: dict[str, dict[str, Declaration]] = {}
         """The settings of subscription methods, by policy and method."""
         self._result_rules: dict[str, dict[str, ResultRules]] = {}
-        """The rules for checking nodes' results, by policy and method."""
+        """The policies' settings for detecting and filling gaps in nodes' results, by policy and method."""
 
     def for_policy(self, policy: str) -> Guard:
         """The guard for the named policy. Raises OSError, InvalidPolicy, and KeyError if there is no such policy."""
@@ -71,7 +71,8 @@ class Guards:
         return self._subscriptions[self._entries[POOL_KEY + pool]]
 
     def result_rules(self, pool: str) -> Mapping[str, ResultRules]:
-        """Return the rules for checking a pool's results, by method; empty if the pool's policy is unknown."""
+        """Return the policy's settings for detecting and filling gaps in a pool's results, by method; empty if the
+        pool's policy is unknown."""
         if self.for_pool(pool) is None:
             return {}
         return self._result_rules[self._entries[POOL_KEY + pool]]

@@ -119,10 +119,11 @@ def result_of(response: Buffer, call_id: str) -> Raw | None:
 
 
 def unparsed_result(response: bytes | bytearray, call_id: str) -> Raw | None:
-    """Slice the result out of a response without parsing it. Return None unless the envelope has the usual spelling,
-    that of `result_response`.
+    """Slice the result out of a response without parsing it. Return None unless the response has the usual form
+    `{"jsonrpc":"2.0","id":ID,"result":…}`.
 
-    The slice may include further fields, so the caller must still parse it, or compare it with a known result."""
+    The slice may include fields that follow the result, so the caller must still parse it, or compare it with a known
+    result."""
     start = result_start(call_id)
     if not response.startswith(start) or not response.endswith((b"}", b"}\n")):
         return None
@@ -200,7 +201,7 @@ def result_start(call_id: str) -> bytes:
 
 
 def result_response(call_id: str, *result_parts: Buffer) -> bytes:
-    """The response whose result consists of these parts."""
+    """Build a successful JSON-RPC response, whose result is the concatenation of these pieces of JSON."""
     return b"".join((result_start(call_id), *result_parts, b"}"))
 
 

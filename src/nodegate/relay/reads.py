@@ -1,8 +1,8 @@
 """The relay's own calls to nodes, through HAProxy.
 
-A caller selects a node by its server name or by a *turn*: a round-robin index into the servers in service, as the
-daemon publishes them. A name means exactly that server. From a turn's server HAProxy may fail over, so an outdated list
-loses no call."""
+A caller selects a node either by its server name in HAProxy, or by a round-robin index into the daemon's list of
+servers in service. A name means exactly that server. With an index, HAProxy may fail over to another server, so an
+outdated list loses no call."""
 
 from __future__ import annotations
 
@@ -67,7 +67,8 @@ async def first_result(
             async for responder, result in results:
                 if result is not None:
                     return responder, result
-                # The last attempt has failed, so any earlier ones that are still running are assumed to hang.
+                # Once the last node has failed, the call gives up: earlier attempts that are still running are assumed
+                # to hang.
                 if responder == numbers[-1]:
                     break
     return number, None
@@ -234,7 +235,8 @@ class NodeClient:
         return Response()
 
     async def _result(self, body: bytes, number: int) -> Any:
-        """The call's result; None after an error or without a response."""
+        """Send an encoded call to the node with this round-robin index, and return the result, or None on failure. If
+        the result is a block, remember which server has returned it."""
         response = await self._post(body, number)
         self.node = response.node or self.node
         result = json_field(response.body, "result")

@@ -35,8 +35,8 @@ class _KeyUse(NamedTuple):
     opened_under: Guard | None
     """The guard of the policy that was active when the connection opened."""
     excluded_third_parties: bool = False
-    """Whether the pool had third parties when the connection opened, and the key was already limited to trusted
-    nodes."""
+    """Whether the connection has avoided the pool's third parties from the start, because its API key was already
+    limited to trusted nodes. If so, that limit is no reason to close the connection."""
 
 
 class Revocations:
@@ -111,10 +111,10 @@ def _is_trusted_only(use: _KeyUse, guard: Guard | None) -> bool:
 
 
 def _refusal(use: _KeyUse, guard: Guard | None) -> str:
-    """Return the rule that now refuses a connection's API key, or an empty string if the key is valid.
+    """Return the name of the firewall rule that now refuses a connection's API key, or an empty string if it is valid.
 
-    A key that a policy declares is checked only after the policy has changed, because HAProxy may have admitted the key
-    before the relay knew of it."""
+    Stored keys are always checked. A key that a policy declares is checked only after the policy has changed, because
+    HAProxy may have admitted the key before the relay knew of it."""
     has_new_policy = guard is not None and guard is not use.opened_under
     if has_new_policy or use.secret.startswith(KEY_PREFIX):
         return key_refusal(use.secret, use.pool, use.origin, guard)

@@ -175,13 +175,15 @@ class Server:
         elif request.method == "PUT":
             await self._auditor.handle(request)
         elif self._is_closing and request.path == "/alive":
-            # Failing the liveness check makes HAProxy wait for the next relay.
+            # This relay is shutting down. Failing HAProxy's liveness check makes HAProxy wait for the relay that
+            # replaces it.
             await request.respond(HTTPStatus.SERVICE_UNAVAILABLE, {})
         else:
             await request.respond(HTTPStatus.OK, _JSON, to_bytes(self._document(request.path)))
 
     def _document(self, path: str) -> object:
-        # HAProxy requests this path before each new WebSocket, so the response must be cheap and counts nothing.
+        # HAProxy requests this liveness check before each new WebSocket, so the response is empty: gathering the
+        # relay's statistics would cost too much.
         if path == "/alive":
             return {}
         return self.clients() if path == "/clients" else self.state()
@@ -394,8 +396,8 @@ class Server:
             size = sum(map(len, chunks))
             try:
                 if size > SMALL_RESPONSE_BYTES:
-                    # Only the difference is reserved, because a result fetched from a node is already in the
-                    # reservation.
+                    # The memory reservation grows only to the response's size, not by it, because it already covers any
+                    # result that was fetched from a node.
                     await reservation.grow(max(0, size - reservation.size))
             except OverBudget:
                 chunks = error(call, OVER_BUDGET)
@@ -443,7 +445,8 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     with suppress(FileExistsError):
         paths.ready_socket.symlink_to(paths.requests_socket.name)
     listening = await server.listen(listener)
-    # If no other relay was running, the daemon has already moved the socket into place.
+    # Renaming the new socket to the path that HAProxy uses takes the traffic over from the previous relay. If there was
+    # none, the daemon has already renamed the socket.
     with suppress(FileNotFoundError):
         paths.new_subscriptions_socket.replace(paths.subscriptions_socket)
     jobs = [asyncio.create_task(run) for run in (server.maintain(), _until_replaced(paths, stop))]

@@ -43,7 +43,8 @@ MIN_IDLE_CORES = 0.7
 """The idle CPU, in cores, that a new worker requires. With less, it would only take CPU from HAProxy and the relay."""
 
 IDLE_SHARE = 0.4
-"""The mean load, as a fraction of a core, that the remaining processes must stay below for a worker to be unneeded."""
+"""The mean load per process, as a fraction of a core, below which the relay has a worker too many. It is computed as if
+that worker had already stopped and the other processes had taken over its load."""
 
 IDLE_CHECKS = 60
 """The number of consecutive checks at which a worker must be unneeded before it is stopped."""
@@ -70,7 +71,7 @@ def has_spare_worker(loads: Sequence[float]) -> bool:
 
 
 async def measure_load() -> float:
-    """The share of a core that this process uses during the next `CHECK_INTERVAL`."""
+    """Wait for one measuring interval, and return the fraction of a core that this process has used in it."""
     cpu = time.process_time()
     start = time.monotonic()
     await asyncio.sleep(CHECK_INTERVAL)
@@ -78,7 +79,8 @@ async def measure_load() -> float:
 
 
 async def measure_idle_cores() -> float:
-    """How many cores the machine leaves unused during the next `CHECK_INTERVAL`. Infinite if that is unknown."""
+    """Wait for one measuring interval, and return how many of the machine's cores were idle in it; infinity if
+    unknown."""
     try:
         before = _idle_seconds()
         await asyncio.sleep(CHECK_INTERVAL)

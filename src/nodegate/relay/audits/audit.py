@@ -38,11 +38,13 @@ class Verdict:
 
     outcome: Outcome
     testimony: Testimony | None = None
-    """The finding of the first node that repeated the call, if the result could not be verified or is contested."""
+    """How the audited result compares with that of the first node that repeated the call. It is set only if the result
+    could not be verified, or if other volunteers back the result against the trusted nodes."""
     lie: Lie | None = None
     """The proof against the audited node, if the outcome is `LIE`."""
     contested: tuple[str, ...] = ()
-    """The trusted nodes that contradict the audited node, although most established owners agree with its result."""
+    """The ids of the trusted nodes that contradict the audited result, if most other volunteers' nodes confirm it. The
+    trusted nodes may then be the faulty ones, so the result does not count as a lie."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -52,18 +54,20 @@ class Audit:
     node: str
     """The id of the audited node."""
     pool: AuditedPool
-    """The pool's state from before the sampled response; for a retry, its current state."""
+    """The pool's kind and the blocks that its nodes have, as the daemon had last reported them when the audit began. A
+    retry gets newer data."""
     members: Members
     ask: Ask
     random: Random
     size: int = 0
-    """The sample's size in bytes, which decides whether comparisons run outside the event loop."""
+    """The bytes of the audited request and response. Large results are compared outside the event loop."""
     last_attempt: bool = False
-    """Whether this is a retry after the other nodes have caught up, so that a result may count as unverifiable."""
+    """Whether this is the audit's retry, made after the other nodes have caught up with the audited one. Only in that
+    retry does a result that they cannot verify count against the audited node."""
 
     def can_check(self, claim: Claim) -> bool:
-        """Whether the claim could be checked at all, given an ideal witness that has all of the pool's finalized
-        blocks."""
+        """Whether the audited result could be checked at all, assuming that another node has all of the pool's
+        finalized blocks. For example, a result of `null` or of `eth_call` cannot."""
         last_final = max((each.last_final for each in self.pool.nodes.values()), default=-1)
         witness = Coverage(last_final=last_final, honours_block=True)
         return bool(checks_of(claim, self.pool, self.pool.coverage(self.node), witness))
@@ -73,10 +77,11 @@ class Audit:
         return self._trusted_witnesses() or self._third_party_witnesses()
 
     async def run(self, claim: Claim, choice: float) -> Verdict:
-        """Check a claim against the witnesses, and return the verdict.
+        """Repeat an audited call on other nodes, and decide whether the audited node's result is confirmed, a lie, or
+        undecided. Further nodes are asked only if the first does not confirm the result.
 
-        One witness is enough to confirm the claim; further ones are asked only if the first does not. `choice` is a
-        random number from 0 to 1, which selects the item to look up if a witness lacks several."""
+        `choice` is a random number from 0 to 1. If another node's result lacks several of the audited items, such as
+        logs, it selects the one that is looked up separately."""
         witnesses = self.witnesses()
         first = await self._consult(witnesses[0], claim, choice) if witnesses else None
         if first and first.needs and not self._has_data(first.needs, witnesses[0]):
@@ -111,7 +116,8 @@ class Audit:
         return Verdict(Outcome.LIE, lie=lie)
 
     async def _is_contested(self, trusted_accusers: int, claim: Claim, choice: float) -> bool:
-        """Whether so many owners agree with the audited node that the trusted nodes may be the faulty ones."""
+        """Repeat an audited call on other volunteers' nodes, after trusted nodes have contradicted its result. Return
+        True if so many confirm the result that the trusted nodes may be the faulty ones."""
         trust = self.members.trust
         asked = self._third_party_witnesses()
         accusers, supporters = _sides(await self._consult_all(asked, claim, choice))
@@ -125,10 +131,11 @@ class Audit:
         return agreeing >= MIN_OWNERS and 2 * agreeing > all_owners
 
     async def _is_unverifiable(self, witnesses: list[str], claim: Claim, choice: float) -> bool:
-        """Whether a claim that the first witness could not verify should count against the audited node.
+        """Whether a result that the first of `witnesses` could neither confirm nor refute counts against the audited
+        node.
 
-        The witness must be responding, because one that fails all calls finds nothing either. If the witness is a third
-        party, another one must also fail to confirm the claim, so that no volunteer can discredit another alone."""
+        That first node must respond to a test call, because a broken node can verify nothing. If it is a third party,
+        another one must also fail to confirm the result, so that no volunteer can discredit another alone."""
         if not await self._responds(witnesses[0]):
             return False
         if self.members.trust.is_trusted(witnesses[0]):
@@ -156,18 +163,20 @@ class Audit:
         return list(groups.values())
 
     def _third_party_witnesses(self) -> list[str]:
-        """Choose random owners who have a vote, other than the audited node's, and return one node of each."""
+        """Choose third parties to repeat the audited call: one node each from a random set of other owners. Owners on
+        probation are left out, unless the pool has too few others."""
         groups = self._nodes_of_other_owners()
         chosen = self.random.sample(groups, min(len(groups), MAX_OWNER_WITNESSES))
         return [self.random.choice(nodes) for nodes in chosen]
 
     async def _consult_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:
-        """Check a claim against each witness, and return the testimonies by node. The witnesses are asked one at a
-        time, so that only one further response is in memory."""
+        """Repeat an audited call on each of these nodes, and return how the results compare, by node id. Nodes that
+        cannot decide are left out. They are asked one at a time, so that only one further response is in memory."""
         return {name: found for name in witnesses if (found := await self._consult(name, claim, choice))}
 
     async def _consult(self, witness: str, claim: Claim, choice: float) -> Testimony | None:
-        """Check a claim against one witness. Return None if the witness cannot decide."""
+        """Repeat an audited call on the node `witness`, and return how the two results compare. Return None if that
+        node can neither confirm nor refute the audited result, for example because it has pruned the data."""
         coverages = map(self.pool.coverage, (self.node, witness))
         checks = await offload(self.size, checks_of, claim, self.pool, *coverages)
         examination = examine(claim, checks, choice)
@@ -183,9 +192,10 @@ class Audit:
         return step
 
     async def _has_state(self, party: Party, witness: str, claim: Claim) -> bool:
-        """Whether the given party (the audited node or the witness) really has the state of the claim's block.
+        """Whether a node still has the state of the block that the audited call reads. `party` selects the node to
+        test: the audited one, or `witness`, which repeats the call.
 
-        As proof, the party must return a non-zero balance at that block, for an account that the witness names."""
+        As proof, the node must return a non-zero balance at that block, for an account such as the block's miner."""
         proof = audits_of(self.pool.kind).state
         if proof is None:
             return False
@@ -199,7 +209,8 @@ class Audit:
         return False
 
     async def _is_on_same_chain(self, witness: str) -> bool:
-        """Whether the audited node and the witness have the same hash at their highest common finalized height.
+        """Whether the audited node and the node `witness` have the same block hash at their highest common finalized
+        height.
 
         A node that has forked or changed networks is no liar, and is left to the health checks."""
         height = min(self.pool.coverage(node).last_final for node in (self.node, witness))
@@ -207,7 +218,8 @@ class Audit:
         return own is not None and bool(own == await self._block_hash(witness, height))
 
     async def _responds(self, witness: str) -> bool:
-        # Kinds without a block lookup only get here after the witness has returned an item, so it does respond.
+        # The normal test is to ask the node for a block's hash. For kinds of node without such a call, this method runs
+        # only after the node has returned a result in this audit, which is proof enough.
         if audits_of(self.pool.kind).block is None:
             return True
         return await self._block_hash(witness, max(0, self.pool.coverage(witness).last_final)) is not None
@@ -223,14 +235,15 @@ class Audit:
 
 
 def _sides(heard: Mapping[str, Testimony]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """The witnesses that contradict a claim, and those that confirm all of it."""
+    """Return the ids of the nodes that contradict the audited result, and of those that confirm all of it."""
     accusers = tuple(name for name, each in heard.items() if each.status is CheckStatus.CONTRADICTED)
     supporters = tuple(name for name, each in heard.items() if each.status is CheckStatus.CONFIRMED)
     return accusers, supporters
 
 
 def _advance(examination: Examination, result: Any) -> Query | Testimony | None:
-    """Resume the examination with the witness's result. Return its next query or, at its end, its testimony."""
+    """Send a node's result to the generator that checks an audited call. Return the generator's next query for that
+    node or, once it has finished, the outcome of the check."""
     try:
         return examination.send(result)
     except StopIteration as end:

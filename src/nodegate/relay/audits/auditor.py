@@ -44,8 +44,8 @@ from nodegate.relay.members import Members
 from nodegate.relay.tasks import BackgroundTasks
 
 CREDIT_PER_CALL = 1.25
-"""The number of audit calls to other nodes that each sampled call allows. At HAProxy's sampling rate
-(`CALLS_PER_SAMPLE`), audits thus add 4.5% to a third party's calls."""
+"""The number of calls to other nodes that audits may make, on average, for each call that they check. HAProxy samples
+one in 28 of a third party's calls, so audits cause at most about 4.5% more calls."""
 
 MAX_CREDIT = 50.0
 """The most unused audit calls that can be saved up for one owner's nodes."""
@@ -54,7 +54,8 @@ MAX_TEXT_CHARS = 200
 
 MAX_HELD_BYTES = 2 * MAX_SAMPLE_BYTES
 MIN_HELD_BYTES = 2**17
-"""The minimum that a sample counts against the audits' memory limit. This bounds the number of concurrent audits."""
+"""The least number of bytes that a sampled response counts against the audits' memory limit, however small it is. This
+bounds the number of concurrent audits."""
 
 MAX_STATE_AGE = 30.0
 """Seconds without an update from the daemon after which audits stop. Only the daemon knows which blocks are finalized,
@@ -104,13 +105,15 @@ class Auditor:
             await request.respond(HTTPStatus.NO_CONTENT, {})
 
     def exchange(self, pools: dict[str, AuditedPool]) -> Findings:
-        """Store the pools' state from the daemon, and return the findings since the previous exchange."""
+        """Store the daemon's latest data about the pools' nodes, and return the outcomes of the audits that have
+        finished since the daemon's previous update."""
         self._pools = pools
         self._updated_at = time.monotonic()
         owners = {owner for pool in pools for owner in self._members_of(pool).trust.owners.values()}
         self._credits = {owner: credit for owner, credit in self._credits.items() if owner in owners}
         self._exemptions.retain(owners)
-        # Each update from the daemon resumes only one deferred audit, to spare a recovered trusted node a burst.
+        # Audits that had to wait for a trusted node resume one per update from the daemon, so that a node which has
+        # just recovered gets no burst of calls.
         if sample := self._backlog.take(self._has_trusted_witness):
             self._tasks.start(self.audit(sample))
         findings = self._findings
@@ -204,8 +207,8 @@ class Auditor:
         )
 
     async def _should_be_small(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> bool:
-        """Whether a trusted node's responses to the sampled request are far below the size at which samples are
-        truncated."""
+        """Whether a response that was too large to audit should have been small, judging by a trusted node's response
+        to the same calls. If so, it counts against the audited node, which may have padded it to evade the audit."""
         trusted = list(filter(audit.members.trust.is_trusted, audit.witnesses()))
         calls = len(json.loads(sample.request)) if sample.request.lstrip().startswith(b"[") else 1
         if not trusted or len(claims) != calls or not all(map(audit.can_check, claims)):
@@ -216,7 +219,8 @@ class Auditor:
             size += len(body or b"")
             if body is None or size > SPARE_BYTES:
                 return False
-            # An empty result may mean that the trusted node lacks the list or block, whose real size is then unknown.
+            # An empty result from the trusted node does not prove that a list or block is small, because that node may
+            # just lack it. Only a single item, such as a receipt, is assumed to be small anyway.
             is_one_item = all(
                 each.rule.subject and each.rule.items is None for each in items_of(claim, audit.pool)
             )
@@ -227,8 +231,9 @@ class Auditor:
     def _may_retry(self, owner: str, verdict: Verdict) -> bool:
         """Whether an audit is inconclusive, and the owner's limits on audit calls and memory allow a second attempt.
 
-        New samples take precedence over retries. But a result that a witness has failed to verify is exempt from the
-        limit on calls, so that a node cannot escape by being costly to check."""
+        Retries get only part of the memory, so that new audits take precedence. The limit on calls does not apply if
+        another node should have been able to verify the result, so that a liar cannot escape by being costly to
+        check."""
         has_credit = verdict.testimony is not None or self._credits.get(owner, 0) > 0
         has_memory = self._held_bytes[owner] < (MAX_HELD_BYTES // 2 - self._held_bytes.total()) // 2
         return verdict.outcome is Outcome.INCONCLUSIVE and has_credit and has_memory

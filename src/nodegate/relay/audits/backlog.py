@@ -13,7 +13,8 @@ from nodegate.relay.audits.samples import Sample
 MAX_BYTES = 2**24
 
 MIN_SAMPLE_BYTES = 2**13
-"""The minimum that a sample counts against the backlog's size limit. This bounds the number of samples."""
+"""The least number of bytes that a sampled response counts against the backlog's size limit, however small it is. This
+bounds the number of waiting audits."""
 
 MAX_DEFERRALS = 3
 """How often one sample's audit may be deferred. Once is not enough, because a trusted node may still count as available

@@ -1,7 +1,7 @@
-"""Compares an audited node's result with that of another node, the witness. Pure.
+"""Compares an audited node's result with another node's result for the same call. Pure.
 
-The cache's `is_same` asks whether one result can replace the other, and in doubt says no. Here doubt must favour the
-audited node, so only values that both results have can contradict each other."""
+Doubt favours the audited node: only values that both results have can contradict each other. The persistent cache has a
+stricter comparison of its own, `cache.evidence.is_same`."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ class Comparison:
     fields: frozenset[str]
 
     def comparable(self, value: Any, name: str = "") -> Any:
-        """Reduce a JSON value to the parts that can be compared; None if it has none. `name` is the field that holds
-        it."""
+        """Strip a JSON value of the fields that audits do not compare, and return the rest, or None if nothing is left.
+        `name` is the value's field name in its parent object."""
         if isinstance(value, dict):
             names = (each for each in value if each in self.fields)
             parts = (
@@ -67,7 +67,8 @@ class Comparison:
         return value
 
     def list_in(self, record: Any, name: str) -> list[Any] | None:
-        """Return the list in a record's field. Return None if it is missing, or is empty and may have been pruned."""
+        """Return the list in a JSON object's field `name`, such as a block's transactions. Return None if the list is
+        missing, or is empty and may have been pruned."""
         if not isinstance(record, dict) or not isinstance(items := record.get(name), list):
             return None
         if items or name in self.differences.never_pruned:
@@ -75,7 +76,8 @@ class Comparison:
         return items if normal(record.get(self.differences.empty_if_zero.get(name))) == normal(0) else None
 
     def compare(self, claimed: Any, expected: Any, path: str = "result") -> Finding:
-        """Compare two values recursively, and return the worst finding. Both must have been reduced by `comparable`."""
+        """Compare the audited node's value (`claimed`) with another node's recursively, and return the most serious
+        difference, if any. The caller must have removed the unaudited fields from both, with `comparable`."""
         if claimed is None or claimed == expected:
             return _EQUAL
         if expected is None:
@@ -112,8 +114,11 @@ class Comparison:
             yield self.compare(mine, theirs, f"{path}.{index}")
 
     def _in_order_of(self, claimed: list[Any], expected: list[Any]) -> list[Any]:
-        """Reorder the expected items so that each lines up with the claimed item that it matches. The list ends at the
-        first claimed item without a match, which is paired with a leftover item."""
+        """Sort another node's list (`expected`) into the order of the audited node's (`claimed`), so that unordered
+        lists can be compared item by item.
+
+        At the first claimed item without a match, append any unmatched item and stop, so that the comparison reports a
+        difference there."""
         left = list(expected)
         ordered: list[Any] = []
         for item in claimed:

@@ -47,37 +47,44 @@ class Testimony:
     responses: tuple[str, str] = ("", "")
     """Excerpts of the two differing results: first the audited node's, then the other node's."""
     needs_same_chain: bool = False
-    """Whether a fork would explain the difference, so that both nodes must first be shown to be on the same chain."""
+    """Whether a fork could explain why the two nodes' results differ. If so, the difference counts as a lie only after
+    the audit has checked that both nodes are on the same chain."""
     needs_state: Party | None = None
-    """The node whose pruning would explain the difference, and which must first be shown to have the block's state."""
+    """Which of the two compared nodes has returned a value that looks like pruned state, if either has. The difference
+    between their results counts only if that node proves to have the state of the requested block."""
     height: int | None = None
     """The height of the block that an unverifiable result refers to, if known."""
     version: str = ""
-    """The version of a mutable item that the other node has returned, if the audited node has returned a different
-    one."""
+    """For a mutable item, such as an on-chain object, of which the two compared nodes have different versions: the
+    version on the node that repeated the call. If it has changed again by the retry, the audited node is excused."""
     needs: Need | None = None
-    """The history that the node which repeats the call must hold, for its failure to find the item to mean anything."""
+    """The block history that a node needs to verify the audited result, such as all blocks for a transaction of unknown
+    age. If the node that repeated the call lacks this history, the audit asks another node."""
 
 
 Examination = Generator[Query, Any, Testimony | None]
-"""A generator that checks an audited result against one other node, the witness. It yields queries, and is sent the
-witness's result for each (None on failure). It returns the testimony, or None if the witness cannot decide."""
+"""A generator that checks an audited result against one other node. It yields queries for that node, and is sent each
+result (None on failure). It returns the outcome of the check, or None if that node cannot decide."""
 
 _MAY_BE_LISTED = Testimony(CheckStatus.PARTLY_CONFIRMED)
-"""A sentinel for a lookup that has found an item's block, whose list either includes the item or has been pruned.
-Neither case confirms the item's content."""
+"""A sentinel that ends the search for an audited item, such as a receipt, without a verdict. Another node has the
+item's block, and either lists the transaction's hash in it or has pruned the list. Neither says whether the item's
+content is right."""
 
 
 def checks_of(claim: Claim, pool: AuditedPool, suspect: Coverage, witness: Coverage) -> list[Check]:
-    """Return the checks that are possible for a claim, given the data that the audited node and the witness have."""
+    """Return the checks from `audits.toml` that can be run on an audited result, given the blocks and state that the
+    audited node (`suspect`) and the node that repeats the call (`witness`) have."""
     checks = (Check(claim, items, suspect, witness) for items in items_of(claim, pool))
     return [check for check in checks if check.is_possible]
 
 
 def examine(claim: Claim, checks: list[Check], choice: float) -> Examination:
-    """Repeat the claim's call on the witness, run the checks on its result, and return the worst testimony.
+    """Repeat an audited call on another node, run the checks on the two results, and return the outcome that is worst
+    for the audited node.
 
-    `choice`, between 0 and 1, selects the item that is looked up if the witness lacks several."""
+    `choice` is a random number from 0 to 1. If the other node's result lacks several of the audited items, such as
+    logs, it selects the one that is looked up separately."""
     if not checks:
         return None
     result = yield claim.query
@@ -124,7 +131,9 @@ class Check:
         return any(self._items.content(each) is not None for each in self._items.of(result))
 
     def against(self, result: Any, choice: float) -> Examination:
-        """Compare each claimed item with the witness's result, and look up one of the items that remain undecided."""
+        """Compare each item of the audited result, such as a log, with another node's `result`, and return the worst
+        outcome. Of the items that this leaves undecided, the random number `choice` selects one to look up
+        separately."""
         if pruning.may_be_pruned(self._items, result, self._witness):
             return None
         if pruning.is_last_page(self._items, result):
@@ -147,8 +156,8 @@ class Check:
         return max(found, worst, key=lambda each: each.status)
 
     def _compare(self, item: Any, other: Any, *, is_same_subject: bool) -> Testimony | None:
-        """Compare a claimed item with the witness's counterpart. Return None if that neither confirms nor refutes
-        it."""
+        """Compare an item of the audited result with the same item from another node, and return the outcome. Return
+        None if the other node lacks the item, or if honest nodes may differ on it."""
         mine = self._items.content(item)
         theirs = self._items.content(other)
         if theirs is None:
@@ -162,11 +171,12 @@ class Check:
         return self._if_comparable(testimony, item, other, is_same_subject=is_same_subject)
 
     def _allow_for_pruning(self, testimony: Testimony, mine: Any, theirs: Any) -> Testimony:
-        """Weaken a testimony about a read of state if either node's pruning may explain the difference.
+        """Adjust the outcome of comparing two nodes' reads of state, so that pruning is not mistaken for a lie.
 
-        A node may lack old state that it claims to have, so a result that looks pruned calls for a further proof."""
-        # The suspect is not probed yet, or got this call although it has pruned the state. A liar could arrange either,
-        # so the claim still counts as unverifiable.
+        `mine` is the audited node's value, and `theirs` the other node's. If a value for an old block looks like pruned
+        state, the difference counts only after the node that returned it has proven to have that block's state."""
+        # A wrong value proves no lie if the audited node has pruned the requested state, or has not been probed for
+        # reads at old blocks yet. A liar could arrange either, so the result still counts as unverifiable.
         if not self._suspect.honours_block or pruning.has_pruned_state(self._items, self._suspect):
             testimony = replace(testimony, status=CheckStatus.UNVERIFIABLE)
         if pruning.is_recent(self._items, self._witness):
@@ -180,8 +190,9 @@ class Check:
     def _if_comparable(
         self, testimony: Testimony, item: Any, other: Any, *, is_same_subject: bool
     ) -> Testimony | None:
-        """Return the testimony if honest nodes must agree on these two items, for example because both name the same
-        block hash or the block is finalized. Otherwise return None."""
+        """Return `testimony`, a difference between two nodes' items, if honest nodes must agree on them: for example,
+        if both items name the same block hash, or their block is finalized. Otherwise return None to ignore the
+        difference."""
         items = self._items
         height = items.height
         is_fixed = items.has_same_anchor(item, other) if self._rule.anchor else height is None
@@ -196,8 +207,9 @@ class Check:
         return self._at_final_block(testimony, height)
 
     def _at_final_block(self, testimony: Testimony, height: int) -> Testimony:
-        """Qualify a contradiction about a finalized block: it counts only if the audited node has that block too, and
-        both nodes are on the same chain."""
+        """Restrict when two nodes' contradicting results for a finalized block count as a lie: only after a check that
+        both are on the same chain. If the audited node is not known to have that block, its result is merely
+        unverifiable."""
         if testimony.status is not CheckStatus.CONTRADICTED:
             return testimony
         if self._suspect.has_final(height):
@@ -205,8 +217,8 @@ class Check:
         return replace(testimony, status=CheckStatus.UNVERIFIABLE, height=height)
 
     def _search_sources(self, item: Any, other: Any) -> Examination:
-        """Search the witness for a claimed item that the direct comparison left undecided, using the rule's other
-        lookups."""
+        """Look for an audited item on another node with other calls, after repeating the client's call has decided
+        nothing. For example, check that a receipt's transaction is listed in the block that the receipt names."""
         sources = self._rule.sources
         usable = [each for each in sources if not self._comparison.differences.proves_nothing("", each.field)]
         for source in usable:
@@ -221,14 +233,15 @@ class Check:
             return None
         if self._rule.height or self._items.anchor(item) is None:
             height = self._items.height_of(item)
-            # A pruned node may return an old transaction without its height.
+            # A pruned node may return an old transaction without its height. If the other node does not know that
+            # transaction, the audit must therefore ask a node with the full history.
             may_be_old = self._rule.height and height is None and not self._claim.is_submission
             needs = Need((Data.BLOCKS,)) if may_be_old and theirs is None else None
             return Testimony(CheckStatus.UNVERIFIABLE, finding.text, height=height, needs=needs)
         return Testimony(CheckStatus.UNVERIFIABLE, finding.text, version=compact(self._items.anchor(other)))
 
     def _may_be_unknown(self, item: Any, other: Any) -> bool:
-        """Whether an honest node may return this item although an up-to-date witness cannot find it, for example
+        """Whether an honest node may return this item although another, up-to-date node cannot find it, for example
         because the item is pending, orphaned or pruned."""
         rule = self._rule
         has_anchor = self._items.anchor(item) is not None
@@ -238,7 +251,7 @@ class Check:
         if rule.may_be_unknown or (rule.may_be_pending and not has_anchor and height is None):
             return True
         can_be_looked_up = all(self._query(item, source) for source in rule.sources)
-        # If the item's block is finalized and the lookups have found nothing, the witness may have pruned the block.
+        # An item from a finalized block is excused too: the node that could not find it may have pruned that block.
         return can_be_looked_up and height is not None and height <= self._witness.last_final
 
     def _query(self, item: Any, source: Source) -> Query | None:

@@ -26,14 +26,16 @@ _ZERO_HASH = "0x" + "0" * 64
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Items:
-    """Extracts the items to compare, such as logs or receipts, from the results of one call under one audit rule."""
+    """Extracts the items to compare, such as logs or receipts, from nodes' results for one call, as one entry of
+    `audits.toml` prescribes."""
 
     rule: Rule
     comparison: Comparison
     height: int | None
     """The block number in the call's arguments, if any."""
     named_anchor: str | None
-    """The block hash in the call's arguments, if any. It overrides the hash that a node reports in the items."""
+    """The block hash in the call's arguments, if any. Each returned item, such as a receipt, is taken to belong to this
+    block, whichever block hash the node has written into the item."""
 
     def of(self, result: Any) -> list[Any]:
         items = [result] if self.rule.items is None else dig(result, self.rule.items)
@@ -56,8 +58,8 @@ class Items:
         return (pair for pair in zip(items, others, strict=True) if self.content(pair[0]) is not None)
 
     def content(self, item: Any) -> Any:
-        """Return the comparable part of an item, or None if the node lacks the item. An item that only echoes the
-        requested id counts as lacking."""
+        """Return the audited fields of an item, such as a receipt. Return None if the item means "not found", for
+        example because it contains nothing but the requested id."""
         if any(dig(item, path) in values for path, values in self.rule.absent.items()):
             return None
         known = self.comparison.comparable(item, self.rule.items or "")
@@ -92,7 +94,8 @@ class Items:
 
 
 def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
-    """Return an item reader for each audit rule that applies to the claim's call."""
+    """Return an extractor of the items to compare, such as logs, for each entry of `audits.toml` that applies to the
+    audited call."""
     call = claim.call
     audits = audits_of(pool.kind)
     found: dict[str, Items] = {}
@@ -100,7 +103,8 @@ def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
         if rule.fields not in found and (match := rule.match(call)):
             fields = audits.fields.get(rule.fields, frozenset())
             found[rule.fields] = Items(
-                # For a submitted transaction, a result with only an id means "executed" rather than "not found".
+                # Normally a result that only repeats the requested id (the `subject` field) means "not found", and is
+                # not audited. For a submitted transaction it means "executed", so it must be audited.
                 rule=replace(rule, subject="") if claim.is_submission else rule,
                 comparison=Comparison(differences_of(pool.kind, pool.chain), fields),
                 height=optional_quantity(match.groupdict().get("height")),
@@ -121,7 +125,7 @@ def query_of(lookup: Lookup, values: Mapping[str, Any], *further: Any) -> Query 
 def _argument(template: str, values: Mapping[str, Any]) -> Any:
     path, _, notation = template.strip("{}").partition(":")
     value = dig(values, path)
-    # Some nodes read a hash of zeros as a block number.
+    # A hash of zeros is never sent as an argument, because some nodes would read it as a block number.
     if value == _ZERO_HASH:
         return None
     if notation == "number":

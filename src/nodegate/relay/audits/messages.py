@@ -15,9 +15,11 @@ class Outcome(StrEnum):
     CONFIRMED = "confirmed"
     LIE = "lie"
     DISPUTED = "disputed"
-    """A node contradicts the audited one, but the other nodes' results prevent a verdict."""
+    """Another node contradicts the audited result, but that proves no lie: further nodes confirm the result, or too few
+    third parties contradict it."""
     UNVERIFIABLE = "unverifiable"
-    """The audited response cannot be read or compared, although an honest one could be."""
+    """The audited response is malformed, or other nodes cannot confirm it although they should have the data. This
+    proves no lie, but counts against the node's owner."""
     INCONCLUSIVE = "inconclusive"
     """No other node could confirm or refute the result, and the audited node is not to blame."""
     UNCHECKABLE = "uncheckable"

@@ -42,15 +42,17 @@ def may_be_pruned(items: Items, result: Any, node: Coverage) -> bool:
 
 
 def is_last_page(items: Items, result: Any) -> bool:
-    """Whether the result is the last page of a block list, which a pruned node may fill with other blocks' contents."""
+    """Whether the result is the last page of a paginated list of blocks. Only that page is unreliable: on it, a pruned
+    IOTA node may pair checkpoints with the contents of other checkpoints."""
     field = items.comparison.differences.more_pages
     return field is not None and items.rule.may_be_shifted and dig(result, field) is not True
 
 
 def may_be_shifted(items: Items, result: Any, node: Coverage) -> bool:
-    """Whether the node's pruning may have paired the blocks in this result with other blocks' contents.
+    """Whether a page of blocks may be wrong because of a known bug: on the last page of a list, an IOTA node pairs
+    pruned checkpoints with the contents of other checkpoints.
 
-    The node may have pruned much since it was probed, so only a page of its newest blocks is safe."""
+    The node may have pruned much since it was probed, so a last page is safe only if it has just the newest blocks."""
     if not is_last_page(items, result):
         return False
     lowest = min((items.height_of(each) or 0 for each in items.of(result)), default=0)

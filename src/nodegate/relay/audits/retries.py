@@ -13,7 +13,8 @@ from nodegate.relay.audits.examination import Testimony
 from nodegate.relay.audits.messages import AuditedPool
 
 RETRY_DELAY = 2.0
-"""Seconds until an inconclusive audit is repeated, because the other node may not have had the block yet."""
+"""Seconds until an inconclusive audit is retried. The node that repeated the call may just have been a block behind the
+audited one."""
 
 MAX_RETRY_DELAYS = 10
 """How many more times an audit's retry is delayed while the other nodes have not passed the audited node's height."""
@@ -24,10 +25,11 @@ one."""
 
 
 async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Audit:
-    """Wait for the witnesses to catch up with the audited node, and return the audit for the second attempt.
+    """Wait for the nodes that repeat an audited call to catch up with the audited node, and return the audit for the
+    second attempt. If they stay behind and make no progress, their failure to verify the result will not count against
+    the audited node.
 
-    `current` returns the pool's latest state. If the witnesses stay behind and make no progress, the returned audit
-    cannot count a claim as unverifiable."""
+    `current` returns the daemon's latest data about the pool, which includes the nodes' heights."""
     witnesses = audit.witnesses()
 
     def lowest(pool: AuditedPool) -> int:
@@ -40,7 +42,8 @@ async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Au
             break
         await asyncio.sleep(RETRY_DELAY)
     pool = current()
-    # Any progress of the witnesses is enough, or a node could evade audits by claiming to be far ahead.
+    # The other nodes count as caught up if they have advanced at all. Otherwise a node could evade audits by claiming
+    # to be far ahead.
     has_caught_up = target is None or lowest(pool) >= target or lowest(pool) > lowest(audit.pool)
     # The audited node may have had a reorg since its response, so none of its blocks counts as finalized.
     coverage = structs.replace(pool.coverage(audit.node), last_final=-1)
@@ -56,14 +59,18 @@ class Exemptions:
 
     def __init__(self) -> None:
         self._counted: dict[str, int] = {}
-        """The height of the last unfinalized block for which an unverifiable response has counted, by owner."""
+        """For each owner, the height of the last unfinalized block about which a response could not be verified and was
+        held against the owner. It keeps one short fork from being penalised repeatedly."""
 
     def retain(self, owners: Container[str]) -> None:
         self._counted = {owner: height for owner, height in self._counted.items() if owner in owners}
 
     def covers(self, audit: Audit, first: Testimony | None, last: Testimony) -> bool:
-        """Whether an unverifiable response is exempt, because an honest node could explain both attempts' testimonies.
-        `audit` is the first attempt."""
+        """Whether to excuse a response that neither an audit (`first`) nor its retry (`last`) could verify. It is
+        excused if the data has changed between the two, or if the node's owner was already penalised for the same short
+        fork.
+
+        `audit` is the first attempt, with the nodes' heights at that time."""
         if first is not None and last.version and first.version != last.version:
             return True
         node = audit.pool.coverage(audit.node)

@@ -42,7 +42,8 @@ class Sample:
     pool: str
     server: str
     weight: int
-    """How many times more likely HAProxy was to sample this request than a single call."""
+    """The factor by which a batch's size has raised its chance of being sampled by HAProxy; 1 for a single call. To
+    compensate, the relay audits each of the batch's calls with a probability of 1 / weight."""
     http_method: str
     target: str
     request: bytes
@@ -150,8 +151,8 @@ def _normalise_names(
 
 
 def claims_of(sample: Sample, kind: str, method_key: str | None) -> list[Claim]:
-    """Pair each call of a sample with its result. The response must already be decompressed. A request that nodes may
-    interpret differently yields no claims."""
+    """Pair each call of a sampled request with its result. The response must already be decompressed. Return an empty
+    list for a request that nodes may interpret differently, such as one with duplicate fields."""
     response = decode(sample.response, kind)
     if response is UNREADABLE and not sample.expects_json:
         return []
@@ -173,7 +174,8 @@ def claims_of(sample: Sample, kind: str, method_key: str | None) -> list[Claim]:
 
 
 def _results(response: Any, calls: int) -> list[tuple[str | None, Any]]:
-    """Return the id and result of each JSON-RPC response in a body, or a single `UNREADABLE` entry.
+    """Return the id and result of each JSON-RPC response in a parsed body. If the body is malformed, or has more than
+    twice as many results as there were calls, return `[(None, UNREADABLE)]`.
 
     A list is accepted in place of a single response and vice versa, as clients accept them."""
     objects = response if isinstance(response, list) else [response]
@@ -197,8 +199,8 @@ def _batch_claims(calls: list[Any], response: Any) -> list[Claim]:
     counts = Counter(map(_id_of, calls))
     by_id: dict[str | None, Any] = {_id_of(call): call for call in calls if counts[_id_of(call)] == 1}
     results = _results(response, len(calls))
-    # An unknown id among numeric ones is suspicious: no node software rewrites numbers beyond recognition, and a client
-    # may still match the result to a call by its position.
+    # If all calls have numeric ids, a result with an unknown id makes the whole response count as unreadable. No honest
+    # node changes a numeric id that much, and a client may still match the result to a call by its position.
     has_strays = all(map(str.isdecimal, counts)) and any(name not in counts for name, _ in results)
     if has_strays or response is UNREADABLE:
         return [claim for call in calls for claim in _call_claims(call, UNREADABLE)]
@@ -206,8 +208,8 @@ def _batch_claims(calls: list[Any], response: Any) -> list[Claim]:
 
 
 def _call_claims(call: Any, result: Any) -> list[Claim]:
-    """Return the claim for one JSON-RPC call, or an empty list if the call is not a standard one. An unreadable
-    response to a notification is no claim either, because honest nodes send an empty body."""
+    """Pair one JSON-RPC call with its result for an audit, as a list of one. Return an empty list if the call has
+    non-standard fields, or is a notification with an unreadable response: honest nodes send an empty body for those."""
     if not isinstance(call, dict) or not call.keys() <= _CALL_KEYS:
         return []
     if result is UNREADABLE and call.get("id") is None:

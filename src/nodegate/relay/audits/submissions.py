@@ -13,9 +13,11 @@ from nodegate.relay.audits.samples import Claim
 
 
 def as_lookup(claim: Claim, kind: str) -> Claim:
-    """Replace a claim's call, if it executes a transaction, with a lookup of that transaction.
+    """If an audited call executes a transaction, replace the call with a lookup of that transaction, which is safe to
+    repeat on other nodes.
 
-    The digest is computed from the request, because in its result a node could name another, successful transaction."""
+    The transaction's digest is computed from the request, because in its result a node could name another, successful
+    transaction."""
     submission = audits_of(kind).submission
     if submission is None or claim.query.method != submission.method:
         return claim

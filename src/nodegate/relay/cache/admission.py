@@ -1,10 +1,10 @@
 """Decides which responses enter the persistent cache, and has them confirmed in the background.
 
 A result is stored once a second node has returned the same. A pool that has no second node of its own stores only
-blocks that pass the hash checks in `roots`. Nodes that differ are reported to the daemon.
+blocks that match the hashes in their headers. Nodes that differ are reported to the daemon.
 
-During a backfill (a sustained run of misses), only a sample is confirmed at once, and the other results are stored as
-unconfirmed. The second node gets their calls when a client repeats one, or once the backfill is over (`backlog`)."""
+During a sustained run of cache misses, only a sample is confirmed at once. The other results are stored but not served.
+A second node confirms them when a client repeats the call, or once the run is over (see `backlog.py`)."""
 
 from __future__ import annotations
 
@@ -47,10 +47,12 @@ MAX_PENDING = 10_000
 MAX_PENDING_BYTES = 64 * 2**20
 
 MAX_GROUP_BYTES = 65_536
-"""The size at which a batch of results to confirm takes no further ones, so that large results are confirmed singly."""
+"""The total size of results at which a batch of calls for a second node to confirm is full. Large results are thus
+confirmed one by one."""
 
 MIN_LARGE_BYTES = 4096
-"""The response size from which the fast path that avoids a second parse is tried. Smaller ones are cheap to parse."""
+"""The response size from which the cache slices the result out of its JSON-RPC envelope, instead of parsing first the
+envelope and then the result. Smaller responses are cheap to parse twice."""
 
 PENDING_WAIT = 0.5
 """Seconds that a call waits for an identical call's result to be confirmed and cached, before it goes to a node."""
@@ -65,7 +67,8 @@ REPORT_INTERVAL = 10.0
 method."""
 
 MAX_REPORTED_CHARS = 65_536
-"""The maximum length of a call's arguments for which differing results are reported to the daemon."""
+"""The maximum length of a call's arguments in a report to the daemon that two nodes' results differ. A difference in a
+longer call is not reported."""
 
 _BY_TRANSACTION = ("Transaction", "TransactionByHash", "_transaction", "_get")
 """Name suffixes of the methods that take a transaction's hash, and whose result may not name the transaction's
@@ -84,7 +87,8 @@ class _Group:
     witnesses: Sequence[str]
     """The other nodes that have the data to confirm these results."""
     is_stored: bool
-    """Whether the results were read from unconfirmed cache entries, which must be deleted afterwards."""
+    """Whether these results were loaded from temporary cache entries, where they waited for a second node's
+    confirmation. Those entries are deleted after the attempt to confirm them."""
     candidates: list[Candidate] = field(default_factory=list)
     size: int = 0
 
@@ -98,7 +102,8 @@ class Admission:
         self._directory = directory
         self._checks: defaultdict[tuple[str, str], roots.ChainChecks] = defaultdict(roots.ChainChecks)
         self._reported_at: dict[str, float] = {}
-        """When each difference between nodes was last reported to the daemon, by `Dispute.key`."""
+        """When the relay last told the daemon that two nodes' results differ, by a hash of the pool, method and
+        nodes."""
         self._nodes = nodes
         self._witnesses = Witnesses(nodes)
         self._sample = unconfirmed.Sample()
@@ -149,7 +154,10 @@ class Admission:
     async def offer_response(
         self, cache: PoolCache, node: str, call: CacheableCall, response: bytes | bytearray
     ) -> dict[str, int | None]:
-        """Offer a node's response to a single call for caching. Return the unfinalized hashes, as `offer` does."""
+        """Cache a node's response to a single call, if it is valid and about a finalized block.
+
+        If the call names a hash that is not finalized yet, return that hash with the height that must be finalized
+        first, or with None if the node does not know it. Otherwise return an empty dict."""
         if (candidate := _block_candidate(cache, call, response)) is not None:
             self.submit(cache, node, [candidate])
             return {}
@@ -158,10 +166,11 @@ class Admission:
     async def offer(
         self, cache: PoolCache, node: str, results: Iterable[tuple[CacheableCall, Raw | None]]
     ) -> dict[str, int | None]:
-        """Offer a node's results for caching, and submit the finalized ones. A result of None means an error or `null`.
+        """Start caching those of a node's results that are valid and about finalized blocks. A result of None means an
+        error or `null`.
 
-        Return the requested hashes that cannot be cached yet, each with the height that must be finalized first, or
-        with None if the node does not know the hash."""
+        Return the requested block or transaction hashes that cannot be cached yet, each with the height that must be
+        finalized first, or with None if the node does not know the hash."""
         unfinalized: dict[str, int | None] = {}
         candidates = []
         lookups = MAX_LOOKUPS
@@ -184,7 +193,8 @@ class Admission:
         return unfinalized
 
     def submit(self, cache: PoolCache, node: str, candidates: Iterable[Candidate]) -> None:
-        """Cache a node's results. A sample is confirmed at once, and the others are stored as unconfirmed."""
+        """Start caching a node's validated results. A second node confirms a sample of them at once. The others are
+        stored, but are not served until they have been confirmed too."""
         now = time.monotonic()
         sampled: list[Candidate] = []
         deferred = []
@@ -207,7 +217,8 @@ class Admission:
     def _start(
         self, cache: PoolCache, node: str, candidates: Iterable[Candidate], *, is_stored: bool
     ) -> None:
-        """Have `node`'s results confirmed and stored, in as few requests as possible."""
+        """Start background tasks that have a second node confirm `node`'s results, in as few requests as possible, and
+        then cache them."""
         groups: dict[tuple[str, str, tuple[str, ...]], tuple[_Group, asyncio.Task[None]]] = {}
         for (method, path, span), run in groupby(candidates, _GROUPING_KEY):
             if (witnesses := _witnesses_of(cache, node, method, span)) is None:
@@ -223,7 +234,8 @@ class Admission:
                     group = _Group(
                         cache=cache, node=node, method=method, witnesses=witnesses, is_stored=is_stored
                     )
-                    # The task starts only after this method has returned, so the group can still be filled.
+                    # The confirming task runs only after this method has returned, so this loop can still add results
+                    # to its group.
                     groups[key] = group, self._tasks.start(self._admit(group))
                 group, self._pending[name] = groups[key]
                 group.candidates.append(candidate)
@@ -296,7 +308,8 @@ class Admission:
             log.error("nodes differ in %s; that cannot be reported: %s", dispute.subject, error.strerror)
 
     async def _store(self, cache: PoolCache, nodes: Sequence[str], candidates: Sequence[Candidate]) -> None:
-        """Store results of one method that all these `nodes` have returned, if the nodes are still trusted."""
+        """Cache results of one method on which all these `nodes` agree, unless the daemon has meanwhile stopped
+        accepting one of the nodes as a source for the cache."""
         proven = [
             each
             for each in candidates
@@ -304,8 +317,8 @@ class Admission:
         ]
         if not proven:
             return
-        # The results count as pending during this wait. So a slow store turns new results away before they have cost a
-        # call to a second node.
+        # While they wait for space in the write queue, these results still count against the limit on pending
+        # confirmations. So a slow cache drops new results early, before they have cost a call to a second node.
         await cache.wait_for_room()
         method = proven[0].query.method
         spans = {each.span for each in proven}
@@ -354,7 +367,8 @@ class Admission:
 
 
 def is_likely_stored(cache: PoolCache, method: str) -> bool:
-    """Whether this pool can usually cache the method's results: a second node can confirm them, or none has to."""
+    """Whether this pool can usually cache the method's results: it has a second node to confirm them, the setting
+    `trust_single_node` is on, or they are blocks, which can be checked against their own hashes."""
     return cache.settings.trust_single_node or cache.state.is_redundant or method in evidence.BLOCK_METHODS
 
 
@@ -364,8 +378,8 @@ def _other_own_nodes(cache: PoolCache, node: str) -> list[str]:
 
 
 def _witnesses_of(cache: PoolCache, node: str, method: str, span: Span) -> tuple[str, ...] | None:
-    """Return the other nodes that can confirm a node's result for this method and these blocks. Return None if the node
-    itself is not trusted with that data."""
+    """Return the other nodes that can confirm `node`'s result for this method and these blocks. Return None if `node`'s
+    result must not be cached at all, for example because it has pruned these blocks."""
     sources = cache.coverage.sources(method, span)
     if node not in sources:
         return None
@@ -373,21 +387,23 @@ def _witnesses_of(cache: PoolCache, node: str, method: str, span: Span) -> tuple
 
 
 def _is_complete(group: _Group) -> bool:
-    # REST has no batches, and one call for logs may keep a node busy for seconds.
+    # REST requests and `eth_getLogs` calls are confirmed one by one: REST has no batches, and one call for logs may
+    # keep a node busy for seconds.
     goes_alone = group.method == logs.METHOD or bool(group.candidates[0].query.target)
     return goes_alone or group.size >= MAX_GROUP_BYTES or len(group.candidates) >= group.cache.state.max_batch
 
 
 def _can_store(cache: PoolCache, node: str) -> bool:
-    """Whether this node's results can be cached without a hash check: another node can confirm them, or none has to."""
+    """Whether this node's results can be cached in general: the daemon accepts the node as a source for the cache, and
+    either a second node can confirm them or the setting `trust_single_node` is on."""
     return node in cache.state.sources and (
         cache.settings.trust_single_node or bool(_other_own_nodes(cache, node))
     )
 
 
 def _trusted_spans(cache: PoolCache, nodes: Sequence[str], method: str, spans: set[Span]) -> set[Span]:
-    """Return the block ranges for which all the nodes are trusted with the method. Usually one check covers them
-    all."""
+    """Return those of the block ranges for which the cache accepts this method's results from every one of the
+    nodes."""
     firsts, lasts = zip(*spans, strict=True)
     whole = Span(min(firsts), max(lasts))
     if all(cache.accepts(node, method, whole) for node in nodes):
@@ -399,7 +415,8 @@ def _needs_no_witness(cache: PoolCache, candidate: Candidate) -> bool:
     """Whether a result may be cached although no second node has confirmed it."""
     value = candidate.entry.value
     if cache.settings.trust_single_node:
-        # A node that lacks the state may return "0x" for any code or call.
+        # Empty results other than lists are not cached on one node's word: a node that lacks the state may return "0x"
+        # for any `eth_getCode` or `eth_call`.
         return value.startswith(b"[") or not is_empty(value)
     if cache.state.is_redundant or candidate.query.method not in evidence.BLOCK_METHODS:
         return False
@@ -424,10 +441,10 @@ def _height_of(cache: PoolCache, call: CacheableCall, result: Raw) -> int | Find
 
 
 def _is_storable(cache: PoolCache, call: CacheableCall, result: Raw) -> bool:
-    """Whether a result is non-empty, or is empty in a way that can be told apart from missing data.
+    """Return False for an empty result that must not be cached, because the node may just lack the data.
 
-    Some nodes return an empty result when they lack the data. For an EVM list, the block's transactions or the probes
-    of old logs rule that out. For a read of state, the probes of old state do."""
+    Empty EVM lists and empty reads of state pass, because other checks cover them: the daemon probes which old logs and
+    state each node has, and any other list is cached empty only if its block has no transactions."""
     if call.method in cache.state.state_methods or not is_empty(result):
         return True
     return bytes(result).startswith(b"[") and not _has_own_fields(cache, call)
@@ -457,14 +474,16 @@ def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | N
 
 
 def _block_candidate(cache: PoolCache, call: CacheableCall, response: bytes | bytearray) -> Candidate | None:
-    """Build the cache candidate for a large response about a block number, parsing it once instead of twice. Return
-    None if this fast path does not apply."""
+    """Prepare a large response for caching by slicing the result out of its JSON-RPC envelope, which saves one parse.
+    Return None if the caller must parse the response normally, as for a small one, logs, or a call that names a
+    hash."""
     if len(response) < MIN_LARGE_BYTES or not isinstance(call.block, int):
         return None
     if call.method == logs.METHOD or _has_own_fields(cache, call):
         return None
     result = unparsed_result(response, call.id)
-    # The result is still unparsed, and `height_of` will validate its JSON only if it is an object or an array.
+    # Only objects and arrays may skip the normal parse, because `height_of` below validates their JSON, but not a
+    # string's.
     if result is None or bytes(memoryview(result)[:1]) not in (b"{", b"[") or is_empty(result):
         return None
     if height_of(result, call.block) != call.block:

@@ -44,16 +44,18 @@ class Anchors:
         self._hashes: OrderedDict[_Height, str] = OrderedDict()
         self._lookups: dict[_Height, asyncio.Task[None]] = {}
         self._current: dict[str, tuple[str, BlockRef]] = {}
-        """Each pool's chain identity, and the block to which its new entries are anchored."""
+        """For each pool, its chain's identity and the finalized block whose hash is stored with new cache entries, so
+        that a gateway on another fork does not serve them."""
         self._turn = 0
 
     async def close(self) -> None:
         await cancel_all(self._lookups.values())
 
     def for_entry(self, pool: str, state: PoolState, height: int) -> str:
-        """Return the anchor (`HEIGHT:HASH` of a finalized block) for a new entry about the blocks up to this height.
+        """Return `HEIGHT:HASH` of a finalized block at or above this height. It is stored with a new cache entry, so
+        that readers can check that the entry is from their chain.
 
-        An anchor is reused while it is high enough, because each distinct one costs a reader a call to a node."""
+        The same block is reused while it is high enough, because each distinct one costs a reader a call to a node."""
         assert state.finalized is not None
         identity, block = self._current.get(pool, ("", state.finalized))
         if identity != state.identity or block.height < height:

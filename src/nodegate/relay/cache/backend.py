@@ -9,8 +9,8 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct
 
 MAX_REQUEST_CHARS = 2048
-"""The maximum length of the call's arguments that are recorded with a cache entry. Longer ones are omitted, so the
-entry matches every purge by text."""
+"""The maximum length of the call's arguments that are stored with a cache entry, so that an operator can purge entries
+by searching their arguments. Longer arguments are not stored, and their entry matches every such search."""
 
 
 class Origin(Struct, frozen=True, kw_only=True, gc=False):
@@ -22,15 +22,18 @@ class Origin(Struct, frozen=True, kw_only=True, gc=False):
     request: str
     """The call's arguments as lower-case text; empty if they are too long to record."""
     node: str
-    """The space-separated labels (`ID@DIGEST`) of the nodes that returned the value. Release 0.4.0 wrote a plain id."""
+    """The nodes that returned the value, separated by spaces, each as its id and a hash of its URL (`ID@DIGEST`).
+    Release 0.4.0 wrote a plain id."""
     stored_at: float
     """The Unix time at which the entry was queued for writing."""
     anchor: str = ""
-    """`HEIGHT:HASH` of a finalized block that is, or descends from, the entry's block. Release 0.4.0 wrote none."""
+    """`HEIGHT:HASH` of a finalized block at or above the block that the entry is about. A gateway serves the entry only
+    if its own chain has this block. Empty in entries from release 0.4.0."""
 
 
 class Stored(Struct, frozen=True, gc=False):
-    """A cache entry as read from the backend, with the fields of its `Origin` that decide whether it may be served."""
+    """A cache entry as read from the backend: its value, the nodes that returned it, and a finalized block that
+    identifies its chain."""
 
     node: str
     anchor: str

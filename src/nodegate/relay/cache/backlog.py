@@ -14,8 +14,8 @@ CHECK_INTERVAL = 1.0
 """Seconds between checks for pools that have unconfirmed cache entries."""
 
 KEYS_PER_STEP = 100
-"""The number of cache entries that are confirmed at a time. Between steps, the work yields to a client's new
-backfill."""
+"""The number of stored results that the background job has a second node confirm at a time. After each step, the job
+pauses if clients' cache misses are adding unconfirmed results again."""
 
 
 async def confirm_forever(store: Store, admission: Admission, markers: Markers) -> None:
@@ -26,8 +26,8 @@ async def confirm_forever(store: Store, admission: Admission, markers: Markers) 
 
 
 async def _confirm_pool(pool: str, store: Store, admission: Admission, markers: Markers) -> None:
-    """Try once to confirm each of the pool's unconfirmed entries. An entry whose node is out of service is skipped, and
-    is tried again when a client asks for it."""
+    """Try once to have a second node confirm each of the pool's unconfirmed cache entries. An entry is skipped if the
+    node that supplied it is out of service, and is tried again when a client asks for it."""
     start = KEY_PREFIX
     while markers.is_quiet(pool) and (cache := store.pool(pool)) and cache.state.is_redundant:
         keys = await cache.keys_between(start, KEYS_END, KEYS_PER_STEP)

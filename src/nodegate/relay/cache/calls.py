@@ -28,7 +28,8 @@ _EMPTY_DIGEST = blake2b(digest_size=16)
 
 
 class Item(msgspec.Struct, rename="camel", gc=False):
-    """The fields of a block, checkpoint, transaction, receipt, log or trace that say what it belongs to."""
+    """The fields of a block, checkpoint, transaction, receipt, log or trace from which the cache learns which block a
+    result is about, and whether the result is complete."""
 
     number: int | str | None = None
     block_number: int | str | None = None
@@ -78,7 +79,8 @@ class MethodRules(msgspec.Struct, frozen=True, kw_only=True):
     is_decimal: bool = False
     """Whether the chain writes block heights in decimal."""
     has_own_fields: bool = False
-    """Whether the results lack the EVM's field names, although the chain writes heights in hexadecimal."""
+    """Whether the chain writes heights in hexadecimal, but not in the EVM's fields such as `blockNumber`. A result's
+    height is then read at the paths that the policy names."""
     params: tuple[tuple[str, ...], ...] = ()
     """The accepted names of each positional argument, for calls that pass arguments by name."""
     conditions: dict[str, frozenset[str]] = {}
@@ -147,15 +149,15 @@ def as_cacheable(
 
 def _block_argument(params: Any, path: str) -> Any:
     argument = _argument(params, path)
-    # A log filter may name one block by its hash, instead of a range.
+    # If a log filter has no block range, its `blockHash` field names the block instead.
     if argument is None and "." in path:
         return _argument(params, f"{path.rpartition('.')[0]}.blockHash")
     return argument
 
 
 def _final_block_under(rules: MethodRules, params: Any, path: str, finalized: int) -> int | str | None:
-    """Return the finalized block number or the hash that a call names, or None if the method's rules forbid caching
-    it."""
+    """Return the finalized block number or the hash that a call names. Return None if it names neither, or if the
+    policy's `persist_if` or `persist_depth` forbids caching the call."""
     if rules.params and isinstance(params, dict):
         params = [next((params[name] for name in names if name in params), None) for names in rules.params]
     if any(canonical(_argument(params, each)) not in values for each, values in rules.conditions.items()):
@@ -188,7 +190,8 @@ def _argument(value: Any, path: str) -> Any:
 
 @cache
 def _steps(path: str) -> list[tuple[str, int | None]]:
-    """Each part of a policy's argument path, as a field name and as a list index."""
+    """Split a dotted path into a call's arguments into pairs of field name and list index. For example, `0.toBlock`
+    gives `[("0", 0), ("toBlock", None)]`."""
     return [(part, int(part) if part.isdecimal() else None) for part in path.split(".")]
 
 
@@ -207,8 +210,9 @@ class Finding(Enum):
 
 
 def height_of(result: Raw, block: int | str) -> int | Finding:
-    """The height of the block that a result is about, after checking that it is the requested `block`."""
-    # A string result, which most reads of state return, has no fields to check.
+    """Return the height of the block that a result is about, after checking that the result matches the requested block
+    number or hash. If the check fails or the height is unknown, return the reason instead."""
+    # A string result, such as a balance, names no block, so it is assumed to be about the requested one.
     if memoryview(result)[0] == ord('"'):
         return block if isinstance(block, int) else Finding.NO_HEIGHT
     try:

@@ -1,7 +1,7 @@
-"""The format of a stored value. Its checksum also covers the key, to detect mix-ups.
+"""The format of a cached value. Its checksum also covers the key, to detect a value stored under the wrong key.
 
-A short value is stored as `_PLAIN`, a CRC-32 of key and value, and the value. Any other is a Zstandard frame of key and
-value, with a checksum."""
+A short value is stored as a zero byte, a CRC-32 of key and value, and the value. Any other is a Zstandard frame of key
+and value, with a checksum."""
 
 from __future__ import annotations
 

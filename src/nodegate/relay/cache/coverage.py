@@ -8,7 +8,7 @@ from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.state import PoolState
 
 MAX_MEMOISED_RESULTS = 1000
-"""The most sets of nodes that `Coverage` memoises before it clears them all."""
+"""The most memoised answers to which nodes have a method's data for a block range. At this limit, all are forgotten."""
 
 
 class Coverage:

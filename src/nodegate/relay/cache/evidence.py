@@ -59,7 +59,8 @@ ESSENTIAL = frozenset(
 
 _Object = Mapping[str, Any]
 _Compared = Callable[[str, _Object, _Object], set[str]]
-"""A function that selects the fields in which two objects must be equal, given their parent field's name and both."""
+"""A function that returns the names of the fields in which two JSON objects must be equal. Its arguments are the name
+of the field that holds the objects, and the two objects."""
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
@@ -100,7 +101,8 @@ def is_comparable(method: str) -> bool:
 
 
 def is_same(query: Query, first: Buffer, second: Buffer, known: Differences) -> bool:
-    """Whether one result of `query` can replace the other. `known` are the differences of the chain's correct nodes."""
+    """Whether two nodes' results for a query are interchangeable for clients. `known` lists the harmless ways in which
+    correct nodes of this chain differ, which are ignored."""
 
     def compared(parent: str, one: _Object, other: _Object) -> set[str]:
         names = {*one, *other}
@@ -117,8 +119,8 @@ def is_same(query: Query, first: Buffer, second: Buffer, known: Differences) -> 
 def contradicts(
     query: Query, first: Buffer, second: Buffer, known: Differences, fields: Set[str] = ESSENTIAL
 ) -> bool:
-    """Whether one of two results must be wrong. Of blocks, transactions, receipts and logs, only these `fields`
-    count."""
+    """Whether two nodes' results for a query differ so that one must be wrong. A field that only one result has is
+    ignored. In blocks, transactions, receipts and logs, only the given `fields` are compared."""
 
     def compared(parent: str, one: _Object, other: _Object) -> set[str]:
         names = _common_names(one, other)
@@ -181,8 +183,9 @@ def widened(span: Span, count: int, retained: Span) -> Span:
 
 
 def confirms_complete(query: Query, span: Span, result: bytes, wider: bytes, known: Differences) -> bool:
-    """Whether a second node's logs for a wider block range prove that the result for `span` is complete. They must be
-    the same within the span, and include more outside it, which shows that the second node's limit is higher."""
+    """Whether a second node's logs for a wider block range prove that the logs for `span` were not silently truncated.
+    They must be the same within the span, and include more outside it: so the second node did not stop at the same
+    count."""
     inside, has_more = logs_within(span, wider)
     return has_more and is_same(query, result, inside, known)
 

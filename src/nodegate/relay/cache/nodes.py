@@ -1,4 +1,5 @@
-"""Sends the cache's and the audits' own requests to chosen nodes, through HAProxy's frontend `evidence`."""
+"""Sends the requests with which the cache and the audits verify results. Each goes through HAProxy to one chosen
+node."""
 
 from __future__ import annotations
 
@@ -26,8 +27,7 @@ _USER_AGENT = f"nodegate/{__version__}"
 
 
 class Nodes:
-    """Sends the cache's and the audits' own requests to chosen nodes, over the socket of HAProxy's frontend
-    `evidence`."""
+    """An HTTP client with which the cache and the audits repeat a call on one chosen node, through HAProxy."""
 
     def __init__(self, socket: Path) -> None:
         self._client = Client(socket)

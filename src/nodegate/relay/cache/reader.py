@@ -62,8 +62,8 @@ class Reader:
         return row
 
     async def get(self, keys: Sequence[str]) -> Sequence[Stored | None]:
-        """Read the entry for each key; None for a miss. Once `MAX_READ_BYTES` are loaded, entries come without a
-        value."""
+        """Read the cache entry for each key; None for a miss. Once the loaded values reach the size limit for one read,
+        the remaining entries come without their value, and must be read again."""
         rows = self._backend.get_nowait(keys, MAX_READ_BYTES)
         if rows is None:
             rows = await self._in_thread(partial(self._backend.get, keys, MAX_READ_BYTES))

@@ -30,8 +30,8 @@ MAX_CONCURRENT = 2
 
 
 class Rechecks:
-    """Compares a sample of cache hits with the nodes' current results, and reports mismatches in the cache's
-    directory."""
+    """Compares a sample of cache hits with the nodes' current results. It reports each mismatch to the daemon, by
+    writing a file in the cache's directory."""
 
     def __init__(self, directory: Path, nodes: Nodes) -> None:
         self._directory = directory

@@ -74,7 +74,8 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     wrong: frozenset[str] = frozenset()
     """The labels of the nodes whose result is proven wrong; empty if nothing shows which node is right."""
     evidence: str = ""
-    """A phrase for messages that names what the wrong nodes contradict, such as "the block's hashes"."""
+    """What has proven a node's result wrong, as a phrase that completes the message "its result contradicts …". For
+    example: "the block's hashes"."""
 
     @property
     def parties(self) -> frozenset[str]:
@@ -92,8 +93,8 @@ Report = TypeVar("Report", Mismatch, Dispute)
 
 
 def write(directory: Path, report: Mismatch | Dispute) -> None:
-    """Write a report for the daemon atomically. Reports with one key share a file, which bounds their number. Raises
-    OSError."""
+    """Tell the daemon that a node contradicts a cache entry or another node, by writing a file atomically. It replaces
+    any earlier file of this type about the same pool, method and nodes, which bounds their number. Raises OSError."""
     draft = directory / f"report-{os.getpid()}-{id(report)}.new"
     try:
         draft.write_bytes(msgspec.json.encode(report))
@@ -103,7 +104,8 @@ def write(directory: Path, report: Mismatch | Dispute) -> None:
 
 
 def take(directory: Path, kind: type[Report]) -> list[Report]:
-    """Read and delete the reports of one kind."""
+    """Read and delete the files in which the relay has reported that a node contradicts a cache entry (`Mismatch`) or
+    another node (`Dispute`), as `kind` selects."""
     found = []
     for path in sorted(directory.glob(f"{kind.__name__.lower()}-*.json")):
         with suppress(OSError, ValueError):

@@ -94,7 +94,8 @@ def _block_matches(block: Mapping[str, Any], full: Mapping[str, Any]) -> Matches
             transactions,
             is_match=is_listed and evm_proofs.transactions_match(whole),
         )
-    # OP Stack blocks have an empty list of withdrawals, and use `withdrawalsRoot` for something else.
+    # An empty list of withdrawals is checked only if the block's transactions could be checked as Ethereum's. That
+    # excludes OP Stack blocks, which have an empty list but use `withdrawalsRoot` for something else.
     if block.get("withdrawals") or Part.TRANSACTIONS in matches:
         _add(
             matches, Part.WITHDRAWALS, block.get("withdrawals"), is_match=evm_proofs.withdrawals_match(block)
@@ -103,17 +104,20 @@ def _block_matches(block: Mapping[str, Any], full: Mapping[str, Any]) -> Matches
 
 
 def _add(matches: Matches, part: Part, items: object, *, is_match: bool) -> None:
-    """Record whether a part of a block matches its hash, unless the match is that of an empty list. Empty lists also
-    match on chains where the check does not work, such as Cronos."""
+    """Record whether a block's transactions, withdrawals or receipts match their root in the header. A matching empty
+    list is not recorded: it also matches on chains that compute roots differently, such as Cronos, and so proves
+    nothing."""
     if items or not is_match:
         matches[part] = is_match
 
 
 class ChainChecks:
-    """Decides by hash checks whether a result that only one node has returned may be cached, for one chain.
+    """Checks blocks and receipts that only one node has returned against their header's hashes, before they are cached.
 
-    A failed check counts if other blocks have passed it. Until one has, a chain whose headers hash like Ethereum's is
-    assumed to compute its Merkle roots like Ethereum too: the very first blocks may be the damaged ones."""
+    Not every chain computes Merkle roots like Ethereum, so each instance learns which checks work on its chain. A wrong
+    root rejects a result if the same check has passed for another block. It also does so if the header hashes like
+    Ethereum's, because the first blocks seen may be the damaged ones, until the check has failed many times without
+    ever passing."""
 
     def __init__(self) -> None:
         self._passed: set[Part] = set()

@@ -66,8 +66,9 @@ SLOW_DISK_MEMORY = 30.0
 _PROGRESS_INSTRUCTIONS = 200
 """A read on the event loop checks its deadline after this many of SQLite's instructions: every few keys."""
 
-# Values have their own table, so that marking an entry as used, or searching entries, does not touch them.
-# The column `identity` also holds the anchor, after a space, so that release 0.4.0 can still write to the file.
+# Values have their own table, so that marking an entry as used, or searching entries, does not touch them. The column
+# `identity` holds the chain's identity, a space, and `HEIGHT:HASH` of a finalized block on that chain. They share a
+# column so that release 0.4.0 can still write to the file.
 _SCHEMA = """
 PRAGMA auto_vacuum = INCREMENTAL;
 BEGIN IMMEDIATE;
@@ -169,7 +170,8 @@ class SqliteBackend:
         except _ERRORS as error:
             if code_of(error) in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_INTERRUPT}:
                 return None
-        # The caller falls back to `get`, which handles a damaged or replaced file.
+        # The database file is damaged or has been replaced. Returning None makes the caller use `get`, which reopens
+        # it.
         self._close_nowait()
         return None
 
@@ -262,7 +264,8 @@ class SqliteBackend:
                 self._slow_until = end + SLOW_DISK_MEMORY
 
     def _connect_nowait(self) -> None:
-        """Open the event loop's connection from another thread, once the file is known to be usable."""
+        """Open the SQLite connection for reads on the event loop. This runs in a reader thread, after that thread's own
+        connection has found the file usable."""
         with self._nowait_lock:
             if self._nowait is None:
                 inode = self._connections[threading.get_ident()][1]
@@ -305,11 +308,12 @@ class SqliteBackend:
             raise Unavailable(f"{self._path}: {error}") from error
         finally:
             if thread in self._threads_in_wal_mode:
-                # An open connection would prevent the file's conversion from WAL mode.
+                # The file is still in an older release's WAL mode, which it cannot leave while other connections are
+                # open. So this thread disconnects after each use.
                 self._disconnect(thread)
 
     def _is_current(self, thread: int) -> bool:
-        """Whether the thread is connected to the file that the path names now."""
+        """Whether the thread has a connection to the current database file, not to one that was deleted or replaced."""
         with suppress(OSError):
             return thread in self._connections and self._connections[thread][1] == self._inode()
         return False

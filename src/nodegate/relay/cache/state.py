@@ -18,11 +18,12 @@ from nodegate.relay.cache.reports import Verdict
 from nodegate.relay.cache.roots import RECEIPTS
 
 MAX_AGE = 15.0
-"""Seconds after the daemon's last reconciliation until the relay bypasses the cache, because nobody checks the
-nodes."""
+"""The age in seconds at which the cache's state file expires. The daemon renews the file at each reconciliation. Once
+it has expired, the relay bypasses the cache, because no daemon is checking the nodes."""
 
 FORMER_STATE_FILE = "state-1.json"
-"""The name of the cache's state file in release 0.4.0, whose entries are unconfirmed and are never served."""
+"""The name of the cache's state file in release 0.4.0. If the daemon finds this file, it deletes that release's entries
+from the local cache, because no second node has confirmed them."""
 
 _TAG = b"Signature: 8a477f597d28d172789f06886806bc55\n# nodegate's cache. It can be deleted at any time.\n"
 """The content of `CACHEDIR.TAG`, which makes backup tools skip the directory (Cache Directory Tagging
@@ -43,7 +44,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     """A node whose responses may be cached, and the finalized data that it has."""
 
     label: str
-    """The node's name in cache entries, in the form `ID@DIGEST`."""
+    """The node's name in cache entries: its id and a hash of its pool and URL (`ID@DIGEST`). The hash distinguishes it
+    from a later node with the same id."""
     server: str
     """The node's server name in HAProxy."""
     last_block: int
@@ -95,7 +97,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     sources: dict[str, Source]
     """The nodes whose responses may be cached, by node id."""
     inactive: frozenset[str] = frozenset()
-    """The labels of the nodes that are drained, down or in doubt. An entry from only these nodes is not served."""
+    """The nodes that are drained, down or in doubt, each as `ID@DIGEST`. A cache entry is not served if all the nodes
+    that supplied it are among these."""
     max_batch: int = 1
     """The most calls that the cache may send to a node in one batch."""
     rules: dict[str, MethodRules] = {}
@@ -106,8 +109,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the pool accepts JSON-RPC 1.0, so that a response's envelope depends on the node and on the request."""
     has_third_parties: bool = False
     usual_paths: frozenset[str] | None = None
-    """The URL paths of the default API, which share cache entries. Each other path has its own. If None, all paths
-    share."""
+    """The URL paths that all lead to the nodes' default API: `/` and its aliases. Calls to them share cache entries,
+    while any other path, such as another API version's, is cached separately. None if the path never matters."""
     chain: str = ""
 
     @property
@@ -121,14 +124,15 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
         return target
 
     def depth_of(self, method: str) -> int:
-        """The number of later blocks on which a result of `method` depends."""
+        """The number of blocks after the requested one that must also be finalized before this method's result is
+        cached."""
         rules = self.rules.get(method)
         return 0 if rules is None else rules.depth
 
     @property
     def is_redundant(self) -> bool:
-        """Whether at least two nodes besides providers may fill the cache, so that any result can be confirmed for
-        free."""
+        """Whether the cache accepts results from at least two nodes that are not providers, so that a second node can
+        confirm any result without a paid call."""
         return sum(not source.is_provider for source in self.sources.values()) > 1
 
     def has_data(self, node: str, method: str, span: Span) -> bool:
@@ -136,7 +140,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
         return self.retains(node, method, span) and method not in self.sources[node].wrong_methods
 
     def retains(self, node: str, method: str, span: Span) -> bool:
-        """Whether a node may fill the cache, and has the method's data for these blocks. All have the genesis block."""
+        """Whether the cache accepts results from this node, and the node has the method's data for these blocks. A node
+        that has pruned old blocks is still assumed to have the genesis block."""
         source = self.sources.get(node)
         if source is None or span.last + self.depth_of(method) > source.last_block:
             return False

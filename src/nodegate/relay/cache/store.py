@@ -24,7 +24,8 @@ from nodegate.relay.cache.writer import Writer
 from nodegate.relay.jsonrpc import Buffer
 
 MAX_KNOWN_SOURCES = 10_000
-"""The most origins of cache entries (their nodes and chain) that a pool remembers as already validated."""
+"""The size limit for a pool's memo of which cache entries may be served. The memo has one item for each combination of
+supplying nodes and chain-identifying block, and is cleared when it exceeds the limit."""
 
 
 def open_backend(directory: Path, location: Location) -> Backend:
@@ -47,7 +48,8 @@ class Entry(Struct, frozen=True, gc=False):
 
 
 class Store:
-    """The relay's handle on the persistent cache. It follows the state file that the daemon writes in `directory`."""
+    """The relay's handle on the persistent cache. It takes the cache's location and each pool's settings from a file
+    that the daemon keeps up to date in `directory`."""
 
     def __init__(self, directory: Path, anchors: Anchors) -> None:
         self._directory = directory
@@ -56,13 +58,15 @@ class Store:
         self._state: CacheState | None = None
         self._state_read_at = -1.0
         self._pools: dict[str, PoolCache | None] = {}
-        """Each pool's view of the cache, kept until the daemon publishes a new state."""
+        """The cache handle of each pool, or None if the pool is not cached. Cleared when the daemon's state file
+        changes."""
         # Backends stay open when the cache's location changes, because requests in flight may still write to them.
         self._opened: dict[Location, tuple[Backend, Reader, Writer]] = {}
         self._clock = asyncio.get_running_loop().time
 
     def pool(self, name: str) -> PoolCache | None:
-        """The pool's part of the cache as of now; None if it has to be bypassed."""
+        """Return a handle for reading and writing a pool's cache entries. Return None if requests must bypass the
+        cache, for example because the daemon is down or a read has just failed."""
         now = self._clock()
         # The state file is checked at most once per iteration of the event loop, in which uvloop's clock stands still.
         if now != self._state_read_at:
@@ -89,7 +93,8 @@ class Store:
         pool = state.pools.get(name)
         if pool is None or pool.finalized is None:
             return None
-        # The key prefix hides entries from another chain, from other admission settings, or from release 0.4.0.
+        # Every cache key starts with a hash of these values. So entries are not found if they were stored for another
+        # chain, under other settings, or by release 0.4.0.
         namespace = f"{name} {pool.identity} {state.trust_single_node} {state.combine_log_ranges}"
         prefix = blake2b(namespace.encode(), digest_size=8).hexdigest()
         if state.location not in self._opened:
@@ -103,7 +108,10 @@ class Store:
 
 @dataclass(frozen=True, slots=True)
 class PoolCache:
-    """One pool's view of the persistent cache, under the daemon's state at the time when a request began."""
+    """Reads and writes one pool's entries in the persistent cache.
+
+    It holds a snapshot of the pool's finalized height and nodes, as the daemon had published them when the request
+    began."""
 
     _store: Store
     _reader: Reader
@@ -116,11 +124,13 @@ class PoolCache:
     """The height of the highest block whose data may be cached."""
     _prefix: str
     _servable: dict[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)
-    """The origins (`Stored.node`, `Stored.anchor`) whose entries are known to be servable, each with its nodes'
-    labels."""
+    """A memo of which cache entries may be served. Each key is a pair that has passed the checks: the nodes that
+    supplied an entry, as one string, and the finalized block that identifies its chain. The value lists the same
+    nodes."""
 
     async def get_one(self, key: str) -> Compressed | None:
-        """Read one cache entry. Return None if it is missing, or if its nodes or its chain are not trusted."""
+        """Read one cache entry. Return None if it is missing, is from another fork, or came from nodes whose results
+        may no longer be served."""
         key = self._prefix + key
         if key in self._writer.pending_keys:
             await self._writer.flush([key])
@@ -191,8 +201,9 @@ class PoolCache:
         return [key.removeprefix(self._prefix) for key in keys]
 
     def accepts(self, node: str, method: str, span: Span) -> bool:
-        """Whether a node's result for this method and these blocks may be cached. The node must be trusted with the
-        data both when the request began and now, on the same chain."""
+        """Whether a node's result for this method and these blocks may be cached. The daemon must list the node as a
+        source of that data both when the request began and now, and the pool's chain must not have changed in
+        between."""
         now = self._store.pool(self.name)
         if now is None or now._prefix != self._prefix:
             return False
@@ -236,7 +247,7 @@ class PoolCache:
         await self._writer.remove(entry.key)
 
     def discard(self, keys: Iterable[str]) -> None:
-        """Delete these entries with the next write."""
+        """Queue the deletion of the cache entries with these keys."""
         self._writer.discard(self._prefix + key for key in keys)
 
     def count(self, *, hits: int = 0, misses: int = 0) -> None:
@@ -252,8 +263,10 @@ class PoolCache:
         return source is not None and source.label == label and label not in self.settings.purging
 
     async def _check_origins(self, origins: Collection[tuple[str, str]]) -> None:
-        """Remember as servable each origin (nodes and anchor block) whose nodes are trusted and whose block is on the
-        pool's chain."""
+        """Work out which cache entries may be served, and memoise the answer in `_servable`.
+
+        Each origin is a pair from an entry's metadata: the nodes that supplied it, which must still be trusted, and a
+        finalized block (`HEIGHT:HASH`), which must be on the pool's chain."""
         trusted = [(nodes, anchor) for nodes, anchor in origins if self._is_trusted(set(nodes.split()))]
         anchors = {anchor for _, anchor in trusted}
         on_chain = await self._store._anchors.on_chain(self.name, self.state, anchors)

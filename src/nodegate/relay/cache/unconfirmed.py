@@ -1,7 +1,7 @@
-"""Results that one node has returned, and that wait in the store for a second one. They are never served.
+"""Unconfirmed cache entries: results from one node that are stored, but not served, until a second node confirms them.
 
-Their keys have a prefix that no call's key has, so no release can take one for a hit. A value is a line of JSON that
-describes the call, followed by the result."""
+Their keys have a prefix that no call's key has, so even an older release of nodegate cannot take one for a hit. A value
+is a line of JSON that describes the call, followed by the result."""
 
 from __future__ import annotations
 
@@ -98,7 +98,8 @@ class Markers:
         return [name.removeprefix(_MARKER) for name in names if name.startswith(_MARKER)]
 
     def is_quiet(self, pool: str) -> bool:
-        """Whether the pool is marked as having unconfirmed entries, but none was added in the last `QUIET_SECONDS`."""
+        """Whether the pool has cache entries that await a second node's confirmation, and clients have stopped adding
+        more."""
         try:
             return abs(time.time() - self._path(pool).stat().st_mtime) >= QUIET_SECONDS
         except OSError:

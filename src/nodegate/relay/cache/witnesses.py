@@ -137,7 +137,8 @@ class Witnesses:
     async def _ask_alone(self, cache: PoolCache, node: str, candidate: Candidate) -> Testimony:
         query = candidate.query
         if evidence.may_be_truncated(candidate.log_count):
-            # A call for one block by hash has no range that could be widened to rule out truncated logs.
+            # A round number of logs may mean truncation, which is ruled out by asking a second node for a wider block
+            # range. A call that names a block hash has no range to widen, so its result stays unconfirmed.
             if candidate.log_query is None:
                 return Testimony.NO_RESULT
             source = cache.state.sources[node]

@@ -45,8 +45,8 @@ RECORD_INTERVAL = 1.0
 """Seconds between writes of the cache's hit and miss counts, and of its entries' times of last use."""
 
 MAX_USED_KEYS = 200_000
-"""The most entries that are marked as recently used per interval. Further ones keep their place in the eviction
-order."""
+"""The most cache hits whose keys are collected between two writes of the entries' times of last use. Further hits do
+not refresh their entries' place in the LRU order."""
 
 _DELETION_MARKER = "last-deletion"
 
@@ -60,7 +60,8 @@ def stamp(marker: Path, now: float) -> None:
 
 def mark_deletion(directory: Path) -> None:
     """Announce that entries are about to be deleted, so that the relay drops those that it has yet to write."""
-    # A failure is harmless: an unwritable directory has no current state file either, so the relay bypasses the cache.
+    # Failing to write the marker file is harmless. If the directory is unwritable, the daemon cannot renew the cache's
+    # state file either, so the relay bypasses the cache.
     with suppress(OSError):
         stamp(directory / _DELETION_MARKER, time.time())
 
@@ -93,7 +94,8 @@ class _Group:
 class Writer:
     """Queues all of a process's writes to a cache backend, and performs them in one thread.
 
-    Failed writes are logged and dropped. `directory` is the cache's directory, where deletions are announced."""
+    Failed writes are logged and dropped. So are entries that were queued before a purge, of which the writer learns
+    from a marker file in `directory`."""
 
     def __init__(self, backend: Backend, directory: Path) -> None:
         self._backend = backend

@@ -175,8 +175,8 @@ class _Connection(asyncio.BaseProtocol):
         try:
             reply = await waiter
         except asyncio.CancelledError:
-            # Closing the connection makes HAProxy cancel the request to the node. But after a complete response the
-            # connection must stay open, because another request may already be using it.
+            # A cancelled request closes its connection, which makes HAProxy cancel the request to the node. But if the
+            # whole response has already arrived, the connection stays open, because another request may be using it.
             if waiter.cancelled():
                 self.transport.abort()
             elif (reply := waiter.result()) is not None:

@@ -14,8 +14,8 @@ from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import Reservation
 
 SPOOL_BYTES = 2 * 2**30
-"""The disk space in which one process may buffer responses to learn their length. One client's share of it holds a
-hundred raw Bitcoin blocks."""
+"""The disk space in which one relay process may buffer responses to learn their Content-Length. The part that a single
+client may use is enough for a hundred raw Bitcoin blocks."""
 
 _READ_BYTES = 65_536
 
@@ -82,7 +82,8 @@ class SizedRequest(Request):
         if not is_whole:
             return False
         self._size += len(data)
-        # The write hook also runs for buffered data, so that calls are billed as their responses arrive.
+        # This hook charges the client's API key. It also runs for data that is only buffered on disk, so that calls are
+        # charged as their responses arrive.
         if self._request.before_write is not None:
             self._request.before_write()
         return True

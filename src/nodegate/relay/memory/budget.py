@@ -13,17 +13,19 @@ MEMORY_SHARE = 1 / 4
 """The largest fraction of the machine's memory that the budget may take. It only matters on small machines."""
 
 TIERS = ((1 / 2048, 1.0), (1 / 320, 0.85), (1 / 20, 0.75), (2 / 5, 0.6))
-"""Limits that keep clients who hold much memory from starving the others, as pairs of fractions of the budget.
+"""Limits that keep clients who hold much memory from starving the others. Each pair has two fractions of the memory
+budget: a client that holds at most the first may reserve more until all clients together hold the second.
 
-A client that holds at most the first fraction (by default 80 KiB, 512 KiB, 8 MiB, 64 MiB) may reserve memory until the
-whole budget is filled to the second. No client may hold more than the last pair's first fraction."""
+With the default budget, a client with up to 80 KiB may fill it completely, one with 512 KiB to 85%, one with 8 MiB to
+75%, and one with 64 MiB to 60%. No client may hold more."""
 
 SPARE_SHARE, SPARE_FILL = 1 / 20, 0.25
 """Limits for optional buffers, as fractions of the memory budget: how much the client may hold, and how full the budget
 may get. They keep most memory free for buffers that requests cannot do without."""
 
 SCARCE_FILL = 0.5
-"""The fraction of the budget in demand above which memory counts as scarce. It is below every fill limit in `TIERS`."""
+"""The fraction of the memory budget, reserved or waited for, above which memory counts as scarce, so that slow uploads
+time out sooner. It is low enough for that to happen before a full budget refuses any client."""
 
 WAIT_TIMEOUT = 10.0
 """Seconds that a request waits for memory from the budget before it fails."""
@@ -33,7 +35,7 @@ MAX_WAITERS, MAX_WAITERS_PER_CLIENT = 96, 32
 
 
 def total_for(memory: int) -> int:
-    """The budget of a process that is granted `memory` bytes."""
+    """Return the size in bytes of the relay's memory budget, on a machine or in a container with `memory` bytes."""
     return min(TOTAL_BYTES, int(memory * MEMORY_SHARE))
 
 
@@ -73,7 +75,8 @@ class MemoryBudget:
         """Whether one client may hold `held` bytes while all together hold `used`."""
         for share, fill in TIERS:
             if held <= self.total * share:
-                # The first matching tier decides, because later ones have stricter limits.
+                # The smallest share that covers the client's bytes decides how full the budget may get. Larger shares
+                # allow less, so they need no check.
                 return used <= self.total * fill
         return False
 
@@ -98,7 +101,8 @@ class MemoryBudget:
     async def _wait(self, reservation: Reservation, size: int, within: float) -> None:
         waiting = [each.reservation for each in self._waiters if not each.granted.is_set()]
         queued = sum(each.client == reservation.client for each in waiting)
-        # Waiting requests release no memory. If they alone leave too little for this request, waiting would deadlock.
+        # Waiting requests release no memory. If what they hold already leaves too little for this request, waiting
+        # would deadlock, so the request fails at once.
         blocked = {reservation, *waiting}
         held = sum(each.size for each in blocked if each.client == reservation.client)
         hopeless = not self._allows(held + size, sum(each.size for each in blocked) + size)

@@ -13,19 +13,21 @@ MAX_BODY_BYTES = 4_194_304
 """The size limit for a message on a client's WebSocket, and for the body of a subscription or filter call."""
 
 UPLOAD_TIMEOUT = 30.0
-"""Seconds that an upload may fall behind `MIN_UPLOAD_RATE`."""
+"""Seconds that a client may fall behind the minimum rate while it sends a request's body, before the request times
+out."""
 
 MIN_UPLOAD_RATE = 64
 """The bytes per second that a client must sustain while it sends a request's body."""
 
 SCARCE_UPLOAD_TIMEOUT = 10.0
-"""Seconds that an upload may be behind `SCARCE_UPLOAD_RATE` while memory is scarce."""
+"""Seconds that an upload may fall behind the higher minimum rate that applies while the relay is short of memory,
+before the request times out."""
 
 SCARCE_UPLOAD_RATE = 16_384
 """The bytes per second that a client's upload must sustain while the relay is short of memory."""
 
 SCARCITY_INTERVAL = 1.0
-"""Seconds after which a silent upload checks again whether memory is scarce."""
+"""Seconds between checks whether to time out a client that has paused in the middle of a request's body."""
 
 
 class Upload(Protocol):
@@ -87,7 +89,7 @@ async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) ->
 
 
 async def _read_within(upload: Upload, seconds: float) -> bytes:
-    """The next chunk, which is empty if none arrives in time."""
+    """Read the next chunk of a request's body. Return empty bytes if none arrives within `seconds`."""
     with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             return await upload.readany()
