@@ -84,7 +84,7 @@ class Upstream:
     message that is too large for that, or for the memory budget, is read in several parts.
 
     - `reservation`: the memory for the response.
-    - `bill`: gets HAProxy's receipt for the call."""
+    - `bill`: collects the call's charge to the client's API key."""
 
     def __init__(self, client: StreamClient, reservation: Reservation, bill: Bill) -> None:
         self.client = client
@@ -105,7 +105,8 @@ class Upstream:
         self.trailers: Pairs = NODE_LOST
         """The call's gRPC status and other trailers. They are valid once the last message has been read."""
         self.kept_from: int | None = None
-        """The first checkpoint that the node is sure to have; None if it has all that its pool has."""
+        """The oldest checkpoint that the responding node is sure to keep, if it is pruned. None if no node of the pool
+        has more history."""
 
     def __enter__(self) -> Self:
         return self
@@ -186,8 +187,8 @@ class Upstream:
             self.headers += status
 
     def _read_trailers(self, trailers: Pairs) -> None:
-        # HAProxy filters a third party's headers, but not its trailers. Those become headers in a response without
-        # messages, so only the status is kept.
+        # Of a third party's trailers, only the gRPC status is kept. HAProxy filters that node's headers but not its
+        # trailers, which reach the client as headers if the response has no messages.
         is_screened = NO_SNIFFING in self.headers
         self.trailers = [pair for pair in trailers if not is_screened or pair[0] in _STATUS_TRAILERS]
 
@@ -313,7 +314,7 @@ class GrpcProxy:
         return count_not_found(bytes(upstream.part[GRPC_PREFIX_BYTES:]))
 
     def _exceeds_stream_limit(self, new: Upstream) -> bool:
-        """True if a new stream takes its client over the limit."""
+        """Whether a newly opened gRPC stream exceeds its account's limit on concurrent streams."""
         if new.client is not self._clients[STREAM] or not new.account or new.status is not None:
             return False
         streams = (each for each in self._open if each.client is new.client and each.account == new.account)
@@ -344,10 +345,10 @@ def decode_base64(text: bytes) -> bytes:
 
 
 def count_not_found(message: bytes) -> int:
-    """Count the objects or transactions in a response's list that the node lacks.
+    """Count the objects or transactions that the node lacks in its response to a gRPC lookup of several items.
 
-    Such an item has a `MISSING` status in field 2, or is empty. A pruned transaction is empty if the call asks only for
-    its checkpoint and time."""
+    Such an item has the status NOT_FOUND or FAILED_PRECONDITION in protobuf field 2, or is empty. A pruned transaction
+    is empty if the call asks only for its checkpoint and time."""
     try:
         parts = [fields(part) for part in repeated(message, 1) if isinstance(part, bytes)]
         statuses = (part.get(2) for part in parts)

@@ -55,7 +55,8 @@ _MAX_REFUSED_VALUES = 100_000
 A larger batch gets a single error, because building so many would stall a thread of HAProxy."""
 
 _SMALL_BODY_BYTES = 512
-"""The largest body that needs no memory reservation of its own: `REQUEST_BYTES` covers it and its parsed form."""
+"""The largest request body for which no extra memory is reserved. The fixed reservation of every request covers such a
+body and its parsed form."""
 
 
 class Dispatcher:
@@ -103,8 +104,10 @@ class Dispatcher:
         self._lanes.close()
 
     async def handle(self, request: Request) -> None:
-        """Handle one request; HAProxy has already checked its Content-Length, if any. If no response is sent from
-        here, HAProxy sends an error in the client's protocol."""
+        """Serve one request that HAProxy has passed to the relay. HAProxy has already checked its
+        Content-Length, if any.
+
+        If this ends without a response, HAProxy sends the client an error in the client's protocol."""
         client = request.headers[CLIENT_NETWORK]
         with (
             self._budget.reserve(client) as reservation,
@@ -123,7 +126,8 @@ class Dispatcher:
             reservation.release()
             if request.method == "GET":
                 decision = await self._validator.validate(request, b"")
-                # A validator must not miss its block because other clients have exhausted the memory budget.
+                # The memory budget is exhausted. A validator's request is forwarded to one node instead of being
+                # refused, so that the validator does not miss its block.
                 if decision.route is Route.VALIDATOR:
                     return await sender.forward(admitted(decision, request), b"")
             return await self._refuse(sender, "body-room")
@@ -170,22 +174,26 @@ def _needs_splitting(request: Request, decision: Decision) -> bool:
 
 
 async def _forward(sender: Sender, request: ParsedRequest) -> None:
-    """Return a large body, or its refusal, to HAProxy."""
+    """Send a request that was too large for HAProxy to validate back to HAProxy, with the guard's decision. HAProxy
+    then passes it to a node, or refuses it."""
     body = request.body
-    # HAProxy needs the body only to refuse each call of a batch.
+    # A refused request goes back to HAProxy without its body. The exception is a batch of moderate size, from which
+    # HAProxy builds one error for each call.
     if request.decision.refusal and (not request.decision.is_batch or body.count(b",") > _MAX_REFUSED_VALUES):
         body = b""
     await sender.forward(request.decision, body)
 
 
 async def _hold(sender: Sender, decision: Decision) -> None:
-    """Send a request on unchanged, so that the executor sees its whole response and can repeat it.
+    """Forward a request unchanged, and buffer its large response, so that it can be retried if the node fails halfway.
 
-    A full memory budget must not refuse such an ordinary request. HAProxy bounds their number and size instead."""
+    These are ordinary reads, so they are served even if the memory budget is exhausted. HAProxy bounds their
+    number and size instead."""
     body = b""
     while chunk := await sender.request.content.readany():
         body += chunk
-    # For a request that fills the head cache, HAProxy has already prepared the decision.
+    # The decision is adapted so that HAProxy sends the request to a node, and does not count it twice. If the response
+    # is meant for the head cache, HAProxy has prepared the decision already.
     if FILL not in sender.request.headers:
         decision = for_nodes(decision, sender, body).as_second_trip()
     await sender.forward(decision, body, cached=True)

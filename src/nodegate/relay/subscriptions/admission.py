@@ -57,7 +57,8 @@ class Admitted(Protocol):
 
 
 class AdmissionState(NamedTuple):
-    """The inputs to HAProxy's decision to admit a connection. When they change, the connection is rechecked."""
+    """The HAProxy worker, policy version and ban status that apply to an open connection. When one of them changes,
+    HAProxy is asked whether the connection is still allowed."""
 
     worker: str
     """The process id of the HAProxy worker."""
@@ -113,7 +114,7 @@ class Admission:
     _versions: dict[str, str] = field(default_factory=dict)
     """Each policy's version at the last check, by the policy's name."""
     _admitted: dict[Admitted, AdmissionState] = field(default_factory=dict)
-    """The state in which HAProxy last admitted each connection."""
+    """The worker, policy version and ban status with which HAProxy last admitted each connection."""
     _replaced_at: dict[str, float] = field(default_factory=dict)
     """The event loop's time at which each old HAProxy worker was first seen to be replaced, by process id."""
 
@@ -167,7 +168,8 @@ class Admission:
     async def _changed(
         self, connections: list[Admitted], worker: str, bans: Bans
     ) -> list[tuple[Admitted, AdmissionState]]:
-        """The connections whose state has changed since HAProxy admitted them."""
+        """Return the connections whose HAProxy worker, policy version or ban status has changed since they were
+        admitted, each with the new values."""
         versions = {policy: await self._version(policy) for policy in {each.policy for each in connections}}
         states = {
             each: AdmissionState(worker, versions[each.policy], bans.concern(each)) for each in connections
@@ -179,9 +181,10 @@ class Admission:
         return [(each, state) for each, state in states.items() if state != self._admitted[each]]
 
     def _first_state(self, connection: Admitted, now: AdmissionState) -> AdmissionState:
-        """Return the state in which HAProxy admitted a connection that is new since the last check.
+        """Return the worker and policy version with which HAProxy admitted a newly opened connection.
 
-        The policy may have changed just afterwards, so its current version is only the last resort."""
+        If HAProxy has not named the version, that of the previous check is assumed. The current one is the last resort,
+        because the policy may have changed just after the connection was opened."""
         version = connection.policy_version or self._versions.get(connection.policy, now.version)
         return AdmissionState(connection.worker, version, banned=False)
 

@@ -78,7 +78,7 @@ class BlockLogs:
         self._on_gap = on_gap
         # The height of a block for which no node has returned all logs.
         self._incomplete_height: int | None = None
-        # The event loop's time at which the block with incomplete logs is checked again.
+        # The event loop's time at which to check again whether a block's logs are still incomplete on every node.
         self._review_at = 0.0
         # Whether the pool is known to serve eth_getBlockReceipts. A single third party's response does not count.
         self._has_receipts = False
@@ -150,8 +150,9 @@ class BlockLogs:
             response = await self._reads.request("eth_getLogs", [{"blockHash": block.hash}], node)
             indexed = _logs_in(response)
         if indexed is None:
-            # A node that refuses this check will refuse the client's call too. A node that has merely failed might
-            # serve the client unchecked logs, so it counts as slow.
+            # The node has returned no list of logs. If it refuses eth_getLogs, it will refuse the client's call too, so
+            # no check is needed. After an internal error it might still serve the client incomplete logs, so it counts
+            # as slow.
             has_failed = self._outcome(response, "eth_getLogs") is CallOutcome.INTERNAL
             return IndexState.SLOW if has_failed else IndexState.UNKNOWN
         if in_receipts is not None:
@@ -209,8 +210,8 @@ class BlockLogs:
                 self._has_receipts = True
             return True, logs_in_receipts(block, result)
         if isinstance(node, int) and self._reads.needs_panel:
-            # Third parties that do not agree on receipts count as offering none. If only two owners offer them, one
-            # liar could otherwise block the logs.
+            # The third parties have not agreed on the block's receipts, so the logs are checked without receipts. If
+            # only two owners offer them, one liar could otherwise keep the logs from being published.
             return False, None
         outcome = self._outcome(response, "eth_getBlockReceipts")
         if outcome is CallOutcome.UNSUPPORTED:
@@ -238,23 +239,26 @@ class BlockLogs:
     def _confirms_late(self, name: str, block: Block) -> bool:
         """Record that a third party lacks some logs of a block, and return whether enough owners lack them too.
 
-        One owner alone must not choose the block that `review` checks. By choosing one whose logs are pruned
-        everywhere, it could turn off all checks."""
+        A block whose logs stay incomplete on all nodes turns off the verification of logs. One owner alone could
+        otherwise cause that, with a block whose logs are pruned everywhere."""
         trust = self._reads.trust()
         self._late_at = {node: height for node, height in self._late_at.items() if node in trust.voters}
         self._late_at[name] = block.number
         return trust.confirms([node for node, height in self._late_at.items() if height == block.number])
 
     async def review(self) -> None:
-        """Recheck the block with incomplete logs when due, and decide whether the chain's blooms and receipts are
-        reliable."""
+        """If a block's logs were found incomplete, ask the nodes for them again when that is due.
+
+        If they are still incomplete everywhere, the chain's blooms and receipts count as unreliable, and logs are no
+        longer verified. Verification resumes once a node returns them all."""
         now = asyncio.get_running_loop().time()
         if (height := self._incomplete_height) is None or now < self._review_at:
             return
         self._review_at = now + REVIEW_INTERVAL
         is_complete = await self._is_complete_anywhere(height)
         if is_complete is None and not self.trusts_evidence:
-            # No node returns the block's logs: they have been pruned, or the nodes are down.
+            # Verification of logs stays off, because no node returns the logs that were incomplete: they have been
+            # pruned, or the nodes are down.
             return
         is_reliable = is_complete is not False
         self._incomplete_height = None if is_reliable else height

@@ -255,9 +255,11 @@ class SubscriptionCalls:
     async def _changes(self, call: Call, caller: Caller) -> RawJson:
         await self.filters.ready()
         if caller.websocket and caller.connection is None:
-            # The caller's WebSocket is about to close with the previous relay, so any changes would be lost.
+            # The poll came over a WebSocket of the replaced relay, which is about to close. It gets an empty result, so
+            # that the filter's changes are kept for the next poll.
             return RawJson([b"[]"])
-        # Only HTTP polls get a poll id. All calls of a WebSocket share one request id, and HAProxy never repeats them.
+        # An HTTP poll is identified by its request id, so that it gets the same changes if HAProxy retries it. A
+        # WebSocket's polls are not: they all share one request id, and HAProxy never retries them.
         is_repeatable = caller.request and not caller.websocket
         changes = await self.filters.poll(
             str(_first_param(call)),
@@ -321,8 +323,8 @@ class SubscriptionCalls:
         is_notified = caller.client in follower.feed.notified_clients
         follower.feed.add(new)
         if new.topic.shows_blocks and not is_notified:
-            # Notifications begin after the current head. If the client backfills up to `latest`, its node must
-            # therefore have that head, or the client would miss blocks.
+            # HAProxy is told to route the client's reads to nodes that have the current head. Notifications begin after
+            # that head, so a client that backfills up to `latest` at a lagging node would miss blocks.
             await follower.announce_to(caller.client)
         if not await follower.offers(new.topic):
             undo()

@@ -142,7 +142,8 @@ class Chain:
         return next((block for block in self._blocks.values() if block.number >= number), None)
 
     def ancestor(self, block_hash: str) -> Block | None:
-        """Return a block that `add_ancestor` has stored since the chain last changed, or None."""
+        """Look up a block that was fetched to link a new head to the known blocks; None if it was not. These blocks are
+        forgotten when the chain changes."""
         return self._fetched.get(block_hash)
 
     def add_ancestor(self, block: Block) -> None:

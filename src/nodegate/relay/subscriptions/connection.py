@@ -87,10 +87,11 @@ class Connection:
     queries: set[str] = field(default_factory=set)
     """The CometBFT event queries to which the connection has subscribed."""
     declared: dict[str, str] = field(default_factory=dict)
-    """The method that opened each kind-file subscription, keyed by the text of the response that confirms it."""
+    """The subscribe method of each open subscription whose type is declared in a kind file. The key is the JSON
+    response that gave the client its subscription id."""
     held: dict[str, list[bytes]] = field(default_factory=dict)
-    """Notifications that wait until their subscription has been confirmed to the client. Each key is text that the
-    confirming response contains."""
+    """The notifications that wait until the client has the response to its subscribe call. Each key is text by which
+    that response is recognised, such as the subscription id."""
     dropped: bool = False
     _drop_when_idle: Callable[[], None] | None = None
     _api_key: str = ""
@@ -274,7 +275,8 @@ class Connection:
             self.drop("a node failed in the middle of a large response", WSCloseCode.INTERNAL_ERROR)
         for subscription in confirmed:
             self.release_held(subscription)
-        # This frees the held notifications of subscriptions that ended before they were confirmed.
+        # Once no notifications are held back, all memory reserved for them is released. Some may be left from
+        # subscriptions that ended before the client got their id.
         if not self.held:
             self._held_memory.release()
 

@@ -242,8 +242,8 @@ class DeclaredSubscriptions:
 
 
 def _add(upstream: _Upstream, pending: _PendingCall, result: Raw) -> None:
-    """Record a subscription if the node's result is an id. This cannot wait, because the node's next message may be its
-    first notification."""
+    """Register a new subscription if the node's result is a subscription id. This has to happen before the node's next
+    message is read, which may be the first notification."""
     if pending.declaration is None:
         return
     try:

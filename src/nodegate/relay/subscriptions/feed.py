@@ -90,7 +90,8 @@ class Filter:
     """The changes that the client has not polled yet, each as JSON, oldest first."""
     position: Position = field(default_factory=Position)
     is_behind: bool = False
-    """True while changes from before the stored items still have to be fetched, as after a restart of the relay."""
+    """True while the filter has missed changes that still have to be fetched from nodes, as after a
+    restart of the relay."""
     lost: bool = False
     """True once the filter has missed a change for good, or was removed. Its next poll gets "filter not found"."""
 
@@ -106,8 +107,8 @@ class Filter:
             self.take()
 
     def prepend(self, copy: Filter) -> None:
-        """Move the items of a copy of this filter in front of this filter's items. Both must share one memory
-        charge."""
+        """Put missed changes, which were collected in a temporary copy of this filter, before this filter's own. Both
+        filters must share one memory reservation."""
         self.lost |= copy.lost
         self.items[:0] = copy.items
         copy.items = []

@@ -24,7 +24,8 @@ log = logging.getLogger("nodegate.subscriptions")
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 SLACK_BYTES = 2**20
-"""Bytes by which the journal may grow before it is compacted. A journal that starts out larger may double."""
+"""The least growth, in bytes, after which the filter journal is compacted. It must also have doubled
+since its last compaction."""
 
 MAX_FILE_BYTES = 256 * 2**20
 """The size of the largest journal that is read. The memory budget for filters keeps the file well below it."""

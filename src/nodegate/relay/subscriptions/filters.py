@@ -184,7 +184,7 @@ class Filters:
     def _is_repeated(self, name: str, poll_id: str) -> bool:
         """Return whether this poll repeats the filter's last one, whose response never reached the client.
 
-        That happens after the death of the relay, or of the relay's worker that had the poll's batch."""
+        HAProxy retries a poll if the relay dies, or if the poll is in a batch whose relay worker dies."""
         if not poll_id or poll_id != self._filters[name].position.poll:
             return False
         return name in self._dormant or bool(_OWN_REQUEST_ID.match(poll_id))
@@ -208,7 +208,8 @@ class Filters:
                 await self._replays[key].start(filter_).wait()
 
     async def _unread(self, filter_: Filter, client: str) -> tuple[str, int]:
-        """Return (hash of the last block covered, number of changes) for the changes that a poll may return now."""
+        """Return (hash of the last block that a poll covers now, number of changes to return). There are no changes
+        while older, missed ones are still being fetched."""
         if filter_.is_behind:
             return filter_.position.block, 0
         follower = self._follower(filter_.pool)

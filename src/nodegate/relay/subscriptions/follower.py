@@ -43,8 +43,9 @@ POLL_INTERVAL = 1.0
 """Seconds between polls for the head."""
 
 JUMP_CONFIRMATIONS = 5
-"""Consecutive responses, from one node after another, needed to accept a head far from all known blocks. By then a
-node that fakes its height has been detected, and one that lags a little is not the only source."""
+"""The number of consecutive polls, at one node after another, that must return a head far from all
+known blocks before it is accepted. That leaves time to detect a node that fakes its height, and keeps
+one lagging node from deciding alone."""
 
 MAX_TRACED_DEPTH = 64
 """How many blocks before the oldest known one are searched for a reorg's common ancestor."""
@@ -87,7 +88,8 @@ class Follower:
         self._turn = 0
         # The number of consecutive polled heads that could not be linked to the known blocks.
         self._jumps = 0
-        # The event loop's time from which a new head is compared with a second node's block again.
+        # The event loop's time until which new heads are published without asking a second node whether it has a
+        # different block.
         self._second_opinion_at = 0.0
         # The event loop's time of the next poll for the head. It applies only while only providers serve the pool.
         self._poll_due_at = 0.0
@@ -128,7 +130,8 @@ class Follower:
     async def position(self, name: str) -> str:
         """Return the hash of the last block published for a topic; empty for topics other than heads and logs.
 
-        Until the caller's next `await`, no block is partly published."""
+        If a block's logs are just being published, this waits for the last of them. So filters hold only whole blocks
+        until the caller's next `await`."""
         if name != LOGS:
             return self._positions.get(name, "")
         async with self._publishing_logs:
@@ -193,8 +196,8 @@ class Follower:
         except Malformed as error:
             raise Unavailable(f"pool {self.reads.pool}: {error}") from error
         self._socket.missed += is_new
-        # Polling slows down only if the node's WebSocket keeps up, and the polled head has been accepted. A head that
-        # is still in doubt needs further polls.
+        # Polls can be rarer while a node's WebSocket pushes every new head. That does not apply if the polled head was
+        # not accepted, for example as a possible fork: further polls have to resolve that.
         has_socket = self._socket.delivers(Topic(HEADS)) and head in self.chain and not self._socket.missed
         delay = polling.delay_after_poll(self._block_time(), found_block=is_new, has_socket=has_socket)
         self._poll_due_at = started + delay
@@ -202,7 +205,8 @@ class Follower:
     async def _on_pushed_head(self, head: Block, turn: int) -> None:
         """Handle a head that a node has pushed over its WebSocket. Raises Malformed and Unavailable."""
         if self.reads.spares_calls:
-            # To save a call, the transaction count is only a lower bound: 1 if the block has used gas.
+            # Providers charge per call, so the full block is not fetched. Its transaction count is set to a lower bound
+            # instead: 1 if the header shows used gas.
             head = replace(head, transactions=int(head.used_gas))
         elif head not in self.chain:
             turn, result = await self._fetch_announced(head, turn)
@@ -274,7 +278,8 @@ class Follower:
         try:
             for _ in range(2 * MAX_TRACED_DEPTH):
                 old, new = removed[-1], added[-1]
-                # Where heights are skipped, the last step may have reached the common ancestor itself.
+                # On a chain that skips heights, the walk back along the new branch may reach the common ancestor
+                # itself. That block is not new, and is dropped from the added blocks.
                 if old.parent == new.hash:
                     added.pop()
                 if old.parent in (new.parent, new.hash) or new.number <= lowest:
@@ -292,8 +297,8 @@ class Follower:
     async def _ancestors_since(self, timestamp: int, block: Block, turn: int) -> list[Block]:
         """Return the ancestors of a block that are newer than a timestamp, newest first.
 
-        This finds the new branch when a rewind has deleted the old one: a block that is newer than a block of the old
-        branch cannot belong to both."""
+        This finds a reorg's new blocks if the nodes have deleted the old branch, so that the common ancestor cannot be
+        traced. Any block that is newer than a removed block must come after the fork."""
         ancestors: list[Block] = []
         with suppress(Malformed, Unavailable):
             while 0 < timestamp < block.timestamp and len(ancestors) < MAX_TRACED_DEPTH:
@@ -345,7 +350,8 @@ class Follower:
         if first.parent != top.hash:
             published = self.chain.first_from(first.number) or top
             votes = await self._hashes_at(first.number)
-            # On a chain that skips heights, the two branches may begin at different heights, so both are counted.
+            # On a chain that skips heights, the published and the competing branch may begin at different heights. The
+            # nodes are then asked for their blocks at both.
             if published.number != first.number:
                 votes += await self._hashes_at(published.number)
             return votes[first.hash] <= votes[published.hash]
@@ -373,7 +379,9 @@ class Follower:
         timeout: float = VOTE_TIMEOUT,
         without: int | None = None,
     ) -> Counter[str | None]:
-        """How many nodes have each hash at `height`; see `NodeClient.survey`."""
+        """Ask several nodes for their block at a height, and count how many return each hash.
+
+        - `without`: the round-robin index of a node to leave out."""
         params = [hex(height), False]
         blocks = await self.reads.survey(
             "eth_getBlockByNumber", params, nodes=nodes, timeout=timeout, without=without
@@ -428,7 +436,8 @@ class Follower:
             if retained and size > MAX_RETAINED_BYTES:
                 self._retained[block_hash] = None
                 size -= len(retained)
-        # The logs are kept even if the budget is exhausted, so that no client can make others miss removed logs.
+        # A failure to reserve the memory is ignored. Otherwise a client that exhausts the budget could keep others from
+        # getting a reorg's removed logs.
         self._reservation.try_resize(size)
         return logs
 

@@ -43,7 +43,7 @@ _USABLE = frozenset({IndexState.INDEXED, IndexState.UNKNOWN})
 
 
 class NodeIndex(NamedTuple):
-    """The result of checking a node's log index, with the height and hash of the checked block if they are known."""
+    """Whether a node has indexed all logs of a block, with that block's height and hash if they are known."""
 
     state: IndexState
     height: int = 0
@@ -61,9 +61,11 @@ class LogIndex:
         self._logs = logs
         # The (server, block hash) pairs whose logs were found complete, oldest first.
         self._verified: OrderedDict[tuple[str, str], None] = OrderedDict()
-        # The checks in flight, by server and block hash.
+        # The running tasks that compare a node's eth_getLogs with a block's receipts or bloom, by server and
+        # block hash.
         self._checks: dict[tuple[str, str], asyncio.Task[IndexState]] = {}
-        # The lookups in flight, each with the owner of its node, or None for a trusted node.
+        # The running tasks that find out whether a node has indexed a block's logs. Each maps to the node's owner, or
+        # to None for a trusted node.
         self._lookups: dict[asyncio.Task[NodeIndex], str | None] = {}
 
     async def close(self) -> None:
@@ -114,7 +116,8 @@ class LogIndex:
         try:
             return await self._index_at(server, name)
         except Unavailable:
-            # A node that failed the check may still have the block, and could give the client incomplete logs.
+            # A node that fails to respond counts as slow, and not as lacking the block. It may have the block, and
+            # could give the client incomplete logs.
             return _SLOW
 
     async def _index_at(self, server: str, name: str) -> NodeIndex:

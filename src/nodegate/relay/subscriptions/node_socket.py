@@ -29,8 +29,8 @@ REFUSED_RECONNECT_DELAY = 30.0
 """Seconds to wait after nodes have refused `MAX_ATTEMPTS` WebSockets, before trying again."""
 
 PROVIDER_BACKOFF_FACTOR = 120
-"""Multiplies the wait after refused WebSockets where only providers serve, because they may bill each refusal as a
-call."""
+"""The factor by which the relay waits longer after refused WebSockets if only providers serve the pool. They may charge
+each refused attempt as a call."""
 
 MAX_ATTEMPTS = 20
 """The number of nodes to try in turn for a WebSocket or a filter. In a smaller pool, nodes are tried repeatedly."""
@@ -42,7 +42,8 @@ CHECK_INTERVAL = 1.0
 """Seconds between checks whether a silent WebSocket to a node is still needed."""
 
 MAX_MISSED_BLOCKS = 3
-"""Consecutive new blocks that the node may fail to announce before it is abandoned."""
+"""The number of consecutive new blocks that only polling has found, after which the relay closes the node's WebSocket
+that should have pushed them."""
 
 POLL_INTERVAL = 1.0
 """Seconds between two polls of a node's filter."""
@@ -88,7 +89,8 @@ class NodeSocket:
 
     async def run(self) -> None:
         """Keep a WebSocket open whenever the feed has subscribers."""
-        # The count of refusals also selects the node, so each refusal leads to the next one.
+        # The number of refused WebSockets is added to the round-robin index, so that each refusal moves on to
+        # the next node.
         refused = 0
         while True:
             delay = RECONNECT_DELAY

@@ -15,7 +15,8 @@ MAX_BLOCK_TIME = 15.0
 """The longest plausible block time, in seconds. A chain that seems slower probably makes its blocks on demand."""
 
 PUSH_TOLERANCE = 2.0
-"""Seconds for which a node may be late in pushing a head, in addition to one missed block."""
+"""Seconds of slack for a node's WebSocket to push the next head. The relay polls if none has arrived within two block
+times plus this."""
 
 STALLED_POLL_DELAY = 10.0
 """Seconds until the next poll, after one has found no newer block than the node's WebSocket had pushed."""

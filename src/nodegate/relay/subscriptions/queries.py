@@ -156,8 +156,8 @@ class QuerySubscriptions:
         """Remove a subscription whose confirmation will never be sent."""
         if subscription := upstream.subscriptions.get(connection):
             self._remove(connection, upstream.query)
-            # The held events are sent and not dropped, because they may be for another subscription with the same call
-            # id.
+            # Events that were waiting for the response to `subscribe` are sent and not dropped. They may belong to
+            # another of the client's subscriptions that has the same call id.
             connection.release_held(subscription.confirmation)
 
     def _remove(self, connection: Connection, query: str) -> None:

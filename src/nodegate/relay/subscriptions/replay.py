@@ -59,7 +59,7 @@ class Replay:
         self._name = name
         self._follower = follower
         self._waiting: dict[Filter, asyncio.Event] = {}
-        # The waiting filters that no task is catching up yet.
+        # The filters with missed changes that no task has started to fetch yet.
         self._queued: list[Filter] = []
         self._rounds = 0
         # The event loop's time at which catching up first failed, for each filter.
@@ -137,7 +137,8 @@ class Replay:
                 for each in group:
                     each.lost = True
             elif change.added or not change.removed:
-                # A change that only removes blocks is left for a retry: the follower has started at a lagging node.
+                # Filters whose client has already read beyond the relay's head are left for a retry. That looks like a
+                # reorg without new blocks, but means that the relay got its first head from a lagging node.
                 groups.append((change, group))
         await self._fill(groups)
 

@@ -1,5 +1,5 @@
-"""Chooses the nodes from which subscriptions get their data. It reaches all clients, so third parties need
-confirmation.
+"""Chooses the nodes from which subscriptions get their data. That data reaches all subscribers, so a third party's is
+used only if other owners confirm it.
 
 Callers address a node by *turn*, a round-robin index. In a pool with third parties, a turn selects a trusted node.
 While none serves, it selects a *panel*: one node each of several owners, whose agreed result counts as one node's."""
@@ -53,9 +53,10 @@ class Sources(NodeClient):
         return self.members().spares_calls
 
     def third_party_at(self, node: int | str) -> str | None:
-        """Return the node id of a server that is not trusted, or "" if that server is not in service.
+        """Return the node id if a server name belongs to a third party, and None if its results can be trusted.
 
-        Return None for a trusted server, and for a round-robin index, whose results are always confirmed."""
+        An untrusted server that is not in service gives "". A round-robin index always gives None, because it selects a
+        trusted node, or several owners that have to agree."""
         if isinstance(node, int):
             return None
         members = self.members()
@@ -191,7 +192,8 @@ class Sources(NodeClient):
                 for task in done:
                     _, unparsed[nodes[task]] = task.result()
                     sizes.append(len(unparsed[nodes[task]]))
-                # Parsing megabytes blocks the relay, so one owner alone must not cause it.
+                # A large response is parsed only once another owner has sent one of at least half its size. Parsing
+                # megabytes blocks the relay, so one owner alone must not be able to cause it.
                 limit = max(MAX_UNMATCHED_BYTES, 2 * sorted(sizes)[-2:][0])
                 for node in [
                     node for node, each in unparsed.items() if len(each) <= limit or len(servers) == 1

@@ -119,8 +119,8 @@ class Topic:
     gossiped: bool = False
     """True if nodes pass these registrations on to each other, so that a node may reject one as a duplicate."""
     repeated: bool = False
-    """True if the daemon sends these registrations to nodes again at intervals, because that is cheap and undoes
-    nothing."""
+    """True if the daemon periodically sends the stored registrations of this type to the nodes again. It is set for
+    types where a repeat is cheap and harmless."""
     headers: Mapping[str, str] = field(default_factory=dict)
     """The request headers that are needed to replay the registrations to a node."""
 

@@ -29,7 +29,7 @@ from nodegate.relay.requests.sending.sender import Sender
 from nodegate.relay.requests.sending.validation import Validator
 
 REFUSAL_TTL = 600.0
-"""Seconds for which a client's batches are split after its node has refused one."""
+"""Seconds for which a client's large batches are split in advance, after a node has refused one of them as too long."""
 
 MAX_REFUSALS = 10_000
 """The most clients for which it is remembered that their node has refused a large batch."""
@@ -51,20 +51,21 @@ class LargeBatches:
         self._refused_until: dict[tuple[str, str], float] = {}
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
-        """Send the batch whole, and serve in parts what the node does not take. Raises the errors of
-        `Batches.serve`."""
+        """Send a large batch to one node. If it is refused as too large, or only partly served, send the remaining
+        calls in smaller batches. Raises OSError if the response to the client breaks off."""
         decision = request.decision
         body = request.body
         assert decision.allowed is not None
         client = sender.pool, sender.request.headers[CLIENT_NETWORK]
         count = decision.allowed.batch_size
-        # Two batches are split at once. One with a transaction must not be sent again after what only looks like a
-        # refusal. In a pool with providers, the calls of each part are counted against their limits.
+        # In two cases, the batch is split without first being tried whole. If it has a transaction, it could not safely
+        # be sent again after an apparent refusal. If a provider in the pool counts or limits calls, each part has to be
+        # counted against that provider's limits.
         is_metered = sender.pool in sender.request.headers.get(METERED, "").split(",")
         may_try = decision.allowed.idempotent and not is_metered
         if not may_try or self._refused_until.get(client, 0) > time.monotonic():
             return await self._batches.handle(sender, request)
-        # The timeout is the sum of those that the batch's parts would have had.
+        # The whole batch gets the normal timeout once for each part into which it would otherwise be split.
         timeout = min(MAX_TIMEOUT_MS, decision.allowed.timeout_ms * -(-count // MAX_PART_CALLS))
         whole = replace(decision, allowed=replace(decision.allowed, timeout_ms=timeout)).uncached()
         writer = BatchWriter(sender.request)
@@ -77,7 +78,8 @@ class LargeBatches:
             except OverBudget:
                 response = failure(OVER_BUDGET)
             is_refused = _is_refusal(response, count)
-            # Two nodes' pending nonces can be compared only in short batches (`routing.nonces`).
+            # A batch that reads pending nonces is split if HAProxy has refused it because the node is behind. The
+            # remedy is to compare two nodes' nonces (`routing.nonces`), which works only for short batches.
             reads_pending = decision.allowed.newest_block == PENDING_BLOCK
             needs_parts = reads_pending and response.headers.get(RULE) == NO_BLOCK
             is_served = not is_refused and not needs_parts and _is_complete(response, body)
@@ -150,7 +152,8 @@ def _is_refusal(response: HttpResponse, count: int) -> bool:
 async def _forward_calls(
     sender: Sender, response: HttpResponse, calls: Sequence[BatchCall], writer: BatchWriter
 ) -> Sequence[BatchCall]:
-    """Write one response for each call. Returns the calls that exceeded the node's limit on response size."""
+    """Pass a node's responses to a batch on to the client, up to the first error about the node's limit on response
+    size. Return the calls from that one on, which have to be sent again."""
     responses = Responses(response, [call.id for call in calls], sender.reservation)
     for number, call in enumerate(calls):
         chunks = responses.for_call(call.id)

@@ -38,13 +38,16 @@ MAX_CONCURRENT_PARTS = 3
 """The most parts of one batch that are in flight at a time. Only read-only parts overlap."""
 
 _BYTES_PER_TEXT = 64
-"""The memory for one call's text, which is only a view into its batch."""
+"""Bytes reserved for each call while a huge batch is sliced. They cover a memory view, because the call's JSON
+is not copied."""
 
 _IN_PLACE = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY})
-"""The routes whose handlers are called directly for a part of a batch.
+"""The kinds of call that the relay handles directly when they occur in a split batch: cacheable calls, block ranges,
+and calls for the `safe` or `finalized` block.
 
-Other parts go to HAProxy first, which may pass them back. A broadcast, a quorum read or a notification needs that:
-HAProxy has to admit it before several nodes get it, and to record a write for read-your-writes."""
+Other calls are first sent to HAProxy, which may pass them back to the relay. A broadcast, a quorum read
+or a notification needs that detour: HAProxy has to admit it before several nodes get it, and to
+remember a write for read-your-writes."""
 
 
 class Paid(Enum):
@@ -53,7 +56,7 @@ class Paid(Enum):
     NOTHING = auto()
     RATE_LIMITS = auto()
     EVERYTHING = auto()
-    """The calls have counted against the rate limits, and are on the API key's bill."""
+    """The calls have counted against the rate limits, and have been charged to the API key."""
 
 
 def group_by_cache(calls: Iterable[BatchCall], hits: str) -> tuple[BatchCall, ...]:
@@ -135,7 +138,8 @@ class Batches:
     async def _open(
         self, batch: Sender, calls: Sequence[BatchCall], resources: ExitStack, paid: Paid
     ) -> Part:
-        """Begin to serve a part. Its memory and its connection are released with `resources`."""
+        """Start serving some calls of a batch as a request of their own, and return the source of their responses.
+        Closing `resources` releases its memory and its connection."""
         reservation = resources.enter_context(batch.reservation.budget.reserve(batch.reservation.client))
         with Bill(batch.pool) as bill:
             sender = Sender(self._gateway, batch.request, reservation, batch.guards, bill)
@@ -164,10 +168,13 @@ class Batches:
     async def _decide(
         self, sender: Sender, calls: Sequence[BatchCall], text: bytes, paid: Paid
     ) -> Decision | None:
-        """Return the guard's decision on a part, or None if HAProxy should validate it.
+        """Validate a part of a batch in the relay if necessary, and return the guard's decision. Return None to leave
+        the validation to HAProxy.
 
-        HAProxy is preferred, because its guard also knows what clients have sent and seen."""
-        # Without a decision, HAProxy would return a body that exceeds its buffer to the relay.
+        HAProxy is preferred, because it also knows which transactions a client has sent, and which
+        blocks it has seen."""
+        # The relay has to validate the part itself if the client must not be charged again, or if the part is too large
+        # for HAProxy's buffer. HAProxy would only pass such a body back to the relay.
         needs_decision = paid is not Paid.NOTHING or len(text) > MAX_BUFFERED_BODY_BYTES
         if not needs_decision and not any(call.route in _IN_PLACE for call in calls):
             return None
@@ -195,8 +202,8 @@ class Batches:
 
 
 async def _slices(body: bytes, reservation: Reservation) -> Iterable[bytes]:
-    """Cut a batch into batches of at most `MAX_WHOLE_CALLS` calls, whose decisions fit into memory. Raises
-    OverBudget."""
+    """Cut a huge batch into smaller ones, so that each can be validated and served within the memory budget. A batch of
+    normal size is returned whole. Raises OverBudget."""
     if body.count(b",") < MAX_WHOLE_CALLS or not is_array(body):
         return (body,)
     texts = await offload(len(body), call_texts, body)
@@ -206,7 +213,8 @@ async def _slices(body: bytes, reservation: Reservation) -> Iterable[bytes]:
 
 
 def _may_start(parts: Sequence[Sequence[BatchCall]], index: int, current: int) -> bool:
-    """Whether the part at `index` may start while the responses of the part at `current` are due."""
+    """Whether part number `index` of a batch may already be sent while the client is waiting for part number `current`.
+    Only a few parts may overlap, and only if all are read-only."""
     if index >= min(len(parts), current + MAX_CONCURRENT_PARTS):
         return False
     return index == current or all(call.is_read_only for part in parts[current : index + 1] for call in part)

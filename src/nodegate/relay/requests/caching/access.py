@@ -28,7 +28,8 @@ from nodegate.relay.requests.messages.bodies import SMALL_RESPONSE_BYTES, HttpRe
 from nodegate.relay.requests.sending.sender import Sender, heights_of
 
 MAX_REPORTED_HASHES = 32
-"""The most hashes that one response reports to HAProxy as not yet finalized, in the header `UNFINALIZED`."""
+"""The most block or transaction hashes that one response's header lists as not yet finalized. HAProxy bypasses the
+persistent cache for calls about these hashes."""
 
 
 class CacheAccess(Struct):
@@ -77,8 +78,8 @@ class CacheAccess(Struct):
             self.envelopes.learn(self.cache.name, call, response)
 
     async def load(self, call: CacheableCall, reservation: Reservation) -> Buffer | None:
-        """Return the call's cached result. Return None on a miss, or if memory is short: a node's response can be
-        streamed."""
+        """Return the call's cached result, or None on a miss. A result that does not fit into the memory budget counts
+        as a miss, because a node's response can be streamed instead."""
         entry = await self.reserved_entry(call.key, reservation)
         if entry is None:
             return None
@@ -100,8 +101,8 @@ class CacheAccess(Struct):
         return entry
 
     def result_in(self, entry: Compressed, call: CacheableCall) -> Buffer | None:
-        """Decompress an entry for a hit; None if it is damaged. Now and then, also start to compare it with a node's
-        result."""
+        """Decompress a cache entry, and return the call's result; None if the entry is damaged. A sample of these hits
+        is compared with a node's result in the background."""
         value = entry.decompress()
         if value is not None and self.rechecks.is_due(self.cache):
             self._recheck(call, entry, value)
@@ -136,8 +137,10 @@ class CacheAccess(Struct):
         mark_as_miss(sender, response, unfinalized)
 
     async def offer(self, call: CacheableCall, response: HttpResponse) -> dict[str, int | None]:
-        """Offer a complete, successful response to the cache. Return the hashes that are not finalized, with their
-        heights."""
+        """Offer a node's response to the persistent cache, if it is complete and has status 200.
+
+        If the call asks for a hash whose block is not finalized yet, return {hash: height, or None if unknown}, so that
+        HAProxy can bypass the cache for that hash."""
         if response.rest is not None or response.status != HTTPStatus.OK:
             return {}
         self.learn_envelope(source_of(response), call, response.body)
@@ -155,10 +158,10 @@ def source_of(response: HttpResponse) -> str:
 
 
 def for_nodes(decision: Decision, sender: Sender, body: bytes) -> Decision:
-    """Return the decision with which the relay sends a cache miss through HAProxy to a node.
+    """Adapt the guard's decision so that HAProxy sends the request to a node, and not back to the relay.
 
-    If the body fits into HAProxy's buffer, the call passes the head cache, which tracks the heights that clients have
-    seen."""
+    A request that fits into HAProxy's buffer still goes through the head cache, which tracks the newest block that each
+    client has seen."""
     headers = sender.request.headers
     decision = decision.admitted(
         rates_counted=bool(headers.get(RATED)), cached=len(body) <= MAX_BUFFERED_BODY_BYTES
@@ -175,8 +178,8 @@ def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[
     finalized."""
     headers = {"x-cache": "miss"}
     if unfinalized:
-        # A hash that no node knows can only be in a future block. A false height must not keep a hash out of
-        # the cache for longer than that.
+        # HAProxy bypasses the cache for each hash until its height is finalized. An unknown hash gets the next block's
+        # height. That is also the maximum, so that a node's false height cannot keep a hash out of the cache for long.
         future = (heights_of(sender.request).head or 0) + 1
         pairs = [f"{block}={min(height or future, future)}" for block, height in unfinalized.items()]
         headers[UNFINALIZED] = " ".join(pairs[:MAX_REPORTED_HASHES])

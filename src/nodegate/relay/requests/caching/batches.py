@@ -106,8 +106,8 @@ class CachedBatch:
         return [call for call in calls if call.key in self._entries or call.id in self._logs]
 
     async def _load(self, keys: Sequence[str]) -> None:
-        """Load the entries for these keys, as many as one read of the cache returns, in place of those loaded
-        before."""
+        """Read the cache entries for these keys into memory, and free those that were read before. If one read cannot
+        return all values, the others have to be loaded later."""
         reservation = self._sender.reservation
         reservation.release(_size(self._entries))
         self._entries = {}
@@ -118,7 +118,8 @@ class CachedBatch:
             if reservation.try_resize(reservation.size - reserved + size):
                 self._entries = entries
                 return
-            # The entries must not occupy unreserved memory during the wait, so they are read again afterwards.
+            # The entries do not fit into the memory budget. They are freed while this waits for memory, and
+            # then read again.
             del entries
             await reservation.grow(size - reserved)
             reserved = size
@@ -133,7 +134,8 @@ class CachedBatch:
     async def _send(self, calls: Sequence[Call], resources: ExitStack) -> None:
         sender = self._sender
         body, decision = await self._subset(calls)
-        # The policy may have changed since the batch was admitted.
+        # If a changed policy now refuses these calls, they are sent without a decision, so that HAProxy
+        # validates them itself.
         sending = sender.send(body, for_nodes(decision, sender, body) if decision.allowed else None)
         response = resources.enter_context(await sending)
         await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)

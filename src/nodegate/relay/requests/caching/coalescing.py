@@ -13,16 +13,16 @@ from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.http.server import Request
 
 LIGHT_CLIENT_UNITS = 200
-"""The margin, in cost units, by which another client's recent usage may exceed twice that of a client that waits for
-its call.
+"""The tolerance, in compute units, in deciding whether to wait for another client's identical call.
 
-Fair queuing serves a heavier client late, so it would be faster not to wait."""
+Client A waits for client B's call only if B's recent usage is at most twice A's plus this number. Fair queuing would
+delay a heavier client's call, so A is then faster on its own."""
 
 THIRD_PARTY_WAIT = 0.5
 """Seconds that a call waits for an identical one in a pool with third parties, whose nodes may withhold a response."""
 
 _Name = tuple[str, str]
-"""A pool, and the key of an entry."""
+"""Identifies a cacheable call: (pool name, cache key)."""
 
 
 class Flight:
@@ -67,11 +67,11 @@ class Coalescer:
         self._leaders: dict[_Name, Flight] = {}
 
     async def join(self, request: Request, cache: PoolCache, method: str, key: str) -> Flight:
-        """Wait until an identical call in flight has been served and confirmed, or else let later calls wait for this
-        one.
+        """Wait for an identical call in flight, so that its result can be read from the cache. If there is none,
+        register this call as the one for which later calls wait.
 
-        There is no wait if fair queuing puts the other call's client far behind this one. The caller releases the
-        returned flight once its result is in the cache, or has been offered to it."""
+        A much heavier client's call is not awaited, because fair queuing delays it. The caller releases the returned
+        object once its own result is in the cache, or has been offered to it."""
         name = cache.name, key
         flight = Flight(self._leaders, name, request)
         leader = self._leaders.get(name)

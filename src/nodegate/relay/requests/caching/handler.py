@@ -89,7 +89,8 @@ class FinalizedRequests:
         cache = self._store.pool(sender.pool)
         if cache is None:
             return None
-        # The lower height applies, because the guard may learn before the cache that the chain was rewound.
+        # The cache and the guard each know a highest cacheable block. The lower one applies, because the guard may
+        # learn first that the chain was rewound.
         finalized = min(cache.finalized, heights_of(sender.request).cacheable or 0)
         path = cache.state.path_of(sender.request.raw_path)
         return CacheAccess(cache, finalized, self._admission, self._rechecks, self._envelopes, path)
@@ -199,7 +200,10 @@ class FinalizedRequests:
     def _offer_document(
         self, access: CacheAccess, query: Query, key: str, block: int | str, response: HttpResponse
     ) -> dict[str, int | None]:
-        """Offer a finalized REST response to the cache. For any other, return its block's hash as not finalized."""
+        """Offer a REST response to the persistent cache if it is complete and finalized.
+
+        Otherwise, if the request names its block by hash, return {hash: None}, so that HAProxy bypasses the cache for
+        that hash for now."""
         if not _is_final(response, block):
             return {block: None} if isinstance(block, str) else {}
         cache = access.cache

@@ -1,7 +1,8 @@
-"""Has HAProxy admit, charge and log the hits of the persistent cache.
+"""Has HAProxy rate limit, charge and log the calls that the relay serves from the persistent cache.
 
-HAProxy has usually admitted the request before the relay got it, and the response only tells it about the hits. It has not
-seen the calls of a large body or of a split batch, so their hits are reported in a request of their own."""
+Usually HAProxy has admitted the request before the relay got it, so a response header with the hits is enough.
+But HAProxy has not seen the calls in a large body or in a split batch, so the relay sends it a separate request
+for their hits."""
 
 from __future__ import annotations
 
@@ -34,7 +35,8 @@ async def charge_hits(sender: Sender, decision: Decision, *, is_part: bool) -> d
 
 
 def _is_counted(request: Request, decision: Decision) -> bool:
-    """Whether HAProxy has counted the request for its API key and its method's rate limits, where it has those."""
+    """Whether HAProxy has already counted the request against its API key's quota and its method's rate limits. Also
+    True if neither applies."""
     if decision.key != "-" and not request.headers.get(CHARGED):
         return False
     return not (decision.allowed and decision.allowed.rate_limited) or bool(request.headers.get(RATED))

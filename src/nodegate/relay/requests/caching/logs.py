@@ -86,7 +86,7 @@ def _as_array(items: Iterable[Buffer]) -> list[Buffer]:
 class CachingRangeSender(RangeSender):
     """Sends only the uncached parts of a log range to nodes, and offers their results to the cache.
 
-    Identical calls that wait for `flight` are woken after the first response."""
+    - `flight`: is released after the first response, which wakes the identical calls that wait for this one."""
 
     def __init__(self, sender: Sender, access: CacheAccess, flight: Flight) -> None:
         super().__init__(sender)
@@ -106,7 +106,8 @@ class CachingRangeSender(RangeSender):
         cache = self._access.cache
         if cache.settings.combine_log_ranges:
             return await self._combine(call, decision)
-        # The call that carries the request's cost has to reach HAProxy, which charges and logs it.
+        # Only the first call for a log range is charged to the client. That call bypasses the cache here, because it
+        # has to reach HAProxy to be charged and logged.
         if decision.call.cost:
             return None
         await self._access.admission.wait_for(cache, [call.key])
@@ -116,7 +117,10 @@ class CachingRangeSender(RangeSender):
         return _partial(call, [result])
 
     async def _combine(self, call: CacheableCall, decision: Decision) -> HttpResponse | None:
-        """The response from cached segments and fetched gaps, or a gap's error. None if the cache does not help."""
+        """Build a log range's response from its cached block ranges, and fetch the blocks between them from nodes.
+
+        If a node returns an error, return that response. Return None if nothing usable is cached, so that the caller
+        fetches the whole range."""
         reservation = self.sender.reservation
         query = logs.parse_query(call)
         if query is None:
@@ -127,7 +131,8 @@ class CachingRangeSender(RangeSender):
         if not found:
             return None
         gaps = [step.span for step in steps if step.segment is None]
-        # Without gaps, no call reaches HAProxy, so the hit has to be charged separately.
+        # If the whole range is cached, no call to a node passes HAProxy, so HAProxy is asked separately to
+        # charge the client.
         if decision.call.cost and not gaps and await charge_hits(self.sender, decision, is_part=True) is None:
             reservation.try_resize(reserved)
             return None

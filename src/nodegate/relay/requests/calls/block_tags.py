@@ -1,8 +1,8 @@
-"""Keeps the `safe` and `finalized` blocks from going back for a client whose calls reach different nodes.
+"""Keeps the `safe` and `finalized` blocks from going backwards for a client whose calls reach different nodes.
 
-The guard's record has the latest block that each client has received for each tag (`guard/chain/tagged_blocks.zig`), so
-it holds for all relay processes. It is per client, so that a node which claims finality too early misleads no more
-clients than it has."""
+The guard stores the last block that each client has received for each tag (`guard/chain/tagged_blocks.zig`), so all
+relay processes share that state. It is per client, so that a node which claims finality too early misleads only the
+clients that it serves."""
 
 from __future__ import annotations
 
@@ -57,8 +57,10 @@ class FinalityTags:
         await sender.relay(await self.respond(sender, decision, request.calls[0]))
 
     async def respond(self, sender: Sender, decision: Decision, call: Call) -> HttpResponse:
-        """The response to an admitted call for a tag. If its node is behind, the client gets the block that it had
-        before, unless the chain no longer has that block. Raises OverBudget."""
+        """Fetch the `safe` or `finalized` block for a client. Raises OverBudget.
+
+        If the node returns an older block than the client got last time, the client gets its previous block again,
+        unless a reorg has removed that block."""
         tag, *others = call.params
         response, block = await _fetch(sender, call.text, decision)
         if block is not None and (seen := await self._record(sender, tag, block)).height > block.height:
@@ -72,10 +74,11 @@ class FinalityTags:
         return await as_response_to(call.id, response, sender.reservation)
 
     async def _record(self, sender: Sender, tag: str, block: BlockRef, *, replaces: bool = False) -> _Tagged:
-        """Store the block as the client's last one for this tag, unless that is higher. Return the stored block.
+        """Have the guard remember the highest block that the client has received for `safe` or `finalized`. Return that
+        block: the given one, or a higher one from an earlier call.
 
-        If `replaces` is set, a higher block is overwritten. If HAProxy cannot store it, as in an earlier release, the
-        given block is returned."""
+        If `replaces` is set, the given block overwrites even a higher one. If HAProxy cannot store it, as in an earlier
+        release, the given block is returned."""
         tagged = _Tagged.of(block)
         query = RecordQuery(
             pool=sender.pool,
@@ -95,7 +98,8 @@ class FinalityTags:
 async def _fetch(
     sender: Sender, body: bytes, decision: Decision | None
 ) -> tuple[HttpResponse, BlockRef | None]:
-    """The response to a call for a block, and that block if it has one."""
+    """Send a call that asks for a block. Return the response, and the block's height and hash, or None if the response
+    has no block."""
     try:
         response = await sender.fetch(body, decision)
     except OSError:

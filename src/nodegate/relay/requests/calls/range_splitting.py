@@ -42,7 +42,8 @@ MAX_PARTS = 200
 MAX_CONCURRENT_PARTS = 3
 
 LIMIT_TTL = 600.0
-"""Seconds for which a pool's ranges are split up front, after a node has stated a limit that holds for any filter."""
+"""Seconds for which a node's limit on the blocks per call is remembered. Meanwhile, longer ranges in its pool are split
+without first being tried whole."""
 
 MAX_REORG_BLOCKS = 128
 """Blocks below the head that a reorg may replace, unless they are final."""
@@ -61,7 +62,8 @@ TOO_LARGE = error_object(
 
 
 class _Limit(NamedTuple):
-    """A node's limit on the range, and when it expires."""
+    """The most blocks that a node accepts in one call's range, and the monotonic time until which the relay
+    assumes this limit."""
 
     blocks: int
     until: float
@@ -106,8 +108,8 @@ class BlockRanges:
         key = sender.pool, decision.call.method
         blocks, until = self._limits.get(key, (0, 0.0))
         refusal = None
-        # The whole range is tried unless a remembered limit shows that splitting is needed and possible. Such a limit
-        # never refuses a call: that is up to a node.
+        # The range is first tried whole, unless it exceeds a block limit that a node has recently stated. A range that
+        # would need too many parts is tried whole too, because only a node may refuse it.
         if requested is None or until < time.monotonic() or not blocks < len(requested) <= blocks * MAX_PARTS:
             with ExitStack() as stack:
                 try:
@@ -123,7 +125,8 @@ class BlockRanges:
                     return response
             blocks = limit
             decision = decision.without_cost()
-            # Only a limit on blocks is remembered. One on results depends on how many logs this filter matches.
+            # A node's limit on the number of blocks is remembered for later calls. A limit on the number of results is
+            # not, because other filters match other numbers of logs.
             if error.error_class is ErrorClass.RANGE_LIMIT and error.limit:
                 self._limits[key] = _Limit(blocks, time.monotonic() + LIMIT_TTL)
         try:
@@ -141,15 +144,18 @@ class BlockRanges:
 async def _fetch_parts(
     ranges: RangeSender, call: Call, decision: Decision, requested: Range, blocks: int, refusal: object
 ) -> list[memoryview]:
-    """Fetch a range in parts. If a reorg could affect it, its last block must be the same before and after that.
-    Raises CallFailed and OverBudget."""
+    """Fetch a block range in several calls, and return the JSON items of each part. Raises CallFailed and OverBudget.
+
+    Near the head, the hash of the range's last block is read before and afterwards. If it has changed, the parts may be
+    from different branches, and are fetched again."""
     sender = ranges.sender
     if requested.last <= _settled_block(heights_of(sender.request)):
         return await _RangeFetcher(ranges, call, decision).fetch(requested, blocks, refusal)
     reserved = sender.reservation.size
     for _ in range(MAX_FETCHES):
         last = await _last_block(sender, decision, requested)
-        # Without a last block there is no reorg to check for, and the nodes' responses to the parts decide.
+        # If the range's last block is pending or not found, there is no hash by which to detect a reorg. The parts are
+        # then fetched without that check.
         if last is None or last.height < requested.first:
             return await _RangeFetcher(ranges, call, decision).fetch(requested, blocks, refusal)
         height = last.height if requested.end == LATEST else requested.last
@@ -177,7 +183,8 @@ def _settled_block(heights: Heights) -> int:
 
 
 def _combined(call_id: str, parts: list[memoryview]) -> HttpResponse:
-    """The items of all parts as one result. Each part is freed once it is copied, so their reservation covers it."""
+    """Join the items from all parts of a block range into one JSON-RPC response. Each part is freed once it is copied,
+    so no further memory has to be reserved."""
     body = bytearray(result_start(call_id) + b"[")
     while parts:
         body += parts.pop(0)
@@ -196,7 +203,10 @@ class _RangeFetcher:
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_PARTS)
 
     async def fetch(self, requested: Range, blocks: int, refusal: object) -> list[memoryview]:
-        """Refetch a refused range in parts of `blocks`, or halves if that limit is unusable. Raises CallFailed."""
+        """Fetch a range that is too large for a node in smaller parts, and return their JSON items. Raises CallFailed.
+
+        - `blocks`: the blocks per part. If it is 0, or not less than the range's length, the range is halved.
+        - `refusal`: the node's error, which the client gets if too many parts are needed."""
         size = blocks if 0 < blocks < len(requested) else (len(requested) + 1) // 2
         self._count += -(-len(requested) // size)
         if self._count > MAX_PARTS:
@@ -242,8 +252,10 @@ def _error_in(response: HttpResponse) -> object:
 
 
 def block_limit(error: Classification) -> int | None:
-    """The blocks that a node accepts according to its error: 0 if it does not say, None if the range's size is not the
-    cause."""
+    """Read from a node's error how many blocks it accepts per call.
+
+    Return 0 if the range was too large, but the error names no limit. Return None if the error has another cause, so
+    that splitting cannot help."""
     if error.error_class is ErrorClass.RANGE_LIMIT:
         return error.limit or error.suggested_blocks or 0
     if error.error_class is ErrorClass.RESULT_LIMIT:

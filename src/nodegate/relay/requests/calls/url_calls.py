@@ -22,7 +22,7 @@ async def handle_url_call(validator: Validator, sender: Sender, request: ParsedR
         return await sender.forward(request.decision.refused(refusal_for(error)), b"")
     sender.target = "/"
     with await sender.send(call) as response:
-        # Clients of this form expect the status to show an error.
+        # A client that puts its call into the URL expects a JSON-RPC error to have HTTP status 500.
         if response.status == HTTPStatus.OK and response.rest is None and is_error(response.body):
             response.status = HTTPStatus.INTERNAL_SERVER_ERROR
         return await sender.relay(response)

@@ -26,7 +26,7 @@ from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender, tra
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_ATTEMPTS_PER_NODE = 4
-"""The most nodes that are tried for each node that a broadcast should reach."""
+"""Limits a broadcast's attempts, as a multiple of the nodes that it should reach: for 3 nodes, at most 12 are tried."""
 
 
 class Broadcasts:
@@ -46,7 +46,8 @@ class Broadcasts:
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
         """Send a transaction to as many nodes as the policy says.
 
-        The client gets the first confirmed success, or else the response of its usual node."""
+        One copy is load balanced as the client's own call. The client gets the first success of that copy, of a trusted
+        node, or of enough third parties. Without a success, it gets the load-balanced copy's response."""
         decision = admitted(request.decision, sender.request)
         body = request.body
         if (reads := self._reads.get(sender.pool)) is None:
@@ -54,7 +55,8 @@ class Broadcasts:
         assert decision.allowed is not None
         nodes = decision.allowed.nodes
         accepted = asyncio.get_running_loop().create_future()
-        # The copies outlive the client's request, so they have their own reservation.
+        # The transaction's copies may still be in flight after the client has its response, so their memory is
+        # reserved separately.
         reservation = sender.reservation.budget.reserve(sender.reservation.client)
         reached: set[str] = set()
         if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
@@ -76,12 +78,14 @@ class Broadcasts:
             response = own.result() if is_first else await accepted or await own
         finally:
             own.cancel()
-        # "Already known" may be due to a copy that a node passed on before it died. If the call is sent again as a
-        # resend, HAProxy replaces that error with the transaction's hash.
+        # The error "already known" may be caused by this very broadcast: a node may have gossiped its copy, and died
+        # before responding. In that case the transaction is sent again, marked as a resend, so that HAProxy replaces
+        # the error with the transaction's hash.
         is_doubtful = "" in reached and _is_known(sender, response)
         if is_doubtful and (transaction := sender.guard.transaction(decision.call.method, body)):
             response = await _send_as_client(sender, decision.without_cost(), body, {RESENT: transaction})
-        # An accepted transaction is billed, even if only one of the free copies has succeeded.
+        # The API key pays once for an accepted transaction, even if the charged call has failed and only another copy
+        # has succeeded.
         if _is_accepted(response, decision.id):
             sender.bill.replace(decision)
         if decision.id == NO_ID:
@@ -120,7 +124,8 @@ async def _send_as_client(
 
 
 def _is_accepted(response: bytes | bytearray, call_id: str) -> bool:
-    """True if the node accepted the transaction. Other nodes may already have it by gossip, and return an error."""
+    """Whether a node's response to a transaction has a result. Any error counts as not accepted, even "already known"
+    from a node that got the transaction by gossip."""
     return call_id != NO_ID and len(response) <= CHUNK_BYTES and result_of(response, call_id) is not None
 
 
@@ -135,7 +140,7 @@ async def _send_copies(
 ) -> None:
     """Send copies of a transaction to the servers in order, until `nodes` of them have responded.
 
-    - `accepted`: is set to the first confirmed success, or else to b"".
+    - `accepted`: is set to the first success from a trusted node or from enough third parties, or else to b"".
     - `reached`: collects the nodes that have responded, and "" if it is unknown whether some copy has arrived."""
     senders: dict[bytes, list[str]] = {}
     try:

@@ -1,8 +1,9 @@
-"""Completes the results of IRI's getTrytes. A node returns all nines for a transaction that it lacks, so that one is
-fetched from other nodes.
+"""Completes the results of IRI's getTrytes. A node returns all nines for a transaction that it lacks, so the relay
+fetches that transaction from other nodes.
 
-A call whose response exceeds HAProxy's buffer starts here. A short one comes here once HAProxy has found a gap. A third
-party's transaction needs confirmation. Its Curl hash would prove it, but is too slow in Python."""
+HAProxy passes a call to the relay at once if its response will exceed HAProxy's buffer, and otherwise only after
+finding a transaction missing. A transaction from a third party is used only if other nodes confirm it. Checking its
+Curl hash instead would be too slow in Python."""
 
 from __future__ import annotations
 
@@ -41,8 +42,8 @@ Fetched = tuple[str, bytes | bytearray]
 """A node's id, and its response."""
 
 Fetch = Callable[[bytes, str], Awaitable[Fetched | None]]
-"""Sends a body to the node that a value of the header `PICK` names. Returns None if there is no such node, or it
-fails."""
+"""Sends a request body to one node, which the second argument selects (as the header `PICK`). Returns
+None if that fails."""
 
 
 async def handle_get_trytes(
@@ -64,7 +65,7 @@ async def handle_get_trytes(
     response = await sender.fetch(request.body, decision)
     transactions = None
     may_lack_some = _MISSING.encode() in response.body
-    # The response needs memory twice more: parsed, and encoded again.
+    # Adding missing transactions needs memory for two more copies of the response: parsed, and encoded again.
     if may_lack_some and sender.reservation.try_grow(2 * len(response.body)):
         picks = await lanes.picks(sender, refetch, random.randrange(1000), backups=False)
         trust = members.of(sender.pool).trust

@@ -40,20 +40,21 @@ MAX_REPEATS = 3
 """The most further rounds of voting on a call, while the nodes disagree and have different heads."""
 
 REPEAT_DELAY = 0.5
-"""Seconds before nodes that disagree get the call again, unless their heights explain it: one of them may have been
-importing a block."""
+"""Seconds to wait before a quorum read is repeated after a disagreement, because a node may have been importing a
+block. There is no wait if the nodes are known to be at different heights."""
 
 HEAD_TIMEOUT = 2.0
 """Seconds for a voter to return its head."""
 
 SPARE_NODES = 2
-"""How many nodes that fail are replaced by others."""
+"""The number of extra nodes that are chosen for a quorum read, as substitutes for nodes that fail."""
 
 MAX_NAMED_PICKS = 32
 """The most nodes that are tried for a quorum in a pool with third parties. Only a few may serve the call's lane."""
 
 OUTVOTED, FAILED = "outvoted", "failed"
-"""The first word of a report in the header `QUORUM`. A sentence for the operator follows."""
+"""The outcomes of a quorum read that the relay tells HAProxy in a response header: a minority has disagreed, or there
+was no quorum. In the header, an explanation for the operator follows."""
 
 _CLIENT_LIMITS = ("key-quota-", "budget-", "address-")
 """The prefixes of the rule names with which HAProxy refuses a call for a client's quota or rate limit."""
@@ -75,8 +76,8 @@ class _Round:
     """The fields in which correct nodes may differ, and which votes therefore ignore."""
     query: Query | None = None
     doubtful: list[tuple[str, str, bytes, HttpResponse]] = field(default_factory=list)
-    """The votes of nodes that may lack the call's data, as arguments of `add`. Each counts only once a node with the
-    data has voted the same."""
+    """The votes of nodes that may have pruned the requested data, as (node id, header that selects the node, vote,
+    response). Each counts only once a node that keeps the data has voted the same."""
     groups: dict[bytes, list[str]] = field(default_factory=dict)
     """The ids of the nodes, by their vote."""
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
@@ -99,13 +100,14 @@ class _Round:
 
     @property
     def room(self) -> int:
-        """The further votes that are allowed. With more, two results could both have a quorum."""
+        """How many more nodes may vote. A quorum of 3 allows 5 votes in all, because with 6, two different results
+        could both reach it."""
         return 2 * self.needed - 1 - self.voters
 
     @property
     def winner(self) -> HttpResponse | None:
-        """The response that has a quorum, if any. Third parties' votes count only for the result that the trust rules
-        elect."""
+        """The response on which enough nodes agree, or None. It must also win under the pool's trust rules, so that a
+        third party cannot form a quorum just by running many nodes."""
         vote = self.members.trust.elect({node: vote for vote, nodes in self.groups.items() for node in nodes})
         if vote is None or len(self.groups[vote]) < self.needed:
             return None
@@ -121,7 +123,8 @@ class _Round:
         return " against ".join(", ".join(nodes) for nodes in groups)
 
     def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
-        # A node may respond twice, because HAProxy goes on to another node if the chosen one refuses the connection.
+        # A node's second vote is ignored. It can get the call twice, because HAProxy redispatches a call whose chosen
+        # node refuses the connection.
         if node in self.picks:
             return
         self.picks[node] = pick
@@ -132,12 +135,13 @@ class _Round:
 async def handle_quorum_read(
     reads_socket: Path, lanes: Lanes, members: MembersFile, sender: Sender, request: ParsedRequest
 ) -> None:
-    """Respond with what `decision.allowed.nodes` nodes agree on, or with an error. The call is charged once."""
+    """Send a call to several nodes, and give the client the response on which the required number agree, or else an
+    error. The client is charged once."""
     decision = admitted(request.decision, sender.request)
     assert decision.allowed is not None
     needed = decision.allowed.nodes
     method = decision.call.method
-    # HAProxy must not move a call to a node that votes anyway.
+    # Retries are turned off, because HAProxy could retry one voter's call at a node that already gets its own copy.
     decision = decision.without_retries()
     try:
         votes, shown = await _decide(
@@ -187,7 +191,8 @@ async def _decide(
     query = sender.results and sender.results.query(decision.call.method, call.params)
     new_round = partial(_Round, needed, members, cosmetic, query)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
-    # The few nodes that have the call's old data may not have been chosen, so they are added.
+    # If the result may depend on old data, the nodes that keep it are added to the voters. The random choice may have
+    # missed them.
     if query:
         having = nodes_that_have(STATE_INDEX if query.rules.state_index else query.need, query.holdings)
         picks += [pick for pick in map(named_pick, having) if pick not in picks][: needed + SPARE_NODES]
@@ -201,8 +206,9 @@ async def _decide(
         heads = await _heads(sender, decision, voters) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
             await asyncio.sleep(REPEAT_DELAY)
-        # If the highest nodes still disagree, one may be on a fork, so the lower ones vote too. That is not done in a
-        # pool with third parties, one of which could force the call to an old block by reporting a low head.
+        # The first repeat asks for the newest block that a quorum of nodes has. If they still disagree, one may be on a
+        # fork, so later repeats use an older block that more nodes have. That is not done in a pool with third parties,
+        # one of which could force the call to an old block by reporting a low head.
         wanted = needed
         if repeat and not members.trust.owners:
             wanted = max(needed, sum(head.height >= floor for head in heads.values()))
@@ -231,7 +237,9 @@ def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> 
 
 
 async def _picks(sender: Sender, lanes: Lanes, decision: Decision, members: Members, count: int) -> list[str]:
-    """The nodes to ask, in order. Trusted nodes come first, then one node of each owner with a vote. Raises OverBudget."""
+    """Choose the nodes for a quorum read, in the order in which they are asked. Raises OverBudget.
+
+    In a pool with third parties, trusted nodes come first, then one node of each owner who may vote, then the rest."""
     trust = members.trust
     if not trust.owners:
         return (await lanes.picks(sender, decision, random.randrange(1000)))[:count]
@@ -242,7 +250,8 @@ async def _picks(sender: Sender, lanes: Lanes, decision: Decision, members: Memb
 
 
 def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decision:
-    """Let only nodes vote that have block `floor`, or the older block that the call names."""
+    """Restrict a quorum read to nodes that have reached `floor`, the height of the newest block that the client has
+    seen. If the call asks for an older block, having that block is enough."""
     assert decision.allowed is not None
     named = decision.allowed.newest_block
     if at_latest or ANY_BLOCK <= named < REQUIRED_BLOCK:
@@ -292,7 +301,8 @@ async def _vote(
                 continue
             if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
                 votes.refusal = response
-                # Only one of the calls is charged. If it is refused, the free ones must not serve the client.
+                # The client is over its rate limit or quota, so the vote ends. Only one copy of the call is charged,
+                # and the free copies must not serve the client instead.
                 break
             await _count(votes, pick, response, sender, partial(further_call, pick))
     return votes

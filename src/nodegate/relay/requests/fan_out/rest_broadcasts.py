@@ -43,7 +43,8 @@ class RestBroadcasts:
                 return None
             lane = await lane.detached(len(body), nodes)
         except (RelayRefusal, OverBudget):
-            # The request still goes to one node: the list of nodes may be a second old, and one is better than none.
+            # No node is listed, or memory is short, so the request is load balanced to a single node instead. That may
+            # still succeed, because the list of nodes may be a second old.
             return None
 
         async def send_copy(pick: str) -> HttpResponse:

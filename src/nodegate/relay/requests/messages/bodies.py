@@ -30,9 +30,8 @@ REQUEST_BYTES = 32_768
 """The memory that is reserved for each request in flight: its task, its connection, and a small response."""
 
 SMALL_RESPONSE_BYTES = 4096
-"""The largest response that needs no memory reservation of its own, because `REQUEST_BYTES` covers it.
-
-So the result of a transaction is never lost for lack of memory."""
+"""The largest response for which no extra memory is reserved, because the fixed reservation of every request covers it.
+So the short result of a transaction is never lost for lack of memory."""
 
 STREAM_BYTES = 6 * CHUNK_BYTES
 """The memory that is reserved for the socket buffers of a streamed response."""
@@ -45,7 +44,8 @@ GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 MAX_INFLATION = 100
 """The highest compression ratio that is accepted, against decompression bombs. A node's JSON reaches about 10."""
 FREELY_INFLATED_BYTES = 16 * 2**20
-"""The decompressed bytes that a body may have in addition to what `MAX_INFLATION` allows."""
+"""The bytes to which any body may decompress, however high its compression ratio. They are added to what the limit on
+that ratio allows."""
 
 _FRAMING = frozenset({"content-encoding", "content-length"})
 

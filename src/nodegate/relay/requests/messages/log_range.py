@@ -18,7 +18,8 @@ class Range:
     first: int
     last: int
     end: str
-    """The value to send as `toBlock`. It stays a tag such as "latest", which may have moved beyond `last` by then."""
+    """The value to send as `toBlock`. If the client gave a tag such as "latest", the tag is kept, although the head may
+    by now be beyond `last`."""
 
     def __len__(self) -> int:
         return self.last - self.first + 1

@@ -20,7 +20,8 @@ class ParsedRequest(Struct):
 
 
 def admitted(decision: Decision, request: Request) -> Decision:
-    """Return the decision for the calls that the relay sends on behalf of `request`.
+    """Adapt the guard's decision on a client's request for the calls that the relay sends on its behalf.
 
-    HAProxy passes calls with this decision to a node, and does not count the method's rate limits twice."""
+    HAProxy then passes those calls to a node instead of back to the relay, and does not count them against the method's
+    rate limits a second time."""
     return decision.admitted(rates_counted=bool(request.headers.get(RATED)))

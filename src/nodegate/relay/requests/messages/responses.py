@@ -33,7 +33,8 @@ MAX_BUFFERED_BYTES = 16 * 2**20
 """How much of one call's response is buffered, so that an error can replace it if its node fails halfway."""
 
 MAX_CALLS = 10_000
-"""The most ids, or errors without an id, that are kept for one body. No policy with WebSockets allows such a batch."""
+"""The most JSON-RPC ids, or errors without an id, that are collected from one body. This only bounds memory: no policy
+with WebSockets allows so long a batch."""
 
 MISSING_RESPONSE = error_object(INTERNAL_ERROR, "no response to this call")
 
@@ -80,8 +81,11 @@ async def as_response_to(call_id: str, http: HttpResponse, reservation: Reservat
 
 
 class Responses:
-    """Matches the JSON-RPC responses in `http` to the calls with these `ids`, dropping duplicates and other ids. A call
-    without a response gets the error for the request as a whole, if any, or else `MISSING_RESPONSE`."""
+    """Matches the JSON-RPC responses in an HTTP response to a request's calls by id. Duplicates and
+    unknown ids are dropped.
+
+    A call without a response gets the node's error for the whole request, if any, or else the error "no
+    response to this call"."""
 
     def __init__(self, http: HttpResponse, ids: Iterable[str], reservation: Reservation) -> None:
         self._http = http

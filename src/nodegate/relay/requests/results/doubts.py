@@ -4,8 +4,9 @@ There are two cases:
 
 - An IOTA transaction has no events. A node returns the same empty list for a transaction that it has pruned, so it is
   asked whether it has the transaction.
-- An IOTA object has no display. Its type may have none, or the display may be older than the node's index. An archive
-  node is asked once for each type. The question concerns only the past, so that node may be behind."""
+- An IOTA object has no display (metadata that belongs to its type). Its type may have none, or the display may be older
+  than the node's index. An archive node is asked once for each type. The question concerns only the past, so that node
+  may be behind."""
 
 from __future__ import annotations
 
@@ -22,28 +23,30 @@ from nodegate.relay.requests.results.transactions import Fetch
 MAX_TYPES = 16_384
 
 KEEP_SECONDS = 3600.0
-"""How long it is remembered that an object type has no entry, such as a display.
+"""Seconds to remember an archive node's confirmation that an object type has no metadata, such as IOTA's display.
 
-The type may get one later, and a node that is then restored from a newer snapshot would lack it."""
+It expires because the type may get metadata later, which a node restored from a newer snapshot would lack."""
 
 
 class Doubts:
-    """Checks one pool's results that may be incomplete, and remembers which object types have no entry.
+    """Makes further calls to find out whether an empty part of a pruned node's result is really empty, for one pool.
 
-    An entry is data that belongs to a type, such as IOTA's display; see `chain.type_entries` in the policy."""
+    It remembers which object types have no metadata, such as IOTA's display (`chain.type_entries` in the policy)."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._plain_until: dict[int, float] = {}
-        """Until when each type is known to have no entry. The key is the hash of the type's name, which may be long."""
+        """The monotonic time until which each object type counts as having no metadata, such as IOTA's display. The key
+        is the hash of the type's name, which may be long."""
 
     async def cleared(
         self, query: Query, gaps: Gaps, response: bytes, node: Fetch, archive: Fetch | None = None
     ) -> Gaps:
-        """Return the gaps of a response, without the suspected ones if further calls show that it is complete.
+        """Check with further calls whether a pruned node's response only looks incomplete, such as an empty list of
+        events. If so, return `gaps` without the suspicion of pruning; otherwise return it unchanged.
 
-        - `node`: sends a call like the one that has returned the response.
-        - `archive`: sends a call to a node with the longest index."""
+        - `node`: sends a call that is routed like the original one.
+        - `archive`: sends a call to a node whose index reaches back furthest."""
         if gaps.node_has_data or gaps.pruned or gaps.undated or is_error(response):
             return gaps
         if query.rules.transaction_lookup and query.since:
@@ -55,7 +58,8 @@ class Doubts:
         return Gaps(unfound=gaps.unfound) if is_right else gaps
 
     async def _are_plain(self, query: Query, response: bytes, node: Fetch, archive: Fetch | None) -> bool:
-        """Whether all objects that the response shows without an entry are of types that really have none."""
+        """Whether the objects with empty metadata (IOTA's display) in a response are all of types that really have
+        none. Otherwise the node may have pruned it. An archive node is asked about unknown types."""
         entries = query.rules.type_entries
         if entries is None or not (types := types_without_entry(entries, response)):
             return False

@@ -1,7 +1,7 @@
-"""Finds what a node's response may lack, and whether the client may get it nevertheless. Pure.
+"""Finds out whether a pruned or lagging node's response lacks data, so that another node should be asked. Pure.
 
-The method's rules in the policy say how a gap shows in the text, and most gaps do. But a list that is cut off where the
-node's history begins looks complete. Such a result is *in doubt*, unless its node is known to have the old data."""
+Most missing data shows in the response, as text that the policy lists for the method. But a list that is cut off where
+the node's history begins looks complete. Such a result is *in doubt*, unless the node is known to keep the old data."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ from nodegate.relay.requests.results.items import result_items
 NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
 
 MAX_LAG_BLOCKS = 100
-"""The most blocks that a node in service is behind its pool. A last page that ends earlier has been cut short."""
+"""The most blocks by which a node in service is assumed to lag. If a node's listing of blocks ends further before the
+pool's head, it counts as cut short by pruning."""
 
 _HEIGHT = re.compile(r"[0-9]{1,19}")
 _NOT_FOUND = re.compile(NOT_FOUND.encode())
@@ -58,17 +59,22 @@ class Gaps(NamedTuple):
     pruned: int = 0
     """The number of parts of the result that the response shows to be pruned."""
     undated: int = 0
-    """The number of items that name no block. They are pruned, or too new to be in one."""
+    """The number of the result's items, such as transactions, that lack a block height. Either the node has pruned it,
+    or they are not in a block yet."""
     is_in_doubt: bool = False
-    """Whether the result may lack more than its text shows."""
+    """Whether the result may be incomplete without any sign of it, like a list that is cut off where
+    the node's history begins."""
     need: Need = Need()
-    """The old data that a node must have before this response can be believed."""
+    """The kinds of old data, such as blocks or indexes, whose pruning could explain what the response lacks.
+    Empty if pruning cannot."""
     node_has_data: bool = True
-    """Whether the responding node has the data in `need`, so that the client may get this response."""
+    """Whether the responding node keeps the old data on which this response depends. If not, a node with more history
+    should be asked."""
 
     @property
     def reason(self) -> RetryReason | None:
-        """Why another node may have more: one that is ahead (`BEHIND`), or only one with more history (`PRUNED`)."""
+        """The reason to retry the call at another node, or None. `BEHIND` means that an item was not found, and may be
+        too new for this node. `PRUNED` means that the node lacks old data."""
         if self.unfound or self.kind is ResponseKind.NOT_FOUND:
             return RetryReason.BEHIND
         return None if self.node_has_data else RetryReason.PRUNED
@@ -78,9 +84,10 @@ class Gaps(NamedTuple):
         return len(self.unfound) + self.pruned + self.undated
 
     def improves_on(self, earlier: Gaps) -> bool:
-        """Whether this response is more complete than an earlier one.
+        """Whether this response is more complete than another node's earlier one.
 
-        Any result replaces one that is in doubt: that may be a shorter list, which has fewer gaps to show."""
+        Normally, the response with fewer missing items wins. But any result beats one that a pruned node may have cut
+        off silently, because a shorter list also shows fewer missing items."""
         if earlier.is_in_doubt and not earlier.node_has_data and self.kind is ResponseKind.RESULT:
             return True
         return self._rank < earlier._rank
@@ -94,8 +101,8 @@ FAILURE = Gaps(ResponseKind.FAILURE)
 
 
 class Query(NamedTuple):
-    """A client's call, with what is needed to judge its results: its method's rules, and the data that each node
-    has."""
+    """A client's call, with the context for checking whether a node's result is complete: the policy's rules for its
+    method, and how much history each node keeps."""
 
     method: str
     rules: ResultRules
@@ -108,7 +115,10 @@ class Query(NamedTuple):
     def gaps(
         self, server: str, status: int, text: bytes, found: Classification, *, is_whole: bool = True
     ) -> Gaps:
-        """Judge a server's response, which the policy's error table has classified as `found`."""
+        """Find what a server's response to this call lacks, and whether the server's pruning could explain that.
+
+        - `found`: the guard's classification of the response, such as success or "not found".
+        - `is_whole`: False if `text` is only the beginning of the response."""
         is_result = status < HTTPStatus.BAD_REQUEST and found.outcome is CallOutcome.OK
         is_empty = is_result and not self.rules.is_partial and _NOT_FOUND.search(text) is not None
         if is_empty or status == HTTPStatus.NOT_FOUND or found.error_class in _LACKS_DATA:
@@ -130,13 +140,14 @@ class Query(NamedTuple):
         return availability(need, servers, self.holdings) is Availability.HAS
 
     def lacks_state(self, server: str) -> bool:
-        """Whether the call reads an index of the current state, such as that of owners, which this server may lack in
-        part."""
+        """Whether the call reads an index of the current state, such as objects by owner, and this server's
+        index may be incomplete."""
         return self.rules.state_index and not self.has(STATE_INDEX, server)
 
     @property
     def need(self) -> Need:
-        """All the old data on which the call may depend."""
+        """The kinds of old data, such as blocks or indexes, that a node may need in order to serve this
+        call completely."""
         rules = self.rules
         if not rules.history:
             return Need()
@@ -156,15 +167,16 @@ class Query(NamedTuple):
 
     @property
     def since(self) -> str:
-        """The height or the transaction with which the call's data begins; empty if it names none."""
+        """The call's argument that names the oldest block or transaction to read, such as a transaction's hash; empty
+        if there is none."""
         values = (argument(self.params, path) for path in self.rules.since)
         return next((str(value) for value in values if value is not None), "")
 
     @property
     def begins_early(self) -> bool:
-        """Whether the call asks for an ascending page that may begin before some node's oldest data.
+        """Whether the call asks for a page, oldest items first, whose beginning some node may have pruned.
 
-        A cursor that is an id rules that out: a node that knows the id has everything after it."""
+        That is not so if the page's cursor is an item's id: a node that knows the id has everything after it."""
         if not self.rules.cursor or self.is_descending:
             return False
         if self.rules.cursor_is_height:
@@ -181,10 +193,10 @@ class Query(NamedTuple):
         return not self.rules.last_page or bool(_matches((self.rules.last_page,), text))
 
     def is_unproven(self, earlier: Gaps, server: str, text: bytes) -> bool:
-        """Whether a third party has found only items so recent that the node of the `earlier` response would have them
-        too.
+        """Whether a third party may have made up the items that it returns after another node has not found them.
 
-        Pruning does not explain the difference then, so the third party may have made them up."""
+        That is suspected if all of them are too recent for any node to have pruned, so that the first node should have
+        had them too."""
         is_trusted = self.holdings.get(server, Holdings()).claim is Claim.TRUSTED
         is_lookup = self.rules.is_dated and not self.rules.cursor and earlier.reason is RetryReason.BEHIND
         if is_trusted or not is_lookup or not (items := result_items(text)):
@@ -193,18 +205,21 @@ class Query(NamedTuple):
         return all(each is None or self._is_kept_by_all(bytes(each).decode().strip('"')) for each in heights)
 
     def is_settled(self, responses: Sequence[Gaps]) -> bool:
-        """True if no further attempt can help: a node with the old data has found all that the other nodes have."""
+        """Whether to stop asking further nodes for a more complete result. That is so once there are several responses,
+        and a node that keeps the needed history has found every item that any other has."""
         counting = [own for own in responses if own.node_has_data and own.need.data]
         is_list = self.rules.is_partial and bool(self.rules.new_texts)
 
         def covers(own: Gaps, other: Gaps) -> bool:
             if len(counting) > 1 and (own.kind, own.missing) <= (other.kind, other.missing):
-                # A node with the old data was asked again after it had caught up, and lacks no more than the other.
+                # Nodes with the needed history have responded more than once, for example after catching up. So it is
+                # enough that this response lacks no more items than the other one.
                 return True
             if own.kind is not ResponseKind.NOT_FOUND:
                 return set(own.unfound) <= set(other.unfound)
-            # "Not found" for a list does not say which item is missing, so it settles nothing. A single item that a
-            # node with the old data lacks can only be new.
+            # The node with the needed history has responded "not found". For a list, the search goes on, because the
+            # error does not say which item is missing. A single item can only be too new for that node, so the search
+            # ends, unless the other node has returned a page or a partly pruned result.
             return not is_list and (
                 other.kind is ResponseKind.NOT_FOUND or not (other.pruned or self.rules.cursor)
             )
@@ -249,14 +264,17 @@ class Query(NamedTuple):
 
     def _count_undated(self, text: bytes) -> int:
         are_dated = [self.rules.height_field in item for item in result_items(text)]
-        if self.rules.cursor and any(are_dated):  # those at the newest end of a page are in no block yet
+        # Items without a block height at the newest end of a page are not counted. They are not pruned, but too new to
+        # be in a block.
+        if self.rules.cursor and any(are_dated):
             newest_first = are_dated if self.is_descending else are_dated[::-1]
             are_dated = newest_first[newest_first.index(True) :]
         return are_dated.count(False)
 
     def _is_page_in_doubt(self, text: bytes) -> bool:
         rules = self.rules
-        # A query for a given block or transaction is never in doubt: a node that lacks it returns an error.
+        # Only a paginated listing can be cut off silently. If the call names a block or transaction, a node that has
+        # pruned it returns an error instead.
         if not rules.cursor or self.since:
             return False
         is_last = self.is_last_page(text)
@@ -264,11 +282,13 @@ class Query(NamedTuple):
             return is_last
         if not rules.cursor_is_height:
             return self.begins_early
-        # A page of blocks with a gap is shorter than requested, so the node marks it as the last page.
+        # A node that has pruned some of the requested blocks returns a short page, and marks it as the last one. So
+        # only a last page is suspect.
         return is_last and (self.begins_early or self._ends_early(text))
 
     def _ends_early(self, text: bytes) -> bool:
-        """True if an ascending page ends far before the head. That shows even if a node has pruned more than is known."""
+        """Whether an ascending page of blocks ends far before the pool's head. For a last page, that reveals missing
+        blocks even if the probes have not noticed the node's pruning."""
         end = int(self._cursor) + len(_matches((f'"{self.rules.height_field}":',), text))
         return bool(self.rules.height_field) and end + MAX_LAG_BLOCKS < (self.heights.head or 0)
 
@@ -279,7 +299,8 @@ def kept_by_all(heights: Heights) -> int:
     Nodes go on pruning between two probes, so only the newer half of the blocks that they all had is safe."""
     if heights.head is None:
         return ALL_BLOCKS
-    # An oldest height of 0 may mean that it is unknown, so only the head is safe in that case.
+    # This is the oldest block that all nodes had when they were probed. A 0 may mean "unknown", so the head is
+    # used instead.
     common = heights.blocks.old or heights.head
     return common + max(0, heights.head - common) // 2
 

@@ -27,9 +27,8 @@ def result_items(response: bytes) -> list[Item]:
 
 
 def types_without_entry(entries: TypeEntries, response: bytes) -> dict[bytes, str]:
-    """Map the id of each item whose per-type entry is empty, such as an IOTA object's display, to the item's type.
-
-    The type is "" if the response does not name it."""
+    """Find the objects in a response whose type metadata, such as IOTA's display, is empty. Return {object id: type
+    name}, with "" if the response does not name the type."""
     return {
         bytes(item.get(entries.id, b"")): bytes(item.get(entries.type, b""))
         .decode(errors="replace")

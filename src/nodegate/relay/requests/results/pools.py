@@ -1,4 +1,5 @@
-"""Gives access to what is needed to judge a pool's results: its policy's rules, its heights, and its nodes' data."""
+"""Provides the context for checking whether a node's result is complete: the policy's rules for each method, the pool's
+block heights, and how much history each node keeps."""
 
 from __future__ import annotations
 
@@ -16,7 +17,8 @@ from nodegate.relay.requests.results.gaps import Query
 
 
 class Pools(Guards):
-    """The guards with all pools' policies, and what this relay process knows about the pools' nodes."""
+    """The guard for each pool's policy, together with each pool's list of nodes and its checker of
+    results that look incomplete."""
 
     def __init__(self, paths: Paths) -> None:
         super().__init__(paths.map_file(GUARD))
@@ -25,7 +27,8 @@ class Pools(Guards):
 
 
 class Results(NamedTuple):
-    """The inputs for judging whether the results of one pool's nodes are complete."""
+    """One pool's context for checking whether a result is complete: the policy's rules for each method, the block
+    heights, and how much history each node keeps."""
 
     pools: Pools
     pool: str
@@ -38,11 +41,12 @@ class Results(NamedTuple):
 
     @property
     def rules(self) -> Mapping[str, ResultRules]:
-        """The policy's rules for judging results, by method. Most methods have none."""
+        """The policy's rules for recognising an incomplete result, by method. Most methods have none."""
         return self.pools.result_rules(self.pool)
 
     def query(self, method: str, params: Any) -> Query | None:
-        """Prepare a call for the judging of its results. Return None unless they depend on what a node keeps."""
+        """Return a `Query`, which checks nodes' results for this call for missing data. Return None if the method's
+        results need no such check."""
         rules = self.rules.get(method)
         if rules is None or not (rules.is_partial or rules.history or rules.state_index):
             return None

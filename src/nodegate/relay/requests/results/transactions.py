@@ -20,8 +20,8 @@ from nodegate.relay.requests.results.gaps import argument
 from nodegate.relay.requests.results.items import fields_of
 
 FILL_TIMEOUT = 10.0
-"""Seconds to wait until a node can return a transaction's missing fields. After that, the client gets the result as it
-is. No node in service is further behind."""
+"""Seconds to wait for a node to execute a submitted transaction, so that the fields that its result lacks can be looked
+up. No node in service lags longer. After the timeout, the client gets the result without them."""
 
 POLL_INTERVAL = 0.25
 
@@ -29,7 +29,8 @@ Fetch = Callable[[bytes], Awaitable[bytes | None]]
 """Sends the body of a JSON-RPC call, and returns that of its response; None if the call is refused or fails."""
 
 RESEND_DELAYS = (0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 1.5)
-"""Seconds before each time that an executed transaction is sent again."""
+"""Seconds to wait before each resend of a transaction that was executed, but whose result the node
+could not return yet."""
 
 
 async def resend_executed(rule: FillRule, call: Call, fetch: Fetch) -> bytes | None:

@@ -12,10 +12,9 @@ from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, pa
 from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
 
 MAX_SENDS = 6
-"""The most attempts that the executor makes for one request.
+"""The most attempts that the relay makes for one request. The pool's setting `retries` usually ends them sooner.
 
-The pool's `retries` usually end them sooner. An attempt does not count if routing has named its node: routing has then
-applied its own limits, which are the only ones that HAProxy's retry would have."""
+Retries for which `relay.routing` has chosen a specific node do not count, because it applies its own limits to them."""
 
 STALL_SECONDS = 1.0
 """An attempt has stalled if it takes at least this long, and then loses its connection."""
@@ -32,16 +31,17 @@ _DOUBTFUL = frozenset(
 )
 """The failures after which the node may nevertheless have accepted a transaction.
 
-`ELSEWHERE` is among them because it includes status 503 in a pool with third parties."""
+The reason `ELSEWHERE` is among them, because in a pool with third parties it also covers a node's status 503."""
 
 
 class Rejection(Struct, frozen=True):
     """The finding that an attempt's response should be discarded, with what the next attempt needs to know."""
 
     attempts: tuple[Attempt, ...] = ()
-    """All discarded attempts of the request so far; empty if HAProxy has not named the node of this one."""
+    """The server and the reason of each failed attempt so far, including this one. Empty if it is unknown which server
+    got this attempt."""
     advice: Advice = Advice()
-    """Routing's advice for the next attempt, such as its node or lane."""
+    """Where the next attempt should go, such as a specific node or lane, as chosen by `relay.routing`."""
 
     @property
     def may_have_arrived(self) -> bool:
@@ -79,7 +79,10 @@ class Spent(Struct, frozen=True):
     seconds: float = 0.0
 
     def after_attempt(self, elapsed: float, rejection: Rejection, *, is_lost: bool) -> Spent:
-        """Add a rejected attempt that has ended `elapsed` seconds after the start of the first one."""
+        """Return the totals after one more failed attempt.
+
+        - `elapsed`: seconds since the request's first attempt began.
+        - `is_lost`: the attempt has lost its connection."""
         has_stalled = is_lost and elapsed - self.seconds >= STALL_SECONDS
         return Spent(self.sends + (not rejection.advice.server), self.stalls + has_stalled, elapsed)
 

@@ -1,10 +1,10 @@
 """Gives each call of a batch the outcome that it would have alone.
 
-A lane checks only the beginning of a response, and retries a batch as a whole. So the relay sends the calls again whose
-responses still lack something, and puts the new responses in their places.
+HAProxy checks only the beginning of a response, and retries a batch as a whole. So the relay sends the calls again
+whose responses still lack something, and puts the new responses in their places.
 
-For example, an indexer asks for the receipts of 40 blocks, and its node returns `null` for the 30th. The lane has seen only
-the first five. That call is sent again, fails over like any single call, and its receipts replace the `null`."""
+For example, an indexer asks for the receipts of 40 blocks, and its node returns `null` for the 30th. HAProxy has seen
+only the first five. That call is sent again, fails over like any single call, and its receipts replace the `null`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,8 @@ from nodegate.relay.requests.messages.responses import Responses
 from nodegate.relay.requests.messages.scanner import is_array, response_spans
 
 MAX_LACKING_BYTES = 16_384
-"""The longest response to one call that is checked for errors and missing data. Those responses are always short."""
+"""The longest response to one call that is checked for errors and missing data. A longer one is passed on unchecked,
+because errors and empty results are short."""
 
 MAX_WAITING_BYTES = 4 * CHUNK_BYTES
 """How much of a batch's response is buffered after a failed call, so that further ones can be repeated with it."""
@@ -51,7 +52,8 @@ MAX_CONCURRENT = 8
 """The most requests in flight that repeat calls of one batch."""
 
 _MARGIN_BYTES = 1024
-"""The end of HAProxy's inspected bytes that counts as unchecked, because an error there may have been cut off."""
+"""HAProxy searches only the beginning of a response for errors. The relay checks this many bytes at the end of that
+part again, because an error there may have been cut off."""
 
 _ABOUT_NO_CALL = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID, RetryReason.OLDER})
 """The reasons for a retry that concern the batch as a whole, and not one of its calls."""
@@ -61,9 +63,10 @@ _NO_RESPONSE_STATUSES = frozenset(
 )
 
 Send = Callable[[Sequence[bytes], RetryReason | None], Awaitable[HttpResponse | None]]
-"""Sends some calls of the batch again, at no charge. Returns None if there is no response, or no time is left.
+"""Sends some calls of a batch again, at no charge. Returns None if there is no response, or no time is left.
 
-The second argument is the node's fault, if any. With a fault, the calls avoid the node that has served the batch."""
+The second argument is the kind of error that the batch's node has returned for them, if any. If it is given, the calls
+go to another node."""
 
 
 def has_retried_calls(attempts: Sequence[Attempt]) -> bool:
@@ -76,7 +79,8 @@ def has_retried_calls(attempts: Sequence[Attempt]) -> bool:
 def checked_bytes(body: bytes, allowed: AllowedCall, attempts: Sequence[Attempt]) -> int:
     """Return how many leading bytes of a batch's response HAProxy has checked, so that their calls need no repeat."""
     has_seen_request = len(body) <= MAX_BUFFERED_BODY_BYTES and allowed.batch_size <= MAX_PART_CALLS
-    # HAProxy does not retry a batch that reads pending state, so that one counts as unchecked too.
+    # The relay checks the whole response if HAProxy could not retry the batch, because it is too large or reads pending
+    # state. It also does after a retry for a failed call, because the last node may lack other results.
     if not has_seen_request or allowed.newest_block == PENDING_BLOCK or has_retried_calls(attempts):
         return 0
     return INSPECTED_BYTES - _MARGIN_BYTES
@@ -88,21 +92,23 @@ def decision_for_part(decision: Decision, count: int) -> Decision:
     allowed = decision.allowed
     assert allowed is not None
     newest = ANY_BLOCK if allowed.newest_block == PENDING_BLOCK else allowed.newest_block
-    # With a size of 1, HAProxy would take the batch for a single call of the method that the decision names.
+    # The size is at least 2 even if one call is repeated. With 1, HAProxy would assume that the call has the method
+    # named in the original batch's decision, which may be another.
     allowed = replace(allowed, batch_size=max(2, count), newest_block=newest)
     return replace(decision, allowed=allowed).uncached().without_cost().as_second_trip()
 
 
 class _Lacking(NamedTuple):
-    """A call of the batch whose response is a node's fault or a miss, so that another node may do better."""
+    """A call in a batch that should be repeated, because its node has failed at it or has returned an empty
+    result such as `null`."""
 
     id: str
     call: bytes
     """The JSON text of the call."""
     text: bytes
-    """The JSON text of its present response."""
+    """The JSON text of the call's failed response. The client gets it if the repeat fails too."""
     fault: RetryReason | None
-    """The node's fault if the response is an error; None for a miss such as `null`."""
+    """The kind of error that the node has returned for the call; None for an empty result such as `null`."""
 
 
 class BatchCalls:
@@ -206,11 +212,12 @@ class BatchCalls:
         own_id, call = found
         method = str(json_field(call, "method"))
         reading = self._guard.classify(HTTPStatus.OK, text, method)
-        # More calls would only prolong a provider's throttling.
+        # A call that a provider has throttled is not repeated, because more calls would only prolong the throttling.
         is_fault = reading.outcome.is_fault and not reading.is_throttling
         if not is_fault and not self._guard.is_miss(method, text):
             return None
-        # A null is repeated without blaming the node: only routing knows whether the node should have had the data.
+        # After an error, the repeat avoids this node. After a `null` it does not, because only `relay.routing` knows
+        # whether the node should have had the data.
         is_error = is_fault and reading.error_class is not None
         return _Lacking(own_id, call, text, RetryReason(reading.outcome) if is_error else None)
 
@@ -264,8 +271,8 @@ class BatchCalls:
         yield bytes(text)
 
     async def _repeat(self, calls: Sequence[_Lacking], resources: ExitStack) -> dict[str, Responses | None]:
-        """Send these calls again. Map each id to the responses that hold its new one, or to None if its old one
-        stays."""
+        """Send a batch's failed calls again, in groups. Return the reader of the new responses for each call id, or
+        None if the repeat has failed and the original response stays."""
 
         async def send(group: Sequence[_Lacking]) -> Responses | None:
             if (response := await self._send([each.call for each in group], group[0].fault)) is None:

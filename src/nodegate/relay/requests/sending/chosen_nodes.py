@@ -76,29 +76,32 @@ class OneCharge:
 
     def __init__(self, decision: Decision, bill: Bill) -> None:
         self.free = decision.without_cost()
-        """The decision without its cost, for all further calls."""
+        """The guard's decision with a cost of zero, for the copies of the request that are not charged."""
         self._decision = decision
         self._bill = bill
         self._is_due = True
         self._lacks_receipt = False
 
     async def send(self, call: Callable[[Decision], Awaitable[HttpResponse]]) -> HttpResponse:
-        """Make a call: with the request's cost if that is still due, and otherwise free of charge."""
+        """Send one copy of the request by running `call` with the guard's decision. The decision has a cost only if no
+        other copy has been charged."""
         if not self._is_due:
             return await call(self.free)
         self._is_due = False
         try:
             response = await call(self._decision)
-        # The receipt is also lost if the call is cancelled because another node was faster.
+        # The API key's charge arrives in a response header. If the call fails, or is cancelled because another node was
+        # faster, `settle` has to add the charge instead.
         except BaseException:
             self._lacks_receipt = True
             raise
-        # HAProxy charges nothing for a node that has left the lane, so the next call takes the cost.
+        # This response header means that the chosen node has left the lane. HAProxy has then charged nothing, so the
+        # next copy of the request is charged.
         self._is_due = PICK in response.headers
         return response
 
     def settle(self) -> None:
-        """Bill the request if the charged call has brought no receipt. Call this before the client gets its
-        response."""
+        """Charge the request to the client's API key, unless the response to one of its copies has already done so.
+        Call this before the client gets its response."""
         if self._is_due or self._lacks_receipt:
             self._bill.replace(self._decision)

@@ -1,8 +1,9 @@
-"""The executor: sends a request through HAProxy until a response is accepted, under one deadline and one bill.
+"""The executor, which is the relay's retry loop: sends a request through HAProxy until a response is acceptable. All
+attempts share one deadline, and the client is charged once.
 
-For each attempt, the request's lane has `relay.routing` select the node, and checks the beginning of the response. The
-executor has the whole request and sees the whole response. It alone repeats an attempt whose response is rejected;
-HAProxy only retries lost connections, and hedges. See docs/decisions/failover.md."""
+For each attempt, HAProxy has `relay.routing` select the node, and checks the beginning of the response. The executor
+has the whole request and sees the whole response. It alone repeats an attempt whose response is rejected; HAProxy only
+retries lost connections, and hedges. See docs/decisions/failover.md."""
 
 from __future__ import annotations
 
@@ -56,11 +57,11 @@ class _Outcome(NamedTuple):
 
 
 class Executor:
-    """Runs one job: makes an attempt, judges its response, and repeats it if another node may do better.
+    """Sends one request through HAProxy, checks the response, and retries if another node may do better.
 
     - `gateway`: the HTTP client for HAProxy.
     - `reservation`: the share of the memory budget against which responses count.
-    - `bill`: collects HAProxy's receipts for the client's API key.
+    - `bill`: collects the charges to the client's API key.
     - `guard`: returns the guard with the pool's policy, or None if that is unavailable."""
 
     def __init__(
@@ -82,9 +83,11 @@ class Executor:
         judge: GapJudge | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> tuple[HttpResponse, Gaps | None]:
-        """Return the accepted response, or else the best one, with the gaps that the `judge` has found in it.
+        """Send a request until a response is acceptable, or no retry is left. Return the best response, and what it
+        lacks. Raises OverBudget, and OSError if there is no usable response.
 
-        The `advice` is for the first attempt. Raises OverBudget, and OSError if there is no usable response."""
+        - `advice`: may give the height at which the first attempt's log range ends, instead of `latest`.
+        - `judge`: checks each result for missing data."""
         started = clock()
         spent = Spent()
         self.waited_ms = job.waited_ms
@@ -115,7 +118,8 @@ class Executor:
         return best.response, best.gaps
 
     def decision_for(self, job: Job) -> Decision | None:
-        """Return the job's own decision, or else the one that HAProxy has returned with the last attempt."""
+        """Return the guard's decision on a request: the one that the relay has attached, or else the one that HAProxy
+        has made and returned with the last response."""
         return job.decision or decision_in(self._returned_decision)
 
     async def _attempt(self, job: Job, judge: GapJudge | None) -> _Outcome:
@@ -148,8 +152,8 @@ class Executor:
 
     def _repeat(self, job: Job, rejection: Rejection, spent: Spent, judge: GapJudge | None) -> Job | None:
         """Return the job for the next attempt, or None if the request must not be sent again."""
-        # If HAProxy has validated the job and names no attempt, it may have passed the job to another executor in
-        # the relay. That one has made the repeats already.
+        # A request that the relay has sent without a decision is retried only if HAProxy names the node that failed.
+        # Otherwise HAProxy may have passed it back to the relay, which has then made the retries already.
         decision = self.decision_for(job) if rejection.attempts else job.decision
         if decision is None or decision.allowed is None:
             return None
@@ -165,14 +169,16 @@ class Executor:
             if rejection.may_have_arrived:
                 headers[RESENT] = transaction
         if advice.lane:
-            # Without a decision, HAProxy would validate the job again, and send it to its usual lane.
+            # The retry goes to another lane, so it has to carry a decision that names this lane. Otherwise HAProxy
+            # would validate the request again, and choose its usual lane.
             job = replace(job, decision=decision.in_lane(advice.lane))
         return self._without_cost(job, headers)
 
     def _without_cost(self, job: Job, headers: dict[str, str]) -> Job:
-        """Return the job with these headers, marked so that the client is not charged a second time.
+        """Return the request for a retry: with these headers added, and marked so that the client is not charged twice.
 
-        An API key's receipt only comes with a reply. Until one has arrived, the repeat is still billed to the key."""
+        An API key is only charged through a response from HAProxy. If no attempt has had a response yet, the retry is
+        still charged to the key, but not to the rate limits."""
         decision = job.decision
         if decision is None:
             headers[CHARGED] = receipts.CHARGED
@@ -185,7 +191,8 @@ class Executor:
 
 
 def _is_futile(last: _Outcome, best: _Outcome, advice: Advice, judge: GapJudge | None) -> bool:
-    """Whether a repeat ends the attempts without a result: no node was left, or a third party's result is unproven."""
+    """Whether to discard the last retry's response and stop retrying. That is so if HAProxy had no further node, or if
+    a third party has returned items that it may have made up."""
     if last.response is None:
         return False
     if PICK in last.response.headers:
@@ -196,8 +203,8 @@ def _is_futile(last: _Outcome, best: _Outcome, advice: Advice, judge: GapJudge |
 def _is_better(last: _Outcome, earlier: _Outcome) -> bool:
     """Whether the client should get the last attempt's outcome instead of an earlier one.
 
-    An incomplete result is kept until a more complete one arrives. But if its node lacks the data for the call, it
-    gives way even to an error."""
+    Normally the last one wins, but an incomplete result is kept until a more complete one arrives. If that result is
+    from a node without the needed history, even a final error replaces it."""
     if earlier.gaps is None or earlier.gaps.reason is None:
         return True
     final = None if last.rejection else last.response
@@ -207,10 +214,11 @@ def _is_better(last: _Outcome, earlier: _Outcome) -> bool:
 
 
 def _ending_at_head(job: Job, original: Job, advice: Advice) -> Job:
-    """Return the job with its block range ending at the advised head, if the `original` call's ends at `latest`.
+    """Return the request with `toBlock: "latest"` replaced by the height `advice.head`, if that is set. Other requests
+    are returned unchanged.
 
-    On a fast chain, each repeat could otherwise end in another unchecked block. The change holds for one attempt: if
-    that fails, a reorg may have replaced the head."""
+    On a fast chain, each retry of eth_getLogs could otherwise end in a newer block, whose logs the node is not known to
+    have indexed. The change holds for one attempt: if that fails, a reorg may have replaced the block."""
     if not advice.head or (body := ending_at(original.call, advice.head)) is None:
         return job
     return replace(job, body=body, decision=job.decision and job.decision.requiring(advice.head))

@@ -71,8 +71,9 @@ def waited_in(header: str) -> int:
 
 
 def tried_header(attempts: Sequence[Attempt], advice: Advice) -> dict[str, str]:
-    """Encode a request's failed attempts, and the advice on its next node, as a header for HAProxy.
+    """Build the header that tells HAProxy which nodes have failed a request, and how to choose the next one. It is
+    omitted if no attempt has failed.
 
-    The advised lane and head are left out, because the job's decision and body already reflect them."""
+    The lane and the height in `advice` are left out, because they are already in the request's decision and body."""
     rest = Advice(advice.server, head_hash=advice.head_hash, need=advice.need)
     return {TRIED: format_attempts(attempts) + format_advice(rest)} if attempts else {}

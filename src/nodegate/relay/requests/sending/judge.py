@@ -18,7 +18,8 @@ from nodegate.relay.requests.results.gaps import Gaps, Query
 from nodegate.relay.requests.sending.job import Job
 
 FollowUp = Callable[[Job, bytes, str], Awaitable[tuple[str, bytes | None]]]
-"""Sends a further call for a job's client through a lane, and returns the responding server and its response."""
+"""Sends an extra, free call to check a result. Takes (original request, new body, lane or "" for the usual one), and
+returns (responding server, response body or None)."""
 
 
 class GapJudge:
@@ -59,7 +60,8 @@ class GapJudge:
         return self.query.is_settled(self._judged)
 
     def is_unproven(self, earlier: Gaps | None, response: HttpResponse) -> bool:
-        """Whether a third party fills the `earlier` gaps only with recent items, which it may have made up."""
+        """Whether this response is from a third party that may have made up its items: an earlier node has not found
+        them, although they are too recent to be pruned."""
         return earlier is not None and self.query.is_unproven(earlier, response.server, response.plain_body())
 
     async def _fetch(self, job: Job, lane: str, need: Need | None, body: bytes) -> bytes | None:

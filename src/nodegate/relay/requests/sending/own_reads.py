@@ -41,7 +41,8 @@ async def exchange(
 
 
 async def read_record(reads: Client, query: RecordQuery) -> RecordText:
-    """Query the guard's record, which has the state of a lane's nodes and what clients have seen. Raises OSError.
+    """Ask HAProxy for state that the guard keeps, such as a lane's nodes and the newest block that a client has
+    seen. Raises OSError.
 
     `reads` is the HTTP client for HAProxy's socket for the relay's own queries."""
     fields = [("host", "reads"), (REFERRAL, "1")]

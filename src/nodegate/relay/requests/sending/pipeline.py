@@ -1,7 +1,7 @@
-"""Gets the response to a job: runs the executor, and then the steps that complete what it returns.
+"""Sends a request through HAProxy with retries, and then completes its response in one of two steps.
 
-One step repeats the calls of a batch that have failed. The other adds the fields that a transaction's result lacks.
-The client is not charged for the further requests of either."""
+One step repeats the calls of a batch that have failed. The other adds the fields that a transaction's result lacks. The
+client is not charged for the further requests of either."""
 
 from __future__ import annotations
 
@@ -43,10 +43,11 @@ _NOT_FOR_PARTS = frozenset({CHARGED, FILL, TRIED, "accept-encoding"})
 async def run_job(
     executor: Executor, job: Job, results: Results | None = None, advice: Advice = NO_ADVICE
 ) -> HttpResponse:
-    """Return the complete response to a job. Raises OverBudget, and OSError if there is no usable response.
+    """Send a request with retries, and complete its response: repeat a batch's failed calls, or add a transaction's
+    missing fields. Raises OverBudget, and OSError if there is no usable response.
 
-    - `results`: the pool's rules for incomplete results. Without them, results are not checked for gaps.
-    - `advice`: the routing advice for the first attempt."""
+    - `results`: the pool's rules for recognising incomplete results. Without them, results are not checked.
+    - `advice`: may give the height at which the first attempt's log range ends, instead of `latest`."""
     started = time.monotonic()
     is_batch = is_array(job.body)
     judge = _judge_for(executor, job, results) if results and not is_batch else None
@@ -63,7 +64,9 @@ async def run_job(
 
 
 def _judge_for(executor: Executor, job: Job, results: Results) -> GapJudge | None:
-    """Return a judge if the call's result may be incomplete. A caller that chooses the nodes judges it by itself."""
+    """Return a checker for missing data if the call's method can return incomplete results, and otherwise None.
+
+    A call to a specific node or to the history lane gets none, because its sender checks the result itself."""
     if not (by_method := results.rules):
         return None
     method = job.decision.call.method if job.decision else job.call.method
@@ -93,7 +96,8 @@ async def _complete_transaction(
 async def _repeat_failed_calls(
     executor: Executor, job: Job, response: HttpResponse, started: float
 ) -> HttpResponse:
-    """Return the response to a batch, in which each call has the outcome that it would have alone."""
+    """Send a read-only batch's failed calls again, and return its response with their new results. So each call fails
+    over as it would outside a batch."""
     decision = executor.decision_for(job)
     guard = executor.guard()
     if not (guard and decision and (allowed := decision.allowed) and allowed.idempotent):
@@ -122,9 +126,11 @@ async def _repeat_failed_calls(
 
 
 async def _follow_up(executor: Executor, job: Job, body: bytes, lane: str = "") -> tuple[str, bytes | None]:
-    """Send another call for the job's client. Return the server and its response, which is None if no node responds.
+    """Send an extra, free call that checks or completes a request's result. Return (responding server, response body);
+    the body is None if no node responds.
 
-    The call carries a decision, so it needs a node as trusted as the job's, and HAProxy does not pass it back."""
+    The call needs a node as trusted as the original request does. The relay validates it, so that HAProxy sends it
+    straight to a node."""
     decision = executor.decision_for(job)
     if decision is None or (guard := executor.guard()) is None:
         return "", None

@@ -1,5 +1,5 @@
-"""Sends a client's request, or parts of it, to HAProxy, which counts, limits and logs them for that client. Each one
-goes through `pipeline`."""
+"""Sends a client's request, or parts of it, to HAProxy, which counts, limits and logs them for that client. The module
+`pipeline` adds the retries."""
 
 from __future__ import annotations
 
@@ -68,13 +68,15 @@ def policy_of(request: Request) -> str:
 
 
 def heights_of(request: Request) -> Heights:
-    """The pool's heights, from the header that the guard's `formatHeights` writes; -1 stands for unknown."""
+    """Return the pool's block heights, such as its head and its finalized block, from the header that HAProxy adds to
+    the request. The guard's `formatHeights` writes it, with -1 for an unknown height."""
     return parse_heights(request.headers[HEIGHTS])
 
 
 @lru_cache(maxsize=256)
 def parse_heights(text: str) -> Heights:
-    # An HAProxy of an earlier release, which may still run during an upgrade, omits the last numbers.
+    # The last two numbers default to -1 (unknown). An HAProxy of an earlier release, which may still run during an
+    # upgrade, omits them.
     head, *past, final, cacheable, contested = map(int, [*text.split("|"), "-1", "-1"][:10])
     return Heights(
         head=None if head < 0 else head,
@@ -129,7 +131,7 @@ class Sender:
     - `gateway`: the HTTP client for HAProxy.
     - `reservation`: the share of the memory budget against which responses count.
     - `guards`: the pools' policies, which are needed for calls that carry a decision.
-    - `bill`: collects the calls' receipts, and has to be settled by the caller. Free calls need none."""
+    - `bill`: collects the calls' charges to the API key, which the caller commits or cancels. Free calls need none."""
 
     def __init__(
         self,
@@ -193,7 +195,7 @@ class Sender:
 
     @contextmanager
     def unbilled(self) -> Iterator[None]:
-        """Keep the calls that are sent within this context off the API key's bill."""
+        """Do not charge the client's API key for the calls that are sent within this context."""
         bill = self.bill
         try:
             with Bill(self.pool) as self.bill:
@@ -206,7 +208,8 @@ class Sender:
 
         Return False if HAProxy refuses them, or is of an earlier release."""
         headers = {**call_headers(self.request.headers), **decision_header(decision), **hits}
-        # A retry would charge twice, so the report takes a new connection: an idle one may just be closing.
+        # This request cannot be retried, because the hits could be charged twice. So it takes a new connection: an idle
+        # one may just be closing.
         reply = await self._gateway.request("POST", self.request.raw_path, headers.items(), b"", reuse=False)
         with reply:
             self.bill.add(reply.headers.pop(CHARGED, ""))

@@ -77,9 +77,13 @@ class Lane:
         *,
         free: bool = False,
     ) -> HttpResponse:
-        """Send a request with the client's and these lower-case `headers` to a node, and read the whole response.
-        If that node refuses the connection, another one may respond: see `ANSWERED`. If it has left the lane, the status
-        is 503. Raises OverBudget."""
+        """Send a request to the node that `pick` selects, and read the whole response. Raises OverBudget.
+
+        If that node refuses the connection, another one may respond; the header `ANSWERED` names it. If the node has
+        left the lane, the status is 503.
+
+        - `headers`: are added to the client's, and must be in lower case.
+        - `free`: never charge the client for this request."""
 
         def call(decision: Decision) -> Awaitable[HttpResponse]:
             return self._sender.fetch_at(method, target, body, decision, {PICK: pick, **(headers or {})})

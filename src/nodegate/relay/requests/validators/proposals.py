@@ -83,7 +83,8 @@ class Proposal:
                 if response.status == HTTPStatus.OK:
                     return replace(response, headers={**response.headers, **_UNCOMPRESSED})
                 errors.append(response)
-        # A node's own error says more than the gateway's.
+        # No node has built a block. The client gets a node's own error if there is one, because it says more
+        # than the gateway's.
         return next((each for each in errors if ANSWERED in each.headers), errors[0])
 
     async def _attempt(self, pick: str) -> HttpResponse:
@@ -111,17 +112,19 @@ class Proposal:
         few = await self._read(FEE_RECIPIENTS, limit=MAX_WITHOUT_LOOKUP + 1)
         if len(few) <= MAX_WITHOUT_LOOKUP:
             responses = await self._post(pick, FEE_RECIPIENTS, few)
-            # Status 400 may be due to another validator's fee recipient, so the proposer's is then sent alone.
+            # The node's responses are final unless it has rejected the list with status 400. Another validator's fee
+            # recipient may have caused that, so the proposer's is then sent alone.
             if not responses or responses[-1].status != HTTPStatus.BAD_REQUEST:
                 return responses
-        # If the proposer is unknown, all fee recipients are read.
+        # Only the proposer's fee recipient is read from the store, or all of them if the node cannot name the proposer.
         needed = await self._read(FEE_RECIPIENTS, key=await self._proposer(pick))
         with self._lane.reservation.budget.reserve(self._lane.reservation.client) as reservation:
             await reservation.grow(len(needed) * FEE_RECIPIENT_BYTES, within=0)
             return await self._post(pick, FEE_RECIPIENTS, needed)
 
     async def _proposer(self, pick: str) -> str | None:
-        """The index of the slot's proposer, in the view of the node that will build the block."""
+        """Ask the node that will build the block for the validator index of the slot's proposer. Return
+        None if that fails."""
         try:
             spec = await self._get(pick, "/eth/v1/config/spec")
             epoch = self._slot // int(spec["SLOTS_PER_EPOCH"])
@@ -150,7 +153,8 @@ class Proposal:
     async def _read(self, topic: Topic, *, key: str | None = None, limit: int = -1) -> list[Registration]:
         try:
             return await self._store.read(self._scope(topic), key=key, limit=limit)
-        # The node most likely has the registrations already, so a failing store must not cost the block.
+        # If the store fails, the block is requested without sending registrations first. The node most likely
+        # has them already.
         except Unavailable as error:
             log.error("%s", error)
             return []

@@ -56,7 +56,8 @@ class Registrar:
         await lane.reservation.grow(PARSED_SIZE_FACTOR * len(body))
         registrations = await self._validated(scope, content_type, body)
         picks = await lane.picks()
-        # The work goes on if the client leaves. Otherwise nodes could have newer registrations than the store.
+        # The registrations are sent and stored even if the client disconnects. Otherwise nodes could have newer ones
+        # than the store.
         lane = await lane.detached(len(body), len(picks))
         is_ssz = content_type == SSZ and scope.topic.ssz is not None
 
@@ -87,7 +88,8 @@ class Registrar:
         try:
             has_room = await self._store.has_room(scope, registrations)
         except Unavailable:
-            # The nodes need the registrations even if the store fails. The attempt to store them reports the error.
+            # If the store fails, its capacity goes unchecked, because the nodes need the registrations anyway. The
+            # client gets an error later, if storing them fails too.
             return registrations
         if not has_room:
             raise full
