@@ -161,7 +161,8 @@ def _defaults(gateway: GatewaySettings) -> tuple[Words, ...]:
         # Browsers and connection pools open connections that they never use. Those are not bad requests.
         words("option", "http-ignore-probes"),
         words("option", "dontlognull"),
-        # Drop a queued request whose client has disconnected. `guard/half_close.zig` excepts clients that still read.
+        # Drop a queued request whose client has disconnected. A client that has closed only its sending side still gets
+        # its response (`guard/half_close.zig`).
         words("option", "abortonclose"),
         words("option", "redispatch", 1),
         words("http-reuse", "safe"),

@@ -17,7 +17,8 @@ def missing_guarantees(gateway: GatewaySpec) -> tuple[str, ...]:
     pools."""
     pools = defaultdict[str, list[str]](list)
     for pool in gateway.pools:
-        # Only kinds that are sticky by default follow a chain, so the guarantees do not concern the others.
+        # Skip kinds that do not follow a blockchain, such as plain HTTP, where consistency has no meaning. They are the
+        # kinds without sticky sessions by default.
         if gateway.traffic_of(pool).affinity:
             for gap in _gaps(gateway, pool):
                 pools[gap].append(pool)

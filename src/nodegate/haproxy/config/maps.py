@@ -21,10 +21,11 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
     if any(gateway.traffic_of(name).method_key for name in gateway.pools if gateway.guarded.of(name) is None):
         maps[METHODS] = method_entries(gateway)
     if any(has_affinity(gateway.settings.pool(name), gateway.traffic_of(name)) for name in gateway.pools):
-        # The planner fills this map from the nodes' tiers (`planner.tiers`).
+        # This map lists the pools that have backup servers. It starts empty, and each reconciliation fills it
+        # (`planner.tiers`).
         maps[STANDBY] = {}
     if tokens.is_enabled(gateway.guarded):
-        # The planner fills this map with the nodes that issue tokens (`planner.features`).
+        # This map leads from a JWT's issuer to that node's server. It starts empty, and each reconciliation fills it.
         maps[ISSUERS] = {}
     maps |= history.map_entries(gateway)
     maps |= screening.map_entries(gateway)
@@ -35,12 +36,14 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
 
 
 def route_entries(gateway: GatewaySpec) -> dict[str, str]:
-    """The routes map: `HOST/PATH/` → `POOL/DEPTH`, or `POOL/DEPTH/KIND` under a policy. DEPTH segments are stripped.
+    """Return the map by which HAProxy finds a request's pool: `HOST/PATH/` → `POOL/DEPTH`, or `POOL/DEPTH/KIND` if the
+    pool has a policy. DEPTH is the number of path segments to strip.
 
-    Keys end in `/` and are looked up as prefixes of `HOST PATH /`, so `/evm` never matches `/evmos`. The longest key
-    wins. A pool in the settings keeps a route that another pool would get by default. Pools of services have only their
-    service routes, and the catch-all comes after those: the pool `main`, if it has no paths of its own, gets a special
-    key.
+    Keys end in `/`, and the longest one that is a prefix of the request's host, path and a slash wins. So `/evm` never
+    matches `/evmos`. If two pools claim a route, the one in the settings gets it.
+
+    Pools that only service routes define are left out. With service routes, the default route to the pool `main` has
+    the key `*`, which HAProxy tries last.
     """
     settings = gateway.settings
     services = gateway.services

@@ -42,7 +42,8 @@ def process_lines(options: GatewaySettings, resources: Resources) -> Iterator[Wo
     yield words("maxconn", options.maxconn + RESERVED_CONNECTIONS)
     yield words(*LENIENT_LIMITS.split())
     threads = options.threads or min(resources.usable_cores, max(1, resources.memory // MEMORY_PER_THREAD))
-    # Unless a setting or the resources limit the threads, HAProxy chooses their number: it keeps to one NUMA node.
+    # Set `nbthread` only if the operator, or a CPU or memory limit, restricts the threads. Otherwise HAProxy's own
+    # choice is better, because it keeps to one NUMA node.
     if options.threads or threads < min(resources.cores, MAX_THREADS):
         yield words("nbthread", threads)
     hot_mib = int(resources.memory * HOT_SHARE / threads / MIB)

@@ -42,10 +42,11 @@ thousands of users, and is spread over all nodes. A single burst of a hundred re
 
 MAX_QUEUED, MAX_QUEUED_READS = 2, 50
 """The average queue length per node above which requests overflow from their sticky node to others. The higher limit is
-for the main lane, whose cheap reads finish quickly."""
+for the lane `read`, whose cheap calls finish quickly."""
 
 BLOCK_UNAVAILABLE = "block-unavailable"
-"""The rule reported for a request that needs a block which no node is known to have."""
+"""The error name, sent in the header X-Nodegate-Rule, for a request that needs a block which no node is known to
+have."""
 
 GRPC_UNAVAILABLE = words(
     *("return", "status", 503, "hdr", RULE, BLOCK_UNAVAILABLE, "hdr", "grpc-status", GRPC_CODES[503]),
@@ -59,7 +60,8 @@ _DEFAULT_BALANCE = PoolSettings().balance
 
 
 def has_affinity(pool: PoolSettings, traffic: Traffic) -> bool:
-    """Whether a pool has sticky sessions. `pool` must be the settings as written in the file."""
+    """Whether a pool has sticky sessions. Choosing another load balancing algorithm than the default turns them off, so
+    pass the operator's settings, not those from `GatewaySpec.pool`, which may change the algorithm."""
     if pool.balance != _DEFAULT_BALANCE:
         return False
     return traffic.affinity if pool.affinity is None else pool.affinity
@@ -82,10 +84,9 @@ def affinity_lines(
     - `overflows`: long queues may move requests to other nodes. False in pools with third parties, which could fill a
       queue to get other nodes' clients.
 
-    Without `txn.hash_key`, HAProxy falls back to round robin over the ring and skips full nodes. It keeps its position
-    even while backups, which have their own ring, take over. Once the primaries return, it would first visit the
-    remaining backups, and then search for that position forever if all nodes are full. So pools with backups pick at
-    random instead.
+    A request that is not to be sticky gets no hash key, so HAProxy balances it by round robin and skips full nodes. In
+    a pool with backup servers it gets a random key instead, which avoids an HAProxy bug: after the primaries return,
+    the round robin's position is still among the backups, and HAProxy searches for it forever if all nodes are full.
     """
     if lane_config is not None and lane_config.stateless and overflows:
         return (words("balance", "leastconn"),)
@@ -122,8 +123,12 @@ def affinity_lines(
 
 
 def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
-    """Send requests for a just-announced block to a node that has it, even if the client's own node lags. WebSocket
-    clients count as notified of every block. The relay finds a node for a range of blocks that some may lack."""
+    """Return the rules that send a request for a just-announced block to a node that has the block, even if the
+    client's sticky node lags.
+
+    A WebSocket client is assumed to know of every announced block. If the guard cannot name a suitable node, the
+    request is marked so that the relay chooses one.
+    """
     if not routes_by_height(gateway, pool):
         return ()
     via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
@@ -140,7 +145,8 @@ def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     if method is None:
         return ()
     for_logs = cond(from_guard("method"), "-m", "str", method)
-    # The decision on a batch names only its heaviest method, so the body is searched for the logs method.
+    # For a batch, the guard names only the heaviest method, so HAProxy searches the body for `eth_getLogs` or its
+    # equivalent.
     in_batch = (
         *if_guard("newest"),
         *cond(from_guard("batch_size"), "gt", 1),
@@ -150,7 +156,8 @@ def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
 
 
 def _checked_logs_method(gateway: GatewaySpec, pool: str) -> str | None:
-    """The method whose calls need a node with a complete log index; None if the pool has no such check."""
+    """Return the pool's method for EVM logs, such as `eth_getLogs`, if its calls must go to a node that has finished
+    indexing the requested blocks. Return None if the pool does not check how far nodes have indexed."""
     policy = gateway.guarded.of(pool)
     is_enabled = gateway.pool(pool).check_log_index
     if is_enabled is None:
@@ -184,8 +191,8 @@ def selection_lines(
 ) -> tuple[Words, ...]:
     """Return the rules that ask the relay to choose the node, and that respond with an error if no node suits.
 
-    The relay is asked for a repeated request, for one that needs new blocks or logs, and if any condition in
-    `undecided` holds. The rules must follow the others that set `Var.NEXT_SERVER`.
+    HAProxy asks the relay for a request that another node has already failed, for one that needs new blocks or logs,
+    and if any condition in `undecided` holds. These rules must follow all others that set `txn.next_server`.
     """
     causes = [if_found(Var.TRIED), *undecided]
     if routes_by_height(gateway, pool):
@@ -195,8 +202,8 @@ def selection_lines(
 
 
 def range_rules(gateway: GatewaySpec, pool: str, referrals: Referrals) -> tuple[Words, ...]:
-    """Return the rule that has the response for a block range reviewed. After a retry or a reorg, the responding node
-    may lack the range's last block, or that block's logs."""
+    """Return the rule that checks whether the node which responded to a call for a block range has the range's last
+    block and its logs. After a retry or a reorg it may not, and HAProxy then asks the relay what to do."""
     if not routes_by_height(gateway, pool):
         return ()
     is_range = [(*if_found(name), *cond("status", 200)) for name in (Var.INDEXED, Var.REQUIRED)]

@@ -109,8 +109,9 @@ class _LaneRules:
         self.config = gateway.guarded.lanes(name).get(lane)
         self.sticky = has_affinity(gateway.settings.pool(name), self.traffic)
         self.once = self.config is not None and self.config.once
-        # In a pool that is too large for lanes, checking for a resendable transaction would slow down every request. So
-        # only the calls that depend on the pool's few trusted nodes are checked.
+        # A pool with very many nodes has no separate lane for writes, and testing every request for a transaction that
+        # may be resent would be slow. So there, failed transactions are resent only if they need or prefer a trusted
+        # node.
         self.resends_trusted_calls = (
             name in gateway.guarded.crowded and name in gateway.mixed and self.traffic.method_key is not None
         )
@@ -120,8 +121,8 @@ class _LaneRules:
         self.has_referrals = has_referrals(gateway, name, lane)
         self.is_monotonic = self.sticky and monotonic.applies(gateway, name, lane)
         self.streams = _has_streams(gateway, name, lane)
-        # With third parties, a rule handles 503 instead of `retry-on`: a correct node may respond with 503, and
-        # HAProxy's own retry could take the call to any third party.
+        # In a pool with third parties, the failover rules decide whether and where a 503 is retried. `retry-on 503`
+        # could send the call to any third party, although a correct node may respond with 503.
         self.retries_503_by_rule = self.traffic.third_parties and self.has_referrals
         self.retries = status_retries.retries(self.pool.retries, self.config)
         self.balance = _balance(gateway, name, lane, affinity=self.sticky)
@@ -202,8 +203,9 @@ class _LaneRules:
             yield from tips.publishing_lines(self.gateway, "http-response")
 
     def _last_checks(self) -> Iterator[Words]:
-        """Yield the rules that review a response in which the guard has found no node fault: for pruned data, resent
-        transactions, incomplete block ranges and monotonic reads."""
+        """Yield the rules that check a response which is not a node failure, but may still be unfit for the client.
+        They detect pruned data, the result of a resent transaction, an incomplete block range, and a block older than
+        one that the client has seen."""
         if self.history_methods and self.config is not None:
             yield from history.review_rules(self.name, self.config, self.referrals)
         if self.resends:
@@ -313,7 +315,8 @@ class _LaneRules:
             yield from preference.request_lines(self.gateway, self.name)
 
     def _response_headers(self) -> Iterator[Words]:
-        # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
+        # The node's Keep-Alive header (500 s for IOTA's IRI) describes its connection to HAProxy, and would mislead the
+        # client.
         yield words("http-response", "del-header", "Keep-Alive")
         if header := self.options.node_header:
             yield words("http-response", "set-header", header, f"%[{self._shown_node()}]")
@@ -321,7 +324,8 @@ class _LaneRules:
             yield transactions.response_line(self.referrals)
 
     def _shown_node(self) -> str:
-        """The sample for the node's name as clients see it."""
+        """Return the sample expression that names the responding node in a response header: its alias if aliases are
+        on, otherwise its id."""
         if self.options.node_alias:
             return alias_sample(self.name)
         if self.name in self.gateway.named:
@@ -330,10 +334,11 @@ class _LaneRules:
 
 
 def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
-    """Whether the lane may resend a failed transaction to another node.
+    """Whether HAProxy may resend a failed transaction of this lane to another node.
 
-    A backend has only one `retry-on` list. In a pool with provider limits, writes that must not be repeated need a
-    shorter list, so a send-once lane resends only if all its methods allow that.
+    It may if the lane has methods whose transactions are safe to resend. The exception is a lane that also has
+    unrepeatable writes, in a pool with provider limits: those writes need a shorter `retry-on` list, and a backend has
+    only one.
     """
     if lane is None or not lane.transactions:
         return False
@@ -341,10 +346,10 @@ def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
 
 
 def is_never_repeated(lane: LaneConfig | None, traffic: Traffic) -> bool:
-    """Whether the lane keeps HAProxy's retries enabled, but never repeats a request that a node has received.
+    """Whether HAProxy retries this lane's requests only if they have not reached a node.
 
-    This holds for send-once lanes in pools with provider limits: a request that a limit holds back must still go to
-    another node.
+    This holds for lanes with unrepeatable writes in pools with provider limits. Retries cannot simply be off there: a
+    request that exceeds one provider's limit is not sent, and must go to another node.
     """
     return lane is not None and lane.once and traffic.metered and not _resends_transactions(lane, traffic)
 
@@ -406,7 +411,8 @@ def _retry_on(traffic: Traffic, *, once: bool) -> Words:
 
 
 def _method_lines(traffic: Traffic) -> tuple[Words, ...]:
-    """Extract the method from the body, for pools where the frontend does not."""
+    """Return the lines that copy the RPC method's name from the JSON body to `txn.method`, for pools whose frontend has
+    not done so."""
     if traffic.method_key is None:
         return ()
     return (
@@ -447,8 +453,9 @@ def _no_websocket(traffic: Traffic) -> Words:
 
 
 def _protect_cookies() -> Words:
-    """Stop nodes from setting the cookies of nodegate's own pages. Browsers ignore an empty Set-Cookie, and take what
-    follows a leading `=` as the name."""
+    """Return the rule that stops nodes from setting the cookies of nodegate's own web pages. It empties such a
+    Set-Cookie header, so that browsers ignore it. The pattern also matches `=NAME=…`, which browsers treat like
+    `NAME=…`."""
     return words(
         "http-response", "replace-header", "Set-Cookie", f"^[[:space:]=]*{COOKIE_PREFIX}.*", "%[str()]"
     )
@@ -488,8 +495,8 @@ def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
 
 
 def _host_header_lines() -> tuple[Words, ...]:
-    """Send each node its server name as Host, on retries too. HAProxy 3.3 and newer need `guard/host_header.zig` for
-    that, and otherwise send the client's."""
+    """Return the lines that set the Host header to the name of the chosen server, on retries too. HAProxy 3.3 and newer
+    can do that only with the workaround in `guard/host_header.zig`; without it, nodes get the client's Host header."""
     return (
         words(".if", "!version_atleast(3.3)", "||", "defined(NODEGATE_HOST_HEADER)"),
         # Strip the host from an absolute request URI, because the node would prefer it to the Host header.

@@ -59,7 +59,8 @@ class Connections:
         return words("http-reuse", "always") if self.are_kept else words("option", "http-server-close")
 
     def keepalive_lines(self) -> tuple[Words, ...]:
-        # With an `ack_timeout`, one lost keepalive ends the connection, so streams get few keepalives.
+        # Connections with streams send TCP keepalives rarely: under an acknowledgement timeout, a single lost keepalive
+        # would end the stream.
         if self.ack_timeout is None or self.has_streams:
             idle, interval = _SLOW_KEEPALIVE
         else:

@@ -53,8 +53,8 @@ def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
     # party.
     yield words("http-request", "set-header", "Cache-Control", "no-cache", "if", *if_found(Var.TRUST))
     if any(policy.subscriptions for policy in gateway.policies):
-        # Subscriptions and filters with `trusted_only` are refused: all clients share one feed of blocks, which follows
-        # third parties while no trusted node serves.
+        # Refuse subscriptions and filters that may use only trusted nodes (`trusted_only`). The relay serves all of
+        # them from one feed of blocks, which comes from third parties while no trusted node is available.
         yield set_var(Var.RULE, "str(trusted-only)", *_IS_TRUSTED_ONLY, *if_lane(SUBSCRIPTIONS_LANE))
         yield set_var(Var.CODE, f"int({NO_SUCH_METHOD})", *if_found(Var.RULE))
         yield stop_if_refused()
@@ -74,7 +74,8 @@ def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
 def lane_rules(gateway: GatewaySpec, main_backend: str, lane: str | None, *when: str) -> Iterator[Words]:
     """Yield the `use_backend` rules that send a request to a lane, or to the lane's backend with only trusted nodes.
 
-    - `main_backend`: the name of the pool's main backend, which may be a log-format string.
+    - `main_backend`: the name of the pool's backend without a lane suffix, such as `pool_eth`. It may be a log-format
+      string.
     - `lane`: the lane's name, or None for the lane in the guard's decision.
     - `when`: the rules' condition, which must not contain `or`.
     """
@@ -92,7 +93,8 @@ def lane_rules(gateway: GatewaySpec, main_backend: str, lane: str | None, *when:
     if gateway.hiding_credentials:
         has_server = cond(f"{trusted_backend},nbsrv", "-m", "bool")
         applies = (_ACL, *when, *unless_found(Var.PINNED_THIRD_PARTY), *name_lane, *has_server)
-        # The name is dynamic because some pools lack this backend, and HAProxy would reject a static one.
+        # HAProxy builds the name of the trusted nodes' backend per request. Some pools lack that backend, and a literal
+        # name of a missing backend is a configuration error.
         yield words("use_backend", f"%[{trusted_backend}]", "if", *applies)
     yield words("use_backend", main_backend + suffix, *if_clause(when))
 
@@ -102,7 +104,8 @@ def removal_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]
     if pool not in gateway.hiding_credentials:
         return
     for name in _headers_of(gateway, pool):
-        # The issuer lane keeps Authorization, because it sends each token only to the node that issued it.
+        # The lane for requests with a node's JWT keeps Authorization, because HAProxy sends each token only to the node
+        # that issued it.
         if (lane, name) != (ISSUER_LANE, _AUTHORIZATION):
             yield words("http-request", "del-header", name)
 

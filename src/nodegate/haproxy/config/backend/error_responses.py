@@ -37,7 +37,8 @@ _BACKEND_STATUSES = (400, 408, 500, *_NODE_STATUSES)
 """Statuses that HAProxy can return after it has chosen the pool. All others come earlier."""
 
 NODE_ERROR_RULES = {502: "node-failed", 503: "%[nbsrv,iif(queue,no-node)]", 504: "timeout"}
-"""The rule reported for a node error in a pool with a policy, as a log-format string."""
+"""The value of the header X-Nodegate-Rule in HAProxy's own error responses, by status, in a pool with a policy. A 503
+says `queue` if any node is up, and otherwise `no-node`."""
 
 
 ESCAPE_DEL = r'regsub("\\x7f","\\x5cu007f",g)'
@@ -53,8 +54,8 @@ def style_of(traffic: Traffic) -> Style:
 
 
 def default_errors(traffic: Iterable[Traffic] = ()) -> tuple[Words, ...]:
-    """One directive for each status that HAProxy can return itself. The pool may still be unknown, so the errors use
-    the beacon API's format if any of the gateway's `traffic` needs it."""
+    """Return the default `http-error` directives, one for each status that HAProxy can return itself. They apply before
+    a request's pool is known, so all use the beacon API's error format if any pool does, and plain JSON otherwise."""
     style = Style.BEACON if any(each.beacon_errors for each in traffic) else Style.PLAIN
     return tuple(_http_error(style, status) for status in MESSAGES)
 
@@ -63,8 +64,8 @@ def http_errors(style: Style, pool: str = "", *, policy: str = "") -> tuple[Word
     """Return a backend's `http-error` directives, except those that would repeat the defaults.
 
     - `pool`: the pool's name, for the messages of 502, 503 and 504.
-    - `policy`: the name of the pool's policy. If set, these errors also name their rule, and have one response for each
-      call of a JSON-RPC request.
+    - `policy`: the name of the pool's policy. If set, these errors also name their cause in X-Nodegate-Rule, and have
+      one response for each call of a JSON-RPC request.
     """
     statuses = _NODE_STATUSES if style is Style.PLAIN else _BACKEND_STATUSES
     return tuple(_http_error(style, status, pool, policy) for status in statuses)
@@ -87,8 +88,10 @@ def _http_error(style: Style, status: int, pool: str = "", policy: str = "") -> 
 
 
 def overloaded(style: Style, pool: str, retry: str) -> Words:
-    """The arguments of `http-request deny` for a request that is shed. `retry` is the sample of the seconds for
-    Retry-After."""
+    """Return the arguments of `http-request deny` for the 503 with which load shedding refuses a request.
+
+    - `retry`: the sample expression for the seconds in Retry-After.
+    """
     text = f"pool {pool}: the nodes are overloaded, try again later"
     if style is Style.GRPC:
         pushback = ("hdr", "grpc-retry-pushback-ms", f"%[{retry},mul(1000)]")
@@ -102,8 +105,8 @@ def overloaded(style: Style, pool: str, retry: str) -> Words:
 def _retry_seconds(policy: str) -> str:
     """Return the Retry-After seconds of a 503, as a log-format string.
 
-    Under a policy the value is 10 while nodes are up, because a client that has been idle for 10 s gets priority in
-    queues. Otherwise it is 1.
+    The value is 10 if the pool has a policy and its nodes are up but full: after 10 s without requests, a client gets
+    priority in the queues. Otherwise it is 1.
     """
     return "%[nbsrv,iif(10,1)]" if policy else "1"
 

@@ -24,7 +24,8 @@ local HANDSHAKE = set_of("connection,upgrade,sec-websocket-accept,sec-websocket-
 -- lead to another site, and Retry-After stays under two minutes.
 local VALUES = { location = "^%w+$", ["retry-after"] = "^%d%d?$", ["content-encoding"] = "^[Gg][Zz][Ii][Pp]$" }
 
--- The parsed API arguments of the actions, by their text. A configuration has only a few for each pool.
+-- A cache of the parsed lists of statuses, content types and headers that third parties may return, by their text in
+-- haproxy.cfg. It needs no limit, because each pool has only a few such texts.
 local apis = {}
 
 local function api_of(text)
@@ -64,8 +65,8 @@ local function is_empty(txn, status, headers)
   return (is_complete == true or is_complete == 1) and txn.f:res_body_len() == 0
 end
 
--- Whether the response says that the request exceeded the capacity or the allowlist of a volunteer's gateway
--- (providers/quotas.py).
+-- Whether the response is the internal 425 which says that a volunteer's gateway has not taken the request, for example
+-- because it is full or denies the method (providers/quotas.py).
 local function is_held_back(txn, status) return status == HELD_BACK and txn:get_var(Var.HELD_BACK) == txn.f:srv_name() end
 
 local function has_type(api, status, name) return api.types[name] or (status >= 400 and api.error_types[name]) end
@@ -85,12 +86,13 @@ local function is_mislabelled_json(txn, api, headers)
 end
 
 local function is_valid(txn, api, status, headers)
-  -- Status 101 is valid only if the client offered an upgrade, or the relay did, through the frontend `reads`.
+  -- Status 101 is valid only if the client asked for a WebSocket, or if the request is the relay's own (frontend
+  -- `reads`).
   if status == SWITCHING_PROTOCOLS then return txn:get_var(Var.OFFERED) ~= nil or txn.f:fe_name() == "reads" end
   if not (api.statuses[tostring(status)] or is_held_back(txn, status)) then return false end
   local coding = sole(headers["content-encoding"], "identity")
   if (coding ~= "identity" and coding ~= "gzip") or sole(headers["transfer-encoding"], "chunked") ~= "chunked" then return false end
-  -- A 206 must be empty, because no audit could check a part of a document.
+  -- A 206 (Partial Content) is valid only without a body, because an audit cannot verify a part of a result.
   if status == PARTIAL_CONTENT then return is_empty(txn, status, headers) end
   return has_type(api, status, media_type(headers)) or is_empty(txn, status, headers) or is_mislabelled_json(txn, api, headers)
 end
@@ -126,8 +128,8 @@ core.register_action("nodegate_screen", { "http-res" }, function(txn, text)
   local headers = http:res_get_headers()
   if not is_valid(txn, api, status, headers) then
     if txn:get_var(Var.IN_DOUBT) ~= server then return act.DENY end
-    -- The response came too late to be inspected while HAProxy could retry. `nodegate_finish` has the relay replace it,
-    -- or refuses it.
+    -- The invalid response arrived too late for a retry by HAProxy. Mark it, so that the later action `nodegate_finish`
+    -- has the relay fetch another node's response, or sends an error.
     mark_invalid(txn, status)
     status = BAD_GATEWAY
   end

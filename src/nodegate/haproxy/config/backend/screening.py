@@ -65,7 +65,8 @@ def request_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
         expects = cond("req.hdr(expect)", "-m", "found")
         timeout = f"{round(gateway.settings.gateway.client_timeout * 1000)}ms"
         yield words("http-request", "wait-for-body", "time", timeout, "at-least", 1, "if", *expects)
-    # The WebSocket key is no credential, and `backend.credentials` decides whether Authorization is removed.
+    # These two headers are exempt from the removal of credentials: Sec-WebSocket-Key only looks like one, and
+    # Authorization has its own rule in credentials.py.
     kept = "sec-websocket-key|authorization"
     # Expect is removed too, because it would make a correct node send an interim response.
     parts = (*_CREDENTIALS, "expect")
@@ -93,7 +94,8 @@ def inspection_lines(gateway: GatewaySpec, pool: str, lane: str, *, has_delay: b
     rule = ("tcp-response", "content")
     if not has_delay:
         yield words("tcp-response", "inspect-delay", INSPECT_DELAY)
-    # Without a policy, `retries.hedging` sets the inspect delay only for HAProxy 3.0 and newer.
+    # In a pool without a policy, the hedging rules set `inspect-delay` only on HAProxy 3.0 and newer, so it is set here
+    # for older versions.
     elif gateway.guarded.of(pool) is None:
         yield words(".if", "!version_atleast(3.0)")
         yield words("tcp-response", "inspect-delay", INSPECT_DELAY)
@@ -111,7 +113,8 @@ def inspection_lines(gateway: GatewaySpec, pool: str, lane: str, *, has_delay: b
         yield words(*rule, f"set-var({Var.STORED})", "int(1)", "if", *is_mislabelled, *has_begun)
     is_due = (*cond("status", "-m", "found"), *_if_third_party(gateway))
     yield words(*rule, "lua.nodegate_discard_invalid", *_arguments(gateway, pool), "if", *is_due)
-    # A discarded response skips the failover rules, which would mistake its status for the node's own 502.
+    # An invalid response has been given the status 502 to trigger a retry. It skips the failover rules, which would
+    # take that status for the node's own.
     if has_referrals(gateway, pool, lane):
         is_discarded = (*if_found(Var.INVALID), *cond("status", RETRIED_STATUS))
         yield words(*rule, "accept", "if", *is_discarded, *cond("lua.nodegate_record_invalid", "-m", "found"))

@@ -51,7 +51,7 @@ def has_aliases(gateway: GatewaySettings) -> bool:
 
 def node_entries(backend: str, name: str, node_id: str, key: str | None) -> dict[str, str]:
     """Return the entries that map the server `name` to its node id. If the secret `key` is given, a further entry maps
-    it to the node's alias."""
+    it to the node's alias, the pseudonym that clients see instead of the id."""
     entries = dict.fromkeys(node_keys(backend, name), node_id)
     if key is None:
         return entries

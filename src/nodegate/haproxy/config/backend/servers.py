@@ -22,8 +22,8 @@ failures at once. 10,000 servers cost 333 connections per second, measured at 2 
 the handshake completes, so the node's software never sees them."""
 
 LANE_CHECK_INTERVAL = "120s"
-"""Interval of HAProxy's TCP check in lanes other than the main one. It is long because the main lane already checks the
-same node."""
+"""Interval of HAProxy's TCP check of a server in any lane but `read`. It is long, because the same node is checked more
+often in the lane `read`."""
 
 _FAST_RECHECK = ("fastinter", "1s", "downinter", "1s", "rise", "1", "fall", "2")
 CHECK = (*_FAST_RECHECK, "observe", "layer4", "error-limit", "1", "on-error", "mark-down")
@@ -31,12 +31,12 @@ CHECK = (*_FAST_RECHECK, "observe", "layer4", "error-limit", "1", "on-error", "m
 back within a second of its recovery, even while the daemon is down."""
 
 REWRITTEN_CHECK = (*_FAST_RECHECK, "observe", "layer7", "error-limit", "1", "on-error", "fastinter")
-"""The health check options of a server whose requests pass through the rewriting frontend (`providers.rewriting`).
-Behind that frontend, a refused connection looks like any other failure, so an error only triggers an immediate
-check."""
+"""The health check options for a node that has its own path, headers or key, and so is reached through the internal
+frontend that rewrites requests. A refused connection then looks like any other failure, so an error triggers an
+immediate check instead of marking the server down."""
 
 NO_SNI = ("sni", f"var({Var.TLS_NAME})")
-"""The server option that suppresses SNI, by taking the name from a variable which only the rewriting frontend sets.
+"""The server option that suppresses SNI, by taking the name from a variable that is unset.
 
 Without `sni`, HAProxy 3.3 and newer would send the client's Host header, and expect it in the certificate. Older
 versions do not know `no-sni-auto`.
@@ -64,7 +64,7 @@ class Transport:
     ca_bundle: CaBundle | None = None
     http2: bool = False
     providers: str = "providers.sock"
-    """The socket of the frontend that rewrites requests."""
+    """The Unix socket of the internal frontend that adds a node's own path, headers or key to its requests."""
     connections: Connections = field(default_factory=Connections)
 
 
@@ -180,7 +180,8 @@ def _tls(server: Server, ca: CaBundle | None) -> Words:
             "set tls_ca of its pool, or tls_verify = false of the node"
         )
     if not ca.private and server.sni is None:
-        # HAProxy compares only host names, so any certificate from any public CA would be accepted.
+        # HAProxy matches certificates only against host names. For a node with only an IP address, it would accept any
+        # certificate from any public CA.
         raise Unsafe(
             f"node {server.name}: its https URL has an IP address, so its certificate cannot be verified "
             "against public CAs; use its host name, set tls_ca of its pool, or tls_verify = false"

@@ -6,7 +6,8 @@
 --                                       ERROR is hex-encoded: the body, or if FORM is `calls`, the error for each call.
 
 local function date_ms(txn)
-  -- This reads the same clock as txn.arrival, which `core.now` does not.
+  -- Use HAProxy's `date` instead of `core.now`, which is another clock than the one that gave the request its arrival
+  -- time.
   return txn.f:date() * 1000 + txn.f:date_us() // 1000
 end
 
@@ -36,13 +37,14 @@ do
   core.register_action("nodegate_await_body", { "tcp-res", "http-res" }, function(txn, form, problem)
     if not is_held_back(txn) then return end
     local now = date_ms(txn)
-    -- The gateway's own calls have no arrival time.
+    -- The gateway's own calls have no recorded arrival time, so their timeout counts from now.
     local arrival = txn:get_var(Var.ARRIVAL) or now
     local due = arrival + tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout")) - MARGIN_MS
     local deadline = math.max(due, now + MIN_WAIT_MS)
     local pause = FIRST_POLL_MS
     repeat
-      -- The node may have closed the connection, or HAProxy may have after its server timeout.
+      -- No more of the body can arrive once the connection is closed, whether by the node or by HAProxy's server
+      -- timeout.
       local is_closed = not txn.res:may_recv()
       if date_ms(txn) >= (is_closed and due or deadline) then return time_out(txn, form, problem) end
       if is_closed then return end

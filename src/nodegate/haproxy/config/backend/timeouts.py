@@ -1,7 +1,8 @@
 """A lane's timeout rules: they count timed-out calls for outlier detection, and end responses that arrive too slowly.
 
-HAProxy's `timeout server` starts again with every byte. So a response that the lane holds back must also be complete,
-or fill the buffer, within its method's timeout. Streams are not held back, and neither is the rest of a large response.
+HAProxy's `timeout server` starts again with every byte. So a response that HAProxy buffers for inspection must also be
+complete, or fill the buffer, within its method's timeout. This deadline does not apply to streams, nor to the rest of a
+large response.
 """
 
 from __future__ import annotations
@@ -46,8 +47,8 @@ def _error_arguments(traffic: Traffic, pool: str) -> Words:
 def counting_condition() -> Words:
     """Return a condition whose side effect counts a timeout against the node that left the request unanswered.
 
-    The condition is for HAProxy's own responses, and never holds. So it can follow `or` in another rule, where it costs
-    other requests nothing.
+    It counts when HAProxy has sent its own 504, or the client has given up. It always evaluates to false, so it can be
+    appended with `or` to an existing rule, which is cheaper than a rule of its own.
     """
     request = f"srv_name,concat(|,{Var.POOL}),concat(|,{Var.ARRIVAL}),concat(|,{Var.DECISION})"
     return (

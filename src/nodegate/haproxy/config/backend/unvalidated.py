@@ -30,8 +30,9 @@ def call_fields(trace: str | None = None) -> str:
 def trace_line(gateway: GatewaySpec) -> Words:
     """Return the rule that saves the trace id for the access log, if the request has exactly one valid `traceparent`.
 
-    The check matches `guard/validation/trace.zig`. On a gateway with policies, the log reads a call's fields from
-    `txn.decision`, so the rule writes them all there, and requests without a trace cost nothing more.
+    The header is validated as in `guard/validation/trace.zig`. If other pools have policies, the log format reads
+    method and trace id from `txn.decision`, so the rule writes both there. Requests without a trace then need no
+    further rule.
     """
     header = "req.fhdr(traceparent)"
     trace_id = f"{header},bytes(3,32)"

@@ -7,8 +7,8 @@
 --                              has a long queue
 
 do
-  -- A server's active and queued requests, divided by its maxconn, from which transactions move to another node. Below
-  -- this load, it is worth more that one node knows all of a client's transactions.
+  -- The load at which transactions move from their client's sticky node to another one: active plus queued requests,
+  -- divided by the server's maxconn. Below it they wait, so that one node knows all of a client's transactions.
   local LONG_QUEUE_LOAD = 1.5
 
   local function load_of(backend, name)
@@ -17,7 +17,8 @@ do
     return (server:get_cur_sess() + server:get_pend_conn()) / server:get_maxconn()
   end
 
-  -- The id of the server with the longest queue, if the client has enough requests in flight to fill half of it.
+  -- Guesses the client's sticky server from the queues. Returns the id of the server with the longest queue if the
+  -- client's requests in flight could make up half of that queue, and otherwise nil.
   local function filled_by_client(txn, backend)
     local longest, id = 0, nil
     for _, server in pairs(core.backends[backend].servers) do
@@ -34,8 +35,8 @@ do
     local pool, key = txn:get_var(Var.POOL), txn:get_var(Var.HASH_KEY)
     local follows_write = key and not txn:get_var(Var.BALANCED)
     local written_to = follows_write and tonumber(guard.last_write(key .. "|" .. pool) or "")
-    -- HAProxy has not balanced the request yet, so its server is inferred. The last resort is the node that last
-    -- responded to the client.
+    -- HAProxy has not chosen a server yet, so guess it: the one that took the client's last transaction, else the one
+    -- whose queue the client fills, else the one that last responded to the client.
     local id = written_to or filled_by_client(txn, backend) or guard.home_of(pool, txn:get_var(Var.DECISION))
     local server = servers.with_id(backend, id)
     return server and server:get_name()

@@ -1,6 +1,7 @@
-"""Keeps a sticky client with the node that has just taken its transaction, while a change of weights moves the others.
+"""Read-your-writes: keeps a sticky client on the node that has just taken its transaction.
 
-Latency-aware routing changes the weights of healthy nodes, and the next node may not know the transaction yet.
+Latency-aware routing changes the weights of healthy nodes, which moves some clients to another node. That node may not
+know the transaction yet.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ def _queue_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...
 
 
 def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """The rules for transactions and their senders in a sticky lane. They must follow all others that choose a node."""
+    """Return the rules that move a transaction out of a long queue, and keep a client on the node that took its
+    transaction. They must follow all other rules that choose a node."""
     return (*_queue_lines(gateway, pool, lane), *_staying_lines(gateway, pool, lane))
 
 
@@ -40,9 +42,11 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     policy = gateway.guarded.of(pool)
     if policy is None:
         return ()
-    # A query that may contain a transaction is diverted to a trusted node, so the client must follow it there.
+    # In some APIs one method carries both reads and transactions. With third parties, its transactions are diverted to
+    # a trusted node, so the client's next reads must go there too.
     follows_queries = policy.has_writing_queries and pool in gateway.mixed
-    # On chains other than EVM, any read may show a pending transaction, so all their lanes get the rules.
+    # On EVM chains, only a few lanes need to keep a client on the node that took its transaction. On other chains all
+    # do, because any read may depend on a pending transaction.
     if not (lane in _LANES or policy.monotonic or follows_queries):
         return ()
     of_pool = f"concat(|,{Var.POOL})"
@@ -50,7 +54,8 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
         f"var({Var.HASH_KEY}),{of_pool},lua.nodegate_last_write,"
         f"lua.nodegate_server_name({backend_name(pool, lane)}),set-var({Var.WRITTEN_TO})"
     )
-    # `use-server` leaves the hash key alone, so a retry returns to the client's usual node.
+    # Send the request to the node that took the client's last transaction. `use-server` leaves the hash key alone, so a
+    # retry goes to the client's usual sticky node.
     stay = words(
         "use-server",
         f"%[var({Var.WRITTEN_TO})]",
@@ -64,7 +69,8 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
 
     def record(client: Var, *when: str) -> Words:
         sample = f"srv_id,concat(|,{client}),{of_pool},lua.nodegate_record_write"
-        # The copies of a broadcast are not recorded: they would move the client to whichever node responds last.
+        # Remember which node took the transaction, unless the relay is broadcasting it: the client would then move to
+        # whichever node responds last.
         return words(
             "http-response", f"set-var({Var.STORED})", sample, "if", *is_write, *when, *unless_found(Var.PICK)
         )
@@ -72,7 +78,8 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     return (
         stay,
         record(gateway.client_network),
-        # The write is recorded for the API key too, because the key's next request may come from another address.
+        # Remember the transaction's node under the client's API key as well as its address, because the next request
+        # may come from another address.
         set_var(Var.WRITING_KEY, from_guard(Part.UNCROWDED_KEY)),
         record(Var.WRITING_KEY, *if_found(Var.WRITING_KEY)),
     )

@@ -5,13 +5,12 @@ later travels with the request, in a variable.
 
 HAProxy's rules see only what fits into its buffer. So a large hit is sent by a Lua applet, and a miss whose response is
 expected to be large takes the *fill* route: a backend with a Lua filter, and from there a second trip through HAProxy
-to a node. A filter in the lanes would slow down every request. The relay's executor makes that trip, because a lane
-could not replace such a response. See docs/decisions/caching.md.
+to a node. A filter in the lanes would slow down every request. The second trip goes through the relay, because HAProxy
+cannot retry after a response that exceeds its buffer. See docs/decisions/caching.md.
 
-An entry is valid for one head, unless its method's responses are final: a higher block ends it, and so does a reorg
-(`generations`). It records its node and when its request started, so monotonic reads apply to a hit as to a fresh
-response. Of identical concurrent misses one leads and the others wait; the leader's end is reported for every
-outcome, so that a failure does not leave them waiting.
+An entry expires with the next block or a reorg (generations.py), unless its method's results never change. It records
+its node and when its request started, so monotonic reads apply to a hit as to a fresh response. Of identical concurrent
+misses, only the first goes to a node. The others wait until it ends, whether it succeeds or fails.
 """
 
 from __future__ import annotations
@@ -155,13 +154,14 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
     The backend sends the request through HAProxy a second time. That second trip is charged and logged, and takes the
     request's lane.
     """
-    # Lift the limits in the decision: the request has passed them, and its second trip through HAProxy must not be
-    # refused as a further concurrent request.
+    # Overwrite the client's limits in the guard's decision with nines. The request has already passed them, and must
+    # not be refused as a further concurrent request when this backend sends it through HAProxy again.
     unlimited = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
     headers = identity_headers(gateway) | {
         CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
         DECISION: f"%[var({Var.DECISION}),{unlimited},base64]",
-        # The cache's state is passed on without its fourth field, which would select this backend again.
+        # Pass on the result of the cache lookup without its fourth field, which says that a large response is expected,
+        # and would send the request to this backend in a loop.
         FILL: f"%[var({Var.CACHE}),field(1,|,3)]||%[{_lookup_field(5)}]",
     }
     first = if_state("first")
@@ -180,8 +180,8 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         *(words("http-request", "set-header", name, text) for name, text in headers.items()),
         words("http-response", "set-log-level", "silent"),
         unbilled_error_line(),
-        # Tell the coalesced requests that their leader's response has begun. From now on, their wait depends on how
-        # fast the leader's client reads.
+        # Signal to the identical requests which wait for this response that it has begun. They then limit their wait,
+        # because the rest arrives only as fast as this request's client reads.
         words("http-response", f"sc-inc-gpc0({TRACK_FIRST})", "if", *first),
         words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({ANSWERED})"),
         words("http-response", "del-header", LOGGED),
@@ -189,7 +189,8 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
             words("http-response", "del-header", name, "unless", *for_relay)
             for name in (ANSWERED, SOURCE, TRIED)
         ),
-        # A request from the relay bypasses it, because the relay already handles that request's retries.
+        # This backend normally sends requests through the relay, which retries them. Those that came from the relay
+        # already have its retries, and go straight back to HAProxy.
         words("use-server", f"{FALLBACK}1", "if", *for_relay),
         *fallback_lines(gateway, gateway.paths.ready_socket),
     )
@@ -197,8 +198,8 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
 
 
 def fill_header_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Return the rules that recognise a request which returns from the backend `cache_fill`, and restore its cache
-    state. The state is partial, so that the lane does not store the response too."""
+    """Return the rules that recognise a cache miss which the backend for large responses (`cache_fill`) sends through
+    HAProxy again. They restore only a part of its lookup result, so that the response is not stored twice."""
     if not is_enabled(gateway):
         return ()
     return (
@@ -223,7 +224,10 @@ def _track_leader() -> Words:
 
 
 def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: bool) -> tuple[Words, ...]:
-    """A lane's rules for caching a node's response. `sticky`: the pool has sticky sessions."""
+    """Return a lane's rules that store a node's response in the head cache.
+
+    - `sticky`: the pool has sticky sessions.
+    """
     if not gateway.guarded.is_cached(pool, lane):
         return ()
     cacheable = if_found(Var.CACHE)
@@ -231,12 +235,12 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     good = cond("status", 200)
     lines = [
         _track_leader(),
-        # Publish the queue priority of the leader of coalesced requests, so that a waiter with a better one can replace
-        # it.
+        # Identical cache misses wait for the first one. If that one has to queue, publish its priority, so that a
+        # waiting request with a better priority can go to a node instead.
         words(
             "http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_DELAY, "if", *cond("queue", "gt", 0), *first
         ),
-        # The cache can read no other compression than gzip.
+        # Restrict the encodings of a cacheable response, because the head cache can decompress only gzip.
         words("http-request", "set-header", "Accept-Encoding", f"%[{_lookup_field(3)}]", "if", *cacheable),
     ]
     if sticky:
@@ -256,7 +260,8 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *cacheable, *good),
         words("http-response", f"set-var({Var.STORED})", CACHE_STORE, "if", *any_of(causes)),
         words("http-response", "set-header", "X-Cache", "miss", "if", *if_state("first", "alone")),
-        # Release the coalesced requests when their leader ends. This phase also runs for HAProxy's own error responses.
+        # When the first of several identical cache misses ends, release those that wait for it. `http-after-response`
+        # also runs for HAProxy's own errors, so a failure releases them too.
         words(
             "http-after-response",
             f"set-var({Var.STORED})",

@@ -56,10 +56,13 @@ class Generations:
         return replace(self, pools=dict(pools), restarts=restarts)
 
     def numbers(self) -> dict[str, tuple[int, ...]]:
-        """Return the numbers that the guard's cache needs, by pool.
+        """Return, by pool, the tuple that the daemon sends to the guard's head cache. Its items are:
 
-        They are: the generation, the reconciled height, the blocks by which a served head may be ahead of that height,
-        the block time in ms (0 if unknown), and the flags `level`, `affine` and `paid` of `PoolSnapshot`.
+        - the generation, a number whose change invalidates the pool's entries;
+        - the pool's height at the last reconciliation;
+        - the most blocks by which a head in a response may exceed that height;
+        - the block time in ms, or 0 if unknown;
+        - three flags: all serving nodes are at the head, sessions are sticky, and calls go to a metered provider.
         """
         found: dict[str, tuple[int, ...]] = {}
         for name, pool in self.pools.items():
@@ -90,7 +93,8 @@ class Cacheable:
     """The restrictions on which responses of a pool the head cache may store."""
 
     chain: int
-    """The only EVM chain id that may be cached; 0 if it is unknown."""
+    """The pool's EVM chain id. A response to `eth_chainId` with another id is not cached. 0 if the id is unknown, which
+    disables that check."""
     nodes: frozenset[str]
     """The ids of the nodes whose responses may be cached."""
 

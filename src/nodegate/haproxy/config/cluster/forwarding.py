@@ -105,7 +105,7 @@ def _policies(gateway: GatewaySpec) -> list[EnforcedPolicy]:
 
 
 def server_of(gateway_name: str) -> str:
-    """The name of another gateway's server in each backend."""
+    """Return the name of the HAProxy server through which requests are forwarded to the gateway `gateway_name`."""
     return f"{_PEER_SERVER}{gateway_number(gateway_name)}"
 
 
@@ -114,7 +114,7 @@ def _peers(gateway: GatewaySpec) -> list[PeerGateway]:
     return sorted(others, key=lambda other: gateway_number(other.name))
 
 
-# ---- The gateway that a client has reached
+# ---- The sending gateway, which forwards a client's requests to its home gateway
 
 
 def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -167,8 +167,9 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
 def _lookup_lines() -> Iterator[Words]:
     yield set_var(Var.HOME, f"var({Var.HOME_KEY}),table_gpt(0,{HOMES})")
     is_new = cond(f"var({Var.HOME})", "eq", 0)
-    # A new gateway gets its nodes only after the cluster's policy. Until then, it does not wait for the table of homes:
-    # a request admitted without that policy could reach a node after the wait.
+    # A request without a known home gateway normally waits until the table of home gateways has been replicated. Skip
+    # that wait while this gateway has no nodes: it may still lack the cluster's policy, and a request that was admitted
+    # without it could reach a node that is added during the wait.
     yield words("http-request", f"unset-var({Var.HOME_KEY})", "if", *is_new, *_HAS_NO_NODES)
     yield words("http-request", "lua.nodegate_await_homes", HOMES, "if", *is_new, *if_found(Var.HOME_KEY))
 
@@ -206,8 +207,8 @@ def _backend_name(policy: EnforcedPolicy, *, is_repeatable: bool) -> str:
 
 
 def _peer_server(gateway: GatewaySpec, peer: PeerGateway) -> Words:
-    """Return the server line for another gateway. It uses `server-template`, because `server` lines are reserved for
-    nodes."""
+    """Return the server line for another gateway. It uses `server-template`, because nodegate takes every `server` line
+    for a node."""
     tls = (*gateway.guarded.sharing.tls, *NO_SNI)
     number = gateway_number(peer.name)
     return words("server-template", _PEER_SERVER, f"{number}-{number}", peer.address, *tls, "alpn", ALPN)
@@ -285,8 +286,8 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     `txn.home_key`, so it is not declined, and does not change its client's home.
     """
     is_check = ("!", *cond(f"req.hdr({ROUTE})", "-m", "found"))
-    # A gateway of release 0.6.0 forwards to every peer that passes its health check, so its check must fail once this
-    # daemon's lease has expired.
+    # A gateway of release 0.6.0, which does not send this header, ignores heartbeats and forwards to every peer that
+    # passes its health check. So its check must fail once this gateway's daemon is dead or cut off.
     is_trusting = ("!", *cond(f"req.hdr({JUDGES_HOMES})", "-m", "found"))
     has_no_lease = standings.if_lease_has_expired(gateway.guarded.sharing.me)
     yield from _respond(HTTPStatus.SERVICE_UNAVAILABLE.value, *is_check, *is_trusting, *has_no_lease)
@@ -296,7 +297,8 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     )
     from_peer = if_found(Var.HOME_KEY)
     yield set_var(Var.SENDER_VERSION, f"req.hdr_val({POLICY_VERSION})", *from_peer)
-    # The mark stops the guard from treating a forwarded request as local, whatever address the other gateway reports.
+    # Mark a forwarded request as proxied, so that the guard never allows it the methods for local clients, whatever
+    # client address the other gateway reports.
     yield mark_proxied(*from_peer)
     yield set_var(Var.POOL, f"req.hdr({ROUTE}),field(1,/)")
     is_full = cond("fe_conn", "gt", int(gateway.settings.gateway.maxconn * MAX_CONNECTION_SHARE))

@@ -10,7 +10,8 @@ from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, stick_table, words
 
 BACKEND = "peers:"
-"""The name prefix of the backends that lead to the internal listeners. Their servers are not nodes."""
+"""The name prefix of the two backends behind the port for other gateways: one for forwarded requests, and one for stick
+table replication."""
 
 ALPN = "http/1.1"
 
@@ -32,8 +33,8 @@ def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
     lines = (
         *TCP_MODE,
         words("bind", sharing.listen, *sharing.tls, "alpn", ALPN),
-        # The table remembers the addresses that have had a short round trip, because load can make a near gateway seem
-        # far.
+        # Only nearby gateways may forward requests. This table remembers those that have once had a short round trip,
+        # because load can make a near gateway seem far.
         stick_table(48, "1k", "10m", "gpt0", *table_words(sharing, shared=False)),
         words("tcp-request", "content", "track-sc0", "src"),
         words("tcp-request", "content", "sc-set-gpt0(0)", 1, "if", *is_near),

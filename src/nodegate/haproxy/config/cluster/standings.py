@@ -1,8 +1,9 @@
-"""The keys and rules of the table through which daemons decide which gateways may be homes
-(`gateway/cluster/standing.py`).
+"""The stick table in which daemons exchange heartbeats, so that no client is forwarded to a gateway that is dead or cut
+off. `gateway/cluster/standing.py` makes that decision.
 
 The table is replicated over the peers port, so it works whenever forwarding does, also without the registry. Each entry
-has one writer, which renews it every second. Rules read its age, so they need no common clock and outlast their daemon.
+has one writer, which renews it every second. HAProxy's rules test an entry's age, which needs no common clock and also
+works while the daemon is down.
 
 | Key | Values | Read by |
 |---|---|---|
@@ -31,14 +32,14 @@ The order outlasts a restart of the daemon, but must expire, because a dead daem
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Heartbeat:
-    """A daemon's latest report to the other gateways, read from the replicated stick table."""
+    """A daemon's latest sign of life to the other gateways, read from the replicated stick table."""
 
     standing: int
     """Whether the daemon is connected to the cluster, as a `Standing` number (`gateway/cluster/standing.py`)."""
     started: int
     """The daemon's start time, in whole seconds."""
     age: Seconds
-    """Seconds since the report arrived."""
+    """Seconds since this heartbeat arrived at the local HAProxy."""
 
 
 def heartbeat_key(gateway: str) -> str:
@@ -61,8 +62,9 @@ def if_excluded(me: str, other: str) -> Words:
 
 
 def if_lease_has_expired(me: str) -> Words:
-    """Return the condition that this gateway's daemon has not renewed its lease in the stick table for `GRACE` seconds.
-    A missing lease does not count, because a new HAProxy worker responds before it has received the table."""
+    """Return the condition that this gateway's daemon is dead or cut off: it has not renewed its lease, an entry in a
+    stick table, within the grace period. The condition is false if the entry is missing, because a new HAProxy worker
+    serves requests before it has received the table."""
     return _if_age(lease_key(me), "gt", GRACE)
 
 

@@ -1,4 +1,5 @@
-"""The gateways of a cluster exchange each pool's *tip*: the newest block that a node has shown to them, and that node.
+"""The gateways of a cluster exchange each pool's *tip*: the newest block that a gateway has seen, and the node that has
+it.
 
 A lookup that finds nothing is retried on a node that is known to be ahead. Another gateway's client may have seen a
 block long before this gateway's next probe, so each gateway writes its tip to a replicated table, and reads the others'

@@ -1,7 +1,7 @@
 """API keys in HAProxy's rules: moving a key to X-Api-Key, charging it, and keeping it away from nodes.
 
-The guard finds and checks the key (`guard/keys/`). These rules follow the fast path's exit, which no request with a key
-takes.
+The guard finds and checks the key (`guard/keys/`). Most requests without a key skip these rules, through an earlier
+`http-request allow`.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ MIN_TARGET_WITH_KEY = len("/?apikey=")
 Checking the length is cheaper than calling the guard."""
 
 IF_POOL_KEY = cond(from_guard("account"), "-m", "sub", f"|key:{POOL_KEY_PREFIX}")
-"""The condition that the request has the valid API key of a pool which this gateway has joined as a volunteer. Such a
-key stands for many clients, which the pool's gateway limits and bans itself."""
+"""The condition that the request comes from another operator's gateway, which uses this gateway as a third-party node
+and has a valid API key for that. The key stands for many clients, whom the other gateway limits and bans itself."""
 
 
 def _for_pool(sample: str, converter: str) -> str:
@@ -112,16 +112,18 @@ def charging_lines(gateway: GatewaySpec, *when: str, returned: bool) -> Iterator
 
 
 def settling_lines(*, returned: bool) -> tuple[Words, ...]:
-    """Return the rules that bill a request's calls to its API key, if the response serves them.
+    """Return the rules that count a request's calls in its API key's usage, if the response shows that they were
+    served.
 
-    - `returned`: the requests come from the relay, which bills them itself. It gets each receipt in a response header.
+    - `returned`: the requests come from the relay, which counts the usage itself. HAProxy only tells it, in a response
+      header, what was reserved in the key's quotas.
     """
     has_receipt = cond(f"var({Var.CHARGED})", "-m", "beg", "charged:")
     if returned:
         receipt = f"%[status,concat(|,{Var.VERDICT}),concat(|,{Var.CHARGED}),lua.nodegate_hand_over]"
         return (words("http-after-response", "set-header", CHARGED, receipt, "if", *has_receipt),)
-    # A streamed response is billed only if it completes, but no rule runs at its end. So it is tracked in a stick
-    # table, where HAProxy counts a response that breaks off.
+    # A streamed response counts towards its API key's usage only if it completes, but no rule runs at its end. So it is
+    # tracked in a stick table, where HAProxy counts a response that breaks off.
     is_streamed = (
         *has_receipt,
         "!",

@@ -57,18 +57,17 @@ def if_address_banned(gateway: GatewaySpec) -> Words:
 
 
 def key_ban_conditions() -> Iterator[Words]:
-    """Yield conditions, any of which means that the request's API key is banned. Frontends check them only after most
-    requests without a key have left the rules."""
+    """Yield conditions, any of which means that the request's API key is banned. They come late in a frontend's rules,
+    so that most requests without a key skip them."""
     for client in _with_whole_key(from_guard(Part.KEY_CLIENT_ID)):
         yield _if_banned(client, KEY_BANS)
 
 
 def _with_whole_key(client: str) -> tuple[str, str]:
-    """Return the samples for the two ids under which a client with an API key may be banned: its own, and that of the
-    whole key.
+    """Return the samples for the two ids under which a client with an API key may be banned: `key:NAME/ADDRESS` for one
+    user of a shared key, and `key:NAME` for all its users.
 
-    A ban of the whole key applies to all its users. Such a ban may date from when the key had a plan, or from release
-    0.5.0.
+    A shared key may have a ban of the second form from when it belonged to one customer, or from release 0.5.0.
     """
     return client, f"{client},field(1,/)"
 
@@ -92,10 +91,11 @@ def retry_after_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
-    """Count a suspicious refusal as a strike, and ban a client that has too many. The rules must follow `key_lines`.
+    """Yield the rules that count a client's suspicious refusals (strikes), and ban it if it has too many. They must
+    follow `key_lines`.
 
-    An address's strikes are read from its rate limit entry. A client with an API key gets a separate entry, because a
-    key may have several rate limit entries, and many clients.
+    An address's strikes are counted in the stick table entry for its rate limit. A client with an API key gets a
+    separate entry, because one key may have several rate limit entries, and many clients.
     """
     yield from _excuse_lines(policy)
     # Requests during a ban do not extend it.
@@ -128,7 +128,8 @@ def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
 
 def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
     has_too_many = cond(limit(f"str({policy.name}/ban/after)", Var.REFUSALS), "le", 0)
-    # A client that is identified by its API key alone may be banned even if its address looks like a proxy.
+    # Clients at a proxy's address are normally not banned. One whose id is `key:NAME`, without `/ADDRESS`, may be,
+    # because that ban hits nobody else.
     is_whole_key = cond(_KEY_CLIENT, "-m", "reg", "^[^/]+$")
     yield set_var(
         Var.PENALTY,
@@ -141,7 +142,7 @@ def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
     # HAProxy tracks only the first sample that has a value, so the address is banned only if there is no API key.
     for client, table in ((_KEY_CLIENT, KEY_BANS), (f"var({gateway.client_network})", BANS)):
         yield words("http-request", f"track-sc{TRACK_BAN}", client, "table", table, "if", *penalised)
-    # An operator may have set a longer ban while this request was in flight.
+    # Never shorten an existing ban: an operator may have set a longer one while this request was in flight.
     is_longer = cond(f"date,add({Var.PENALTY}),sub({Var.BANNED})", "gt", 0)
     yield set_var(Var.BANNED, f"sc_get_gpt0({TRACK_BAN})", *penalised)
     yield set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *penalised, *is_longer)

@@ -11,8 +11,8 @@ local concat, match, sub = table.concat, string.match, string.sub
 -- The most error responses in one body, which must fit into an HAProxy buffer.
 local MAX_RESPONSES = 200
 
--- The pattern for one call in the output of `guard.calls`: its group, the offset and length of its text, and the
--- decision on that call alone.
+-- The pattern for one call in the guard's listing of a batch. It captures the call's offset and length in the body, the
+-- guard's five-line decision on that call, and the call's JSON-RPC id, which is the decision's second line.
 local CALL = "%d+|(%d+)|(%d+)\n([^\n]*\n([^\n]*)\n[^\n]*\n[^\n]*\n[^\n]*)\n"
 
 -- The calls of a body, and whether it is a batch.
@@ -40,8 +40,8 @@ local function respond(applet, status, responses, retry_after)
   applet:send(text)
 end
 
--- The calls of a request whose body is still buffered or kept, and whether it is a batch. Defaults to one call with a
--- null id.
+-- Returns the request's JSON-RPC calls, whose ids an error response needs, and whether they form a batch. If neither an
+-- id nor the body is still available, it returns one call with the id null.
 local function calls_of(txn, pool)
   local id = guard.cut(txn:get_var(Var.DECISION) or "", "id") or txn:get_var(Var.ID)
   if id and id ~= BATCH_ID and id ~= NO_ID then return { { id = id } }, false end

@@ -45,7 +45,7 @@ _HAS_NO_LIMIT = cond(_LIMIT, "ge", UNLIMITED)
 
 
 def kept_of(limit: float) -> int:
-    """The number of connections that are kept alive under a limit."""
+    """Return how many of `limit` allowed connections may use keep-alive. The rest is reserved for new clients."""
     return int(limit * KEPT_PERCENT / 100)
 
 

@@ -33,12 +33,12 @@ TRACK_FIRST = TRACK_BAN
 refused requests need."""
 
 TRACK_BACKLOG = TRACK_RULE
-"""The stick counter slot for a lane's backlog (`shedding`). It reuses the slot for the refusing rule, which is unused
-in lanes."""
+"""The stick counter slot in which load shedding counts a lane's unfinished requests. It reuses the slot that counts
+refusals by firewall rule, because a refused request never reaches a lane."""
 
 TRACK_STREAMED = TRACK_RULE
-"""The stick counter slot for a streamed response that is billed to an API key only at its end (`api_keys`). The slot is
-taken if load shedding already tracks the request."""
+"""The stick counter slot that detects whether a streamed response breaks off, in which case it does not count towards
+its API key's usage. Load shedding uses the same slot, and has precedence."""
 
 TRACK_TUNNEL = TRACK_BAN
 """The stick counter slot for a WebSocket or event stream with an API key (`api_keys`). It reuses the slot for bans and
@@ -49,8 +49,8 @@ TRACK_STRIKES = TRACK_METHOD
 request does not count for its method."""
 
 TRACK_REFUSED_CONNECTION = TRACK_RULE
-"""The stick counter slot for the address of a refused connection. It reuses the slot for the refusing rule, which only
-requests need."""
+"""The stick counter slot that counts refused connections by address. It reuses the slot that counts refused requests,
+because a refused connection has no requests."""
 
 THROUGHPUT_SECONDS = 3
 """Seconds over which load shedding counts a lane's completed requests."""

@@ -1,8 +1,9 @@
 """Routes `GET …/nodegate/usage`, by which a client reads its API key's usage, to the daemon
 (`gateway.api_keys.own_usage`).
 
-The guard checks the key, and then refuses the request for its method or path. So these rules are in the refusals'
-backend, where they cost admitted requests nothing, and they are reached whatever the key's quota.
+The guard checks the key, and then refuses the request, because the path is not part of the nodes' API. So these rules
+intercept it in the backend that sends refusals. There they cost admitted requests nothing, and work even if the key's
+quota is used up.
 """
 
 from __future__ import annotations
@@ -26,16 +27,18 @@ MAX_CONNECTIONS = 8
 POOL_READS_PER_10S = 10
 
 _AFTER_KEY_CHECK = ("http-method", "path-unknown", "header-required")
-"""The rules by which the guard refuses a usage request after it has accepted the client and its API key."""
+"""The refusals with which the guard reacts to `GET /nodegate/usage` only because it is no call to a node. They imply
+that the client and its API key were accepted, so HAProxy passes the request to the daemon instead."""
 
 
 def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
-    """Return the lines that pass a usage request from the refusals' backend to the daemon. They must follow the check
-    for bans. The request counts against its API key's rate limit, which protects the daemon."""
+    """Return the lines that pass `GET /nodegate/usage` to the daemon, from the backend that would otherwise refuse it.
+    They must follow the check for bans. The request counts against its API key's rate limit, which protects the
+    daemon."""
     here = (
         *cond("method", "GET"),
         *cond("path_end", PATH),
-        # A ban or an exceeded rate limit would have set the rule.
+        # A client that is banned or over a rate limit has `txn.rule` set, and may not read its usage.
         *unless_found(Var.RULE),
         *if_outcome(Outcome.REFUSED),
         *cond(f"var({Var.DECISION}),field({RefusalField.RULE},|)", "-m", "str", *_AFTER_KEY_CHECK),
@@ -52,14 +55,14 @@ def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
         words("http-request", "allow", "if", *here),
         words("timeout", "server", "15s"),
         words("retries", 0),
-        # This uses `server-template`, because `server` lines are reserved for nodes.
+        # This uses `server-template`, because nodegate takes every `server` line for a node.
         words("server-template", "usage", 1, socket, "maxconn", MAX_CONNECTIONS),
     )
 
 
 def _pool_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Let a pool that this gateway has joined as a volunteer read its usage a few times beyond its rate limit. The pool
-    must be able to learn of a lowered limit while it exceeds that limit."""
+    """Return the rules that let another gateway, which uses this one as a third-party node, call `GET /nodegate/usage`
+    a few times beyond its rate limit. Otherwise it could not learn of a lowered limit while it exceeds that limit."""
     is_over = (*cond("path_end", PATH), *cond(f"var({Var.RULE})", "-m", "beg", "budget-"), *IF_POOL_KEY)
     entry = own_key(f"{from_guard('account')},concat(|usage)", gateway.guarded.sharing)
     is_rare = cond(f"sc_gpc0_rate({TRACK_RATE})", "le", POOL_READS_PER_10S)

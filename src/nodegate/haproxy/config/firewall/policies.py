@@ -33,20 +33,21 @@ SHARED_MAPS = (GUARD, LIMITS, MESSAGES)
 POLICY_MAPS = ("networks", "proxies", "cors")
 
 PROXY = "1"
-"""The value that marks a trusted proxy in a policy's `proxies` map. Other values mark addresses that HAProxy would
-otherwise mistake for a trusted proxy."""
+"""The value that marks a trusted proxy in a policy's `proxies` map. The map also has entries with another value, which
+keep IPv6 addresses that embed a proxy's IPv4 address from matching."""
 
 MAX_BUFFERED_BYTES = 14_336
 """The largest request (headers and body) that is sure to fit into a default buffer: a batch of about 60 calls. Larger
 ones go through the relay (`relay.large_bodies`), because larger buffers would slow down every request."""
 
 MAX_HISTORY_BYTES = 98_304
-"""The largest REST response from a node with more history that can replace another node's 404 without being fetched
-twice. It fits a block of IOTA's HORNET node as JSON."""
+"""The largest response, in bytes, that HAProxy can take from the relay to replace a pruned node's 404 in a REST API. A
+larger one has to be fetched from the unpruned node a second time. The size fits a block of IOTA's HORNET node as
+JSON."""
 
 MAX_TRANSACTIONS = MAX_BUFFERED_BYTES // 2676
-"""The most transactions in a response of IOTA's IRI node for which missing ones are fetched from other nodes. So many
-fit into one HAProxy buffer."""
+"""The most transactions that a call to IOTA's IRI node may ask for, if HAProxy is to fetch those that the node lacks
+from other nodes. At 2,676 bytes each, this many fit into one HAProxy buffer."""
 
 UNLIMITED = 2_000_000_000
 
@@ -86,11 +87,13 @@ class EnforcedPolicy:
     subscriptions: bool = False
     """The gateway serves subscriptions and filters itself, and terminates their WebSockets."""
     monotonic: bool = False
-    """The policy says how to ask a node for its head, so reads can be kept monotonic in a pool that is not EVM."""
+    """Whether the policy says how to ask a node for its head. Pools other than EVM need that for monotonic reads, by
+    which a client never sees an older block than before."""
     logs_method: str | None = None
     """The method for EVM logs, if the policy has one."""
     hash_lookups: tuple[str, ...] = ()
-    """The methods that look something up by hash, and are retried on a least-pruned node (`retries.pruned`)."""
+    """The methods that look something up by hash. If a pruned node finds nothing, the call is retried on a node with
+    the longest history."""
     has_writing_queries: bool = False
     """Whether a method carries both reads and transactions, which only keywords in the body distinguish. Calls with
     these keywords prefer trusted nodes."""
@@ -111,8 +114,8 @@ class GuardedPools:
     crowded: frozenset[str] = frozenset()
     """The pools that have too many nodes for separate lanes, so that all their methods share one backend."""
     plain: frozenset[str] = frozenset()
-    """The pools that have no policy, but still have a separate lane for non-idempotent requests: plain HTTP pools, and
-    pools in which some nodes refuse requests that others accept."""
+    """The pools that have no policy, but still have a separate lane for non-idempotent requests: those whose API has no
+    method name in the body, and those with provider limits."""
     sharing: Sharing = field(default_factory=Sharing)
     """The peers with which bans and counters are shared."""
 
@@ -129,8 +132,8 @@ class GuardedPools:
         return self.policies[name]
 
     def lanes(self, pool: str) -> Mapping[str, LaneConfig]:
-        """Return a pool's lanes by name, which may include the main lane. The result is empty if the pool has a single
-        backend, as one with very many nodes does."""
+        """Return the lane configurations of a pool, by lane name. The result is empty if all the pool's requests share
+        one backend, as in a pool with very many nodes."""
         if pool in self.plain:
             return {ONCE_LANE: LaneConfig(concurrency=None, queue_timeout=None, once=True)}
         policy = self.of(pool)

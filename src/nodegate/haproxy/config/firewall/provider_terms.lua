@@ -75,7 +75,8 @@ local function list_of(calls)
   local times, names = {}, {}
   for _, call in ipairs(calls) do
     local method = guard.cut(call.decision, "method")
-    -- Refused and unlisted methods are not counted, because clients could invent any number of names.
+    -- A batch with a refused method, or one that the policy does not list, gets no per-method counts, because clients
+    -- could invent any number of names.
     if sub(call.decision, 1, 1) ~= "o" or method == "unlisted" then return "" end
     if not times[method] then names[#names + 1] = method end
     times[method] = (times[method] or 0) + 1
@@ -103,7 +104,7 @@ end)
 
 core.register_fetches("nodegate_throttled", function(txn)
   local _, is_throttling = guard.error_class(txn:get_var(Var.POOL), txn.f:status(), txn.f:res_body() or "")
-  -- Otherwise return nothing at all, because HAProxy would treat even nil as a present sample.
+  -- If the provider is not throttling, return no value at all: HAProxy would treat even nil as a present sample.
   if is_throttling then return "yes" end
 end)
 

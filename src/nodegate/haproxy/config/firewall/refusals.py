@@ -58,7 +58,8 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.REASON, from_guard("reason"), *by_guard),
         set_var(Var.RULE, _field(RefusalField.RULE), *by_guard),
         *(empty_get_lines() if policy.style is errors.Style.JSON_RPC else ()),
-        # Refusals by HAProxy's own rules take their message from a map.
+        # If HAProxy has refused the request instead of the guard, as for a rate limit, a map supplies
+        # `STATUS|RETRY_AFTER|MESSAGE`.
         set_var(Var.REASON, f"var({Var.RULE}),map_str({map_reference(MESSAGES)})", *by_rule),
         set_var(Var.STATUS, f"var({Var.REASON}),field(1,|),add(0)", *by_rule),
         set_var(Var.RETRY, f"var({Var.REASON}),field(2,|)", *by_rule),

@@ -63,7 +63,8 @@ def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]
         yield set_var(Var.CLIENT, from_guard("client"))
         yield set_var(Var.CLIENT_NETWORK, f"var({Var.CLIENT}),ipmask(32,64),concat()")
     yield from bans.acl_lines(gateway)
-    # With service routes, every request is about to get forwarding headers, so a proxy's must be detected now.
+    # With service routes, HAProxy is about to add X-Forwarded-For to every request. So this is the last point at which
+    # that header reveals a proxy.
     if gateway.services is not None:
         yield _mark_proxied_for_relay()
 
@@ -109,7 +110,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         yield _mark_proxied_for_relay()
     yield from sanitize_headers(forwarded=gateway.services is not None)
     yield from trailers.refusal_lines(gateway)
-    # The request counts for its method only if nothing else refuses it.
+    # The per-method rate limits come after the other checks, so that a request which those refuse does not use them up.
     yield from rate_limit_lines(gateway.guarded.sharing)
     yield from api_keys.charging_lines(gateway, *unless_found(Var.RULE), returned=returned)
     yield stop_if_refused()
@@ -288,7 +289,8 @@ def cors_lines(gateway: GatewaySpec) -> Iterator[Words]:
 def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
     """Yield a lane's policy rules: charge the client unless it is exempt, set the method's timeout, and log the rule
     behind an error response from HAProxy itself."""
-    # The history lane gets only retries, which carry no decision of the guard.
+    # The lane for pruned data needs no policy rules: it gets only retries, which lack the guard's decision with the
+    # cost and timeout.
     if policy is None or lane == HISTORY_LANE:
         return
     if lane != UPGRADE_LANE:
@@ -297,12 +299,13 @@ def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
         # Fair queuing: the lightest user goes first, because HAProxy orders its queues by arrival time plus offset.
         yield words("http-request", "set-priority-offset", QUEUE_DELAY)
     yield words("http-request", "set-timeout", "server", from_guard("timeout"))
-    # Log the rule that HAProxy's own error response names (`error_responses`). Only such a response lacks
-    # `txn.verdict`, because it skips the `http-response` rules.
+    # For HAProxy's own error responses, copy the cause from X-Nodegate-Rule (such as `timeout`) to the access log. Only
+    # these responses lack `txn.verdict`, because they skip the `http-response` rules.
     named = words("http-after-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)")
     yield (*named, "unless", *if_found(Var.VERDICT), "or", *counting_condition())
 
 
 def retry_conditions(lane: str) -> tuple[Words, ...]:
-    """The condition that a request may be retried; empty if all may."""
+    """Return the condition under which a request of this lane may be retried: the guard has found it idempotent. The
+    lane for pruned data gets no condition, because all its requests may be."""
     return () if lane == HISTORY_LANE else (if_guard("idempotent"),)

@@ -155,7 +155,8 @@ def _gateways(sharing: Sharing, paths: Paths) -> Peers:
     else:
         lines = [words("bind", sharing.listen, *tls), words("server", sharing.me, *tls)]
     for other in others:
-        # One connection carries both directions, so a peer without TLS needs no access to this port.
+        # A peer without TLS cannot connect to this gateway's TLS port, so this gateway connects to it in plain text.
+        # That one connection replicates in both directions.
         options = tls if other.tls else ()
         lines.append(words("server", other.name, other.address, *options))
     return Peers(name=SECTION, lines=tuple(lines))

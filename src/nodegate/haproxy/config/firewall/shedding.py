@@ -36,8 +36,8 @@ lane's total. Many busy clients together are an ordinary overload.
 """
 
 TARGET_DELAY_SHARE = 0.1
-"""The queueing delay that load shedding aims for, as a share of the lane's queue timeout. The delay is at least
-`THROUGHPUT_SECONDS`."""
+"""The queueing delay that load shedding aims for, as a share of the lane's queue timeout. The target is never shorter
+than the few seconds over which throughput is measured."""
 
 
 def shedding_lines(style: errors.Style, pool: str, queue_timeout: float) -> Iterator[Words]:
@@ -63,7 +63,8 @@ def shedding_lines(style: errors.Style, pool: str, queue_timeout: float) -> Iter
     in_time = f"var({Var.COMPLETED}),mul({target_delay}),div({THROUGHPUT_SECONDS}),add({Var.AT_NODES})"
     limits = (_counter("conn_rate"), in_time, f"var({Var.AT_NODES}),mul(2)")
     overloaded = [word for limit in limits for word in cond(f"{limit},sub({Var.BACKLOG})", "lt", 0)]
-    # Retry-After is the time to work off the backlog. After the queue timeout none of it is left in any case.
+    # Retry-After is the time that the nodes need to finish the lane's pending requests. It is capped at the queue
+    # timeout, after which none of them is still queued.
     drain_seconds = f"var({Var.BACKLOG}),mul({THROUGHPUT_SECONDS}),div({Var.COMPLETED}),add(1)"
     yield set_var(Var.RETRY, drain_seconds, *overloaded)
     yield set_var(Var.RETRY, f"int({max_retry})", *cond(f"var({Var.RETRY})", "gt", max_retry))

@@ -40,8 +40,8 @@ def issuer_lines(guarded: GuardedPools) -> tuple[Words, ...]:
 
 
 def server_lines(lane: str) -> tuple[Words, ...]:
-    """Return the rule that sends a request to the node that issued its JWT. All servers of the issuer lane have weight
-    0, so there is no failover if that node is down."""
+    """Return the rule that sends a request to the node that issued its JWT. All servers in the lane for such requests
+    have weight 0, so there is no failover if that node is down."""
     if lane != ISSUER_LANE:
         return ()
     return (words("use-server", f"%[var({Var.ISSUER})]", "if", *if_found(Var.ISSUER)),)

@@ -14,8 +14,9 @@ from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.contract.variables import Var
 
 _HEADER_OVERHEAD = len(": \r\n")
-"""Bytes per header that the sample `req.hdrs` includes, but HAProxy's buffer does not store. The sample's final empty
-line needs no correction: it is as long as the buffer's two end markers."""
+"""Bytes per header that the sample `req.hdrs` includes, but HAProxy's buffer does not store. Trailers are detected by
+comparing the two sizes, so these bytes are subtracted. The sample's final empty line is not: it is as long as the
+buffer's two end markers."""
 
 
 def refusal_lines(gateway: GatewaySpec) -> tuple[Words, ...]:

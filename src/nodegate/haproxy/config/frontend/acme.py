@@ -13,7 +13,8 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "challenges"
-"""The name of the backend that leads to the local ACME client. Its server is not a node, so the planner ignores it."""
+"""The name of the backend that leads to the local ACME client, such as certbot. The daemon leaves its servers alone,
+because they are not nodes."""
 
 QUEUE_BACKEND = f"{BACKEND}-queue"
 """The name of the backend that queues ACME challenges, so that only one at a time is tried on the cluster's gateways.
@@ -94,7 +95,8 @@ def search_frontend(gateway: GatewaySettings, paths: Paths) -> tuple[Frontend, .
 
 
 def backends(gateway: GatewaySettings, paths: Paths) -> tuple[Backend, ...]:
-    """The backends for challenges. They use `server-template`, because `server` lines are reserved for nodes."""
+    """The backends for challenges. They use `server-template`, because nodegate takes every `server` line for a
+    node."""
     if gateway.acme is None:
         return ()
     # The ACME client listens on either IPv4 or IPv6 loopback, so a refused connection is retried on the other.

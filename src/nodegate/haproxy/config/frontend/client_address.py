@@ -39,8 +39,11 @@ class Mark(StrEnum):
 
 
 def ipv4_lookalikes(listed: Iterable[str]) -> dict[str, str]:
-    """Entries that keep IPv6 addresses from matching IPv4 networks. If no IPv6 network matches, HAProxy retries with
-    the embedded IPv4 address, also for 6to4 (RFC 3056) and IPv4-compatible addresses (RFC 4291)."""
+    """Return the map entries that keep IPv6 addresses from matching the IPv4 networks in `listed`.
+
+    If no IPv6 network matches, HAProxy looks up the IPv4 address embedded in a 6to4 (RFC 3056) or IPv4-compatible (RFC
+    4291) address. So without these entries, `2002:c000:201::` would pass for `192.0.2.1`.
+    """
     if not any("." in network for network in listed):
         return {}
     return dict.fromkeys(("2002::/16", "::/96"), "open")
@@ -103,7 +106,8 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield mark_proxied(*proxied)
     scheme = "req.hdr(x-forwarded-proto,1),lower"
     yield set_var(Var.REPORTED_PROTO, scheme, *cond(scheme, "-m", "str", "http", "https"), *proxied)
-    # HAProxy does not split at commas after a quote, so a client's quote would hide the entries that proxies append.
+    # Discard the address header's entries up to its last quotation mark. HAProxy does not split at commas after an open
+    # quote, so a client could otherwise hide the addresses that proxies append.
     quoted = cond(f"req.fhdr({name})", "-m", "sub", '"')
     yield words(
         "http-request", "replace-header", name, '^.*"[^,]*(.*)$', r"unknown\1", "if", *quoted, *proxied

@@ -34,8 +34,8 @@ from nodegate.haproxy.contract.paths import METHODS, map_reference
 from nodegate.haproxy.contract.variables import Var
 
 DYNAMIC_POOL = f"pool_%[var({Var.POOL})]"
-"""The pool's backend as a dynamic name, for lanes that some pools lack: HAProxy rejects a static name without a
-backend."""
+"""The name of the pool's backend as a log-format string, which HAProxy resolves per request. Unlike a literal name, it
+is valid in `use_backend` even with the suffix of a lane that some pools lack."""
 
 
 def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
@@ -73,7 +73,7 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     yield from _to_caches(gateway, returned=returned)
     for policy, here in under:
         yield _to(refusals_name(policy.name), *if_found(Var.RULE), *here)
-    # Most requests take the main lane, so it is tested before the other lanes.
+    # Most requests take the lane `read`, so it is tested before the other lanes.
     yield from lane_rules(gateway, pool, MAIN_LANE, *if_guard("main"))
     for name, here in crowded:
         yield from lane_rules(gateway, f"pool_{name}", MAIN_LANE, *if_outcome(Outcome.OTHER_LANE), *here)
@@ -112,8 +112,9 @@ def _to_caches(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         yield _to(finalized.REPORTS_BACKEND, *if_found(Var.HITS))
     if cache.is_enabled(gateway):
         yield _to(cache.BACKEND, *cache.if_state("hit", "stale"))
-        # Two kinds of request from the relay skip the backend that caches large responses: a miss of the persistent
-        # cache would pass HAProxy a third time, and a retry would lose its list of failed attempts.
+        # The backend that caches large responses sends a request through HAProxy again. Two kinds of request from the
+        # relay must skip it: a miss of the persistent cache, which is already on its second trip, and a retry, which
+        # would lose its list of failed attempts.
         undecided = (*unless_found(Var.DECIDED), *unless_found(Var.TRIED)) if returned else ()
         yield _to(cache.FILL_BACKEND, *cache.IF_FILL, *undecided)
 
@@ -131,10 +132,10 @@ def _to_relay(policy: EnforcedPolicy, here: Words, *, returned: bool) -> Iterato
 
 
 def _lanes_with_all_nodes(gateway: GatewaySpec) -> tuple[str, ...]:
-    """Return the lanes of a single-pool gateway that include all nodes, and so get most calls, highest concurrency
-    first.
+    """Return the lanes that get a `use_backend` rule of their own on a single-pool gateway, highest concurrency first.
 
-    Each gets its own `use_backend` rule, because comparing a lane's name costs a sixth of building a backend's name.
+    They are the lanes that include all nodes, and so get most calls; the lanes for plain reads and WebSockets have
+    other rules. Comparing a lane's name takes a sixth of the CPU time of building a backend's name per request.
     """
     lanes = {
         name: lane_config.concurrency or math.inf

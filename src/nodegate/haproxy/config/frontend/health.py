@@ -57,7 +57,7 @@ def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     """Return the TCP backends that pass health checks to the internal listener, if the PROXY protocol is on. They use
-    `server-template`, because `server` lines are reserved for nodes."""
+    `server-template`, because nodegate takes every `server` line for a node."""
     options = gateway.settings.gateway
     if options.health is None or not options.proxy_protocol:
         return ()
@@ -107,9 +107,9 @@ def _http_lines(pools: Sequence[str]) -> tuple[Words, ...]:
 
 
 def empty_get_lines() -> tuple[Words, ...]:
-    """Respond to an empty `GET /` or `GET /health` for a JSON-RPC pool, which health checks that were written for geth
-    or IOTA's node send. The guard refuses it, so these rules are in the refusals' backend and cost other requests
-    nothing."""
+    """Return the rules that respond to `GET /` or `GET /health` in a JSON-RPC pool: 200 if a node is ready, otherwise
+    503. Health checks for geth or IOTA's node send these requests. The guard refuses them, so the rules are in the
+    backend that sends refusals, where they cost other requests nothing."""
     empty_get = (
         *if_equals(Var.RULE, "http-method", "key-required"),
         *cond("method", "GET", "HEAD"),
@@ -118,7 +118,7 @@ def empty_get_lines() -> tuple[Words, ...]:
         "!",
         *cond("req.hdr(upgrade)", "-m", "found"),
     )
-    # The main lane's backend has no lane suffix, so the prefix and the pool's name identify it.
+    # Count the usable servers of the backend `pool_NAME`, which is the pool's lane for plain reads.
     ready = f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv"
     is_check = if_found(Var.READY)
     none_ready = cond(f"var({Var.READY})", "eq", 0)

@@ -34,8 +34,9 @@ CLEAR_HTTP2 = words("no", "option", "disable-h2-upgrade")
 """Makes a frontend accept HTTP/2 without TLS (h2c), which HAProxy detects by its preface."""
 
 RETIRED_ACL, RETIRED = 1_000_000, "retired"
-"""The id of an ACL, and the pattern that the daemon adds to it in an old worker that must accept no further request.
-A variable would be simpler, but HAProxy's command to set one is experimental."""
+"""The id of an ACL that serves as a switch, and the pattern that turns it on. The daemon adds the pattern to make an
+old HAProxy worker reject all further requests. A variable would be simpler, but HAProxy's command to set one is
+experimental."""
 
 _HOST = re.compile(r"\*|[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]")
 
@@ -71,8 +72,9 @@ def _reject_when_retired() -> Words:
 
 
 def calls(gateway: GatewaySpec) -> Frontend:
-    """The frontend for calls that the relay sends back: parts of batches, and large bodies with their decision. They
-    keep the client and id of the original request."""
+    """Build the frontend for clients' calls that the relay sends back to HAProxy on their way to a node, such as the
+    parts of a split batch, or a large body that it has validated. They keep the client and id of the original
+    request."""
     options = gateway.settings.gateway
     return Frontend(
         name=handover.CALLS,

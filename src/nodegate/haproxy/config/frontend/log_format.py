@@ -93,9 +93,12 @@ _BODY = f"var({Var.BODY}),json(utf8s)"
 
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """The `global` lines that choose the log's target. HAProxy's own target for a descriptor is only the fallback,
-    because it drops a line when two threads write at once. A gateway without a log has them too: they load the guard's
-    library, which also serves half-closed connections."""
+    """Return the `global` lines that load the guard's library as the writer of the access log.
+
+    HAProxy's own logging to a file descriptor is only the fallback, because it drops a line when two threads write at
+    once. The lines are needed even if the log is off, because the library also handles clients' half-closed
+    connections.
+    """
     directory = gateway.paths.directory
     return (
         # The master keeps its environment across reloads, so the previous log target must be cleared.
@@ -108,8 +111,8 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """Yield the access log's format and target, and the rules that save values for it: the arrival time (which bans
     also use), the original path, and the start of the body.
 
-    - `returned`: the requests come from the relay or another gateway, so the log names their original peer and
-      WebSocket.
+    - `returned`: the requests come from the relay or another gateway, so the log names the address that originally
+      connected, and the id of the WebSocket that carried the call.
     """
     options = gateway.settings.gateway
     if options.access_log or gateway.policies:

@@ -71,8 +71,11 @@ def _native_path_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _policy_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Set `txn.policy` to the kind in the routes map, or to the pool's own policy. The map omits pools' own policies:
-    it changes at run time, and could name one that the running HAProxy lacks."""
+    """Yield the rules that set `txn.policy` to the name of the request's policy.
+
+    The name is normally the pool's kind, from the routes map. A pool with a policy of its own gets a rule instead: the
+    map changes at run time, and could name a policy that the running HAProxy has not loaded.
+    """
     if gateway.policies:
         yield set_var(Var.POLICY, f"var({Var.ROUTE}),field(3,/)")
     for pool, name in sorted(gateway.guarded.names.items()):

@@ -11,7 +11,8 @@ from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "registration"
-"""The name of the backend that leads to the registration page. Its server is not a node, so the planner ignores it."""
+"""The name of the backend that leads to the registration page. The daemon leaves its server alone, because it is not a
+node."""
 
 
 def frontend_lines(settings: Settings) -> Iterator[Words]:
@@ -28,8 +29,8 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
     client = Var.CLIENT if options.trusted_proxies else Var.SESS_CLIENT
     yield words("http-request", "add-header", "X-Forwarded-For", f"%[var({client})]", "if", *here)
     yield set_var(Var.VERDICT, "str(served)", *here)
-    # Links and forms carry owners' bearer tokens. So the logged path ends at the page's name, and bodies are not
-    # logged.
+    # The registration page's URLs and forms contain volunteers' secret tokens. So the log gets only the first path
+    # segment below the page's prefix, and no body.
     if options.access_log:
         segments = (settings.portal.path or "").count("/") + 2
         yield set_var(Var.PATH, f"path,field(1,/%,{segments}),bytes(0,256)", *here)
@@ -39,8 +40,8 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
 
 
 def backends(settings: Settings) -> tuple[Backend, ...]:
-    """Return the registration page's backend. It uses `server-template`, because `server` lines are reserved for
-    nodes."""
+    """Return the registration page's backend. It uses `server-template`, because nodegate takes every `server` line for
+    a node."""
     if not is_enabled(settings):
         return ()
     return (

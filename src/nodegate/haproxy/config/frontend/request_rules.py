@@ -48,7 +48,7 @@ def request_rules(
     yield from log_format.log_lines(gateway, returned=is_routed)
     if gateway.proxied and (
         is_routed or not options.trusted_proxies
-    ):  # In the other proxied case, `client_address.header_lines` has already set the client's address.
+    ):  # Default to the connection's client, unless it has already been read from a trusted proxy's header.
         yield set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})")
     if not gateway.all_guarded:
         yield words("http-request", "deny", "deny_status", 405, "if", *cond("method", "CONNECT", "TRACE"))
@@ -66,7 +66,8 @@ def request_rules(
     if speaks_grpc:
         yield from grpc.call_lines(gateway)
     if gateway.policies:
-        # The CORS rules precede the policy's refusals, so that a page of an allowed origin can read those too.
+        # The CORS rules come before validation, so that a web page from an allowed origin can also read why its request
+        # was refused.
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
         yield grpc.exposed_headers_line(gateway)

@@ -71,13 +71,14 @@ def stop_if_refused() -> Words:
 
 
 def from_guard(part: str) -> str:
-    """Return the sample expression that applies the converter `lua.nodegate_PART` to the guard's decision, usually to
-    extract a `Part`. The sample has no value if the decision lacks that part."""
+    """Return the sample expression for one value from the guard's decision on the request, such as `lane` or `cost`. It
+    applies the converter `lua.nodegate_PART`, and has no value if the decision lacks that part."""
     return f"var({Var.DECISION}),lua.nodegate_{part}"
 
 
 def if_guard(part: str) -> Words:
-    """Return the condition that the guard's decision has the given `Part`."""
+    """Return the condition that the guard's decision on the request has the value or flag `part`, such as
+    `idempotent`."""
     return ("{", from_guard(part), "-m", "found", "}")
 
 
@@ -92,7 +93,8 @@ def guard_flag(flag: DecisionField) -> str:
 
 
 def if_route(*routes: Route) -> Words:
-    """Return the condition that the guard's decision sends the request to the relay, with one of `routes`."""
+    """Return the condition that the guard sends the request to the relay for one of the reasons in `routes`, such as a
+    broadcast or the persistent cache."""
     return (*if_outcome(Outcome.FAN_OUT), *cond(from_guard(Part.ROUTE), "-m", "str", *routes))
 
 

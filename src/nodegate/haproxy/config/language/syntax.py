@@ -23,7 +23,8 @@ MAX_WORDS = 64
 
 
 class Expanded(str):
-    """A word in which HAProxy expands an environment variable. Never equal to a user's string, which stays literal."""
+    """A configuration word in which HAProxy is to expand an environment variable. It equals only itself, so that the
+    cache of rendered lines never confuses it with a user's string of the same text, which must stay literal."""
 
     __slots__ = ()
 
@@ -64,7 +65,8 @@ CACHE_STORE = _guard_sample("cache_store")
 CACHE_SPLIT = _guard_sample("cache_split")
 """The sample that says which calls of a batch are in the head cache."""
 BLOCK_SERVER = _guard_sample("block_server")
-"""The sample that names a server whose node has the newest block that the request needs."""
+"""The sample that names a server whose node has the recent block that the request needs. It is `?` if the relay must
+choose the node, and has no value if normal load balancing applies."""
 
 _PLAIN = re.compile(r"[A-Za-z0-9_.,:;/@%+=\[\]{}()<>*^|!?&~-]+")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")

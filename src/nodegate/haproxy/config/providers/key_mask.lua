@@ -93,8 +93,8 @@ function KeyMask:forwardable(message)
   if safe ~= body then
     if is_sending then return 0 end
     self.removed = ""
-    -- If the buffer has no space for the removed bytes, one byte is left unforwarded, so that HAProxy calls the filter
-    -- again.
+    -- Write the masked text back. It includes bytes that an earlier call took out as the possible start of a key, so it
+    -- may not fit. In that case, write what fits and leave a byte unforwarded, so that HAProxy calls the filter again.
     if message:set(safe) ~= #safe then
       if message:set(sub(safe, 1, #body)) ~= #body then error("a response of a node with a key cannot be masked") end
       local forwarded = math.min(#body - 1, #safe - held)

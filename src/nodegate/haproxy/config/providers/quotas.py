@@ -116,9 +116,10 @@ def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def calls_of(key: str) -> Iterator[tuple[str, int]]:
-    """Parse the stick table key of a provider's counter into pairs of a name and the calls that one count stands for.
+    """Parse the stick table key of a provider's usage counter. Yield what it counts, a node or a node's method, and how
+    many calls each increment stands for.
 
-    `NODE|PID` yields `(NODE, 1)`, and `NODE|PID|eth_call*2` yields `(NODE/eth_call, 2)`.
+    `NODE|PID` yields `(NODE, 1)`. `NODE|PID|eth_call*2`, for batches of two calls, yields `(NODE/eth_call, 2)`.
     """
     node, _, rest = key.partition("|")
     called = rest.partition("|")[2]
@@ -176,7 +177,8 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
             *cond(_term(Term.RATE), "gt", 0),
             *cond(f"{_term(Term.RATE)},sub({Var.SPENT})", "lt", 0),
         ),
-        # A cooldown that ends now blocks nothing, but tells the daemon that the rate limit was reached.
+        # Tell the daemon that the provider's rate limit was reached, by recording a cooldown for the node. The cooldown
+        # ends at once, so it blocks no request.
         words(
             "http-request",
             "sc-set-gpt0(0)",
@@ -186,7 +188,7 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
         ),
         *_responses("http-request", refused, has_lua=has_lua),
         words("http-request", "sc-add-gpc(0,1)", counted, "if", *metered),
-        # A compressed response cannot be inspected.
+        # Ask the provider for an uncompressed response, so that HAProxy can search it for throttling errors.
         words("http-request", "del-header", "Accept-Encoding", "if", *metered),
     )
 
@@ -324,8 +326,8 @@ def pool_lines() -> tuple[Words, ...]:
     """Return a lane's rules for provider limits. They mark the gateway's own calls, and turn the internal status 425
     into a response for the client when no node has taken the request."""
     last = cond("status", REFUSED)
-    # A call that a volunteer's gateway has declined gets its final status first, so that the other gateway's rule is
-    # not logged as this gateway's.
+    # If a volunteer's gateway has declined the call, replace the internal status 425 with 200, 403 or 503. This must
+    # come first: the later rules would log a 425 as a refusal by this gateway.
     declined = (
         words(
             "http-response", "set-status", status, "if", *last, *cond(f"res.hdr_val({DECLINED})", *original)
@@ -342,8 +344,8 @@ def pool_lines() -> tuple[Words, ...]:
         words("http-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)", "if", *last),
         words("http-response", "set-status", 200, "if", *last, *if_equals(Var.RULE, *PERMANENT_RULES)),
         words("http-response", "set-status", 429, "if", *last),
-        # The verdict is corrected in this late phase, because the frontend's `http-response` rule marks any response as
-        # served.
+        # Log a request that exceeded a provider's limit as "refused". This needs `http-after-response`, because the
+        # frontend's `http-response` rule marks every response as "served".
         words(
             "http-after-response",
             f"set-var({Var.VERDICT})",

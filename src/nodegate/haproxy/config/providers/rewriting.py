@@ -36,8 +36,8 @@ version. Their servers are placeholders, not nodes."""
 
 
 BY_HEADER = "by-header"
-"""The name of the listener that reads the chosen node from an internal header instead of Host. It serves the pools that
-do not send each node its own Host header."""
+"""The name of the rewriting frontend's second listener, which learns the chosen node from an internal header. The first
+learns it from Host, which works only for pools that send each node its own Host header."""
 
 
 DEFAULT_HEADERS = ("authorization", "x-api-key")
@@ -68,13 +68,13 @@ class Upstream(IntEnum):
     HOST = 4
     """The Host header for the node."""
     NAME = 5
-    """The node's SNI name, or `NO_NAME`."""
+    """The node's TLS server name (SNI), or the placeholder `NO_NAME` if none is sent."""
     PATH = 6
     SOCKET = 7
     """The node's path for WebSockets."""
     STRIP = 8
-    """The number of leading path segments to strip, which are the base path of the pool's other nodes, or
-    `WHOLE_PATH`."""
+    """The number of leading segments of the request's path that the node's own path replaces, or `whole` for all of
+    them. These segments are the base path that the pool's other nodes expect."""
     EXTERNAL = 9
     """1 for a provider's node, which must not learn the client's identity."""
     SOCKET_PORT = 10
@@ -246,7 +246,8 @@ def _backend(name: str, options: Words, connect_timeout: float, own_lines: Itera
         *own_lines,
         # A WebSocket cannot be retried, so it takes a server without the short TCP acknowledgement timeout.
         words("use-server", "websocket1", "if", *cond("req.hdr(upgrade)", "-m", "found")),
-        # These use `server-template`, because `server` lines are reserved for nodes. `set-dst` supplies the address.
+        # These use `server-template`, because nodegate takes every `server` line for a node. `set-dst` supplies the
+        # address.
         words("server-template", "node", 1, "0.0.0.0:0", *options, *connections.server_options()),
         words("server-template", "websocket", 1, "0.0.0.0:0", *options, "weight", 0),
     )

@@ -9,7 +9,8 @@
 do
   -- The most memory that the copied requests and responses may take in one HAProxy thread.
   local MAX_HELD_BYTES = 64 * 1024 * 1024
-  -- Bytes that each copy counts in addition to its size, which also bounds the number of copies.
+  -- Bytes that each audit sample counts against the memory budget on top of its size, so that the budget also limits
+  -- the number of samples.
   local OVERHEAD_BYTES = 64 * 1024
   local SEND_TIMEOUT_MS = 5 * 1000
   local CLIENT_FRONTENDS = { clients = true, forwarded = true, calls = true, history = true }
@@ -35,8 +36,9 @@ do
     self.chunks = nil
   end
 
-  -- Counts `bytes` of this copy against the memory budget, and drops the copy if its server now holds more than remains
-  -- free. So one server's unfinished responses cannot displace those of the others.
+  -- Counts `bytes` of this audit sample against the memory budget. Drops the sample if those from the same node now
+  -- take more memory than remains free, so that one node's unfinished responses cannot crowd out the other nodes'
+  -- samples.
   function Sample:hold(bytes)
     self.size = self.size + bytes
     held_bytes = held_bytes + bytes
@@ -67,8 +69,8 @@ do
     self.line = f:method() .. " " .. (f:pathq() or "/")
     self.accept = f:req_fhdr("accept")
     self.chunks = { body }
-    -- A body that exceeds HAProxy's buffer is copied as it streams by. The relay has admitted it within its own memory
-    -- budget.
+    -- A request body that exceeds HAProxy's buffer is copied as it streams by. It needs no memory limit here, because
+    -- such bodies come through the relay, which limits their total size.
     if #body < (f:req_body_size() or 0) then
       self.chunks = {}
       filter.register_data_filter(self, channel)
@@ -93,9 +95,10 @@ do
     if not chunk then return end
     table.insert(self.chunks, chunk)
     if self.server then self:hold(#chunk) end
-    -- An oversized response is still reported, or a node could hide a wrong result by padding it.
+    -- If a response is too large to copy, the relay still gets the request, marked as truncated. Otherwise a node could
+    -- evade audits by padding a wrong result.
     if self.chunks and self.size > Sample.max_bytes then
-      -- Keep only the sample's first line and the request's body.
+      -- Drop the oversized response. The first three chunks are a line of metadata, a newline and the request's body.
       self.chunks = { table.unpack(self.chunks, 1, 3) }
       self.headers["x-truncated"] = { "1" }
       self:send()

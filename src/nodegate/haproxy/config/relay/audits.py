@@ -13,10 +13,10 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE, MAX_SAMPLE_BYTES
 
 REQUESTS_PER_WATCHED = 4
-"""The audit filter looks at one in this many requests, and ignores the others at once.
+"""One in this many requests is a candidate for an audit. HAProxy runs the others without the sampling filter.
 
-Every large batch that it looks at is copied, and the relay audits only some of the calls. That finds a wrong result
-much sooner than auditing all calls of fewer batches.
+A candidate's chance of being copied to the relay grows with its number of calls, so a large batch always is. Auditing a
+few calls of many batches finds a wrong result much sooner than auditing all calls of a few.
 """
 
 

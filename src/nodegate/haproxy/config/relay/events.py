@@ -1,9 +1,8 @@
 """Beacon event streams: HAProxy hands them to the relay, which reopens them at another node
 (`nodegate.relay.event_streams`).
 
-The client is charged and counted here, once. The requests to nodes have no account, or a stream would take two of its
-client's concurrent requests for as long as it lasts. While the relay is down, a stream takes the fallback of
-`finalized`.
+The client is charged and counted once, at the handover. The relay's requests to nodes do not count for the client, or
+each stream would take two of its concurrent requests. While the relay is down, a stream goes straight to a node.
 """
 
 from __future__ import annotations
@@ -71,7 +70,8 @@ def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
             *cond("method", "GET"),
             *(_IS_RECHECK if returned else finalized.IF_ROOM),
         )
-        # Without the mark, the relay's later checks of the stream would mistake a proxy's client for a local one.
+        # Mark a stream that came through a proxy with `Via`. The relay later has the stream validated again without the
+        # proxy's headers, and its client must not pass for a local one.
         if not returned:
             yield mark_proxied(*IF_HANDED_OVER, *here, *HAS_PROXY_HEADERS)
 

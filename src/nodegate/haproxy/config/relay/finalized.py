@@ -1,8 +1,9 @@
 """Calls about finalized blocks: the relay serves them from its persistent cache. See docs/decisions/caching.md.
 
-A miss returns through the frontend `calls`, where it is charged and logged like any request. Hits are charged and
-logged when the relay's response passes, by the decision that it attaches. Those of a split batch or a large body are
-reported in a request without a body, because HAProxy still has to admit them.
+A miss returns through the frontend `calls`, where it is charged and logged like any request. For a hit, the relay's
+response has a header with the method and cost, by which HAProxy charges and logs it. Hits within a split batch or a
+large body have not passed the client's limits yet, so the relay first sends HAProxy a request without a body that
+states their cost.
 """
 
 from __future__ import annotations
@@ -50,8 +51,9 @@ MAX_EVIDENCE_CONNECTIONS = 1000
 
 
 def if_finalized() -> Words:
-    """Return the condition that a request goes to the relay, although a single node could serve it while the relay is
-    down."""
+    """Return the condition that a request goes to the relay, but may go straight to a node while the relay is down.
+    This covers calls for the persistent cache, validators' calls, and reads with large results, if HAProxy's buffer has
+    room for the internal headers."""
     return (*if_route(Route.FINALIZED, Route.VALIDATOR, Route.HELD), *IF_ROOM)
 
 
@@ -64,13 +66,14 @@ def if_broadcast() -> Words:
 def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """Return the rules that tell the relay which node has responded, because a cache entry records its node. They
     belong to the frontend `calls`."""
-    # A response from the backend `cache_fill` already names its node, from its second trip through HAProxy.
+    # Keep the header that names the responding node if the response comes through the backend that caches large
+    # responses: that backend's server is not the node.
     is_named = cond("be_name", "-m", "str", FILL_BACKEND)
     is_resent = if_found(Var.RESENT_TO)
     return (
         words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]", "unless", *is_named),
-        # If another node's response has replaced the first, name that node, or it could be asked to confirm its own
-        # result.
+        # If the call was resent, name the node whose response the client gets. Otherwise the persistent cache could ask
+        # that node to confirm its own result.
         words("http-after-response", "set-header", SOURCE, f"%[var({Var.RESENT_TO})]", "if", *is_resent),
         # Nodes must not be able to forge these internal headers.
         *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED)),
@@ -98,10 +101,11 @@ def report_lines() -> tuple[Words, ...]:
 
 
 def reports_backend() -> Backend:
-    """Build the backend that charges and logs the cache hits which the relay reports.
+    """Build the backend that charges a client for calls which the relay has found in the persistent cache, and logs
+    them.
 
-    A report passes the frontend's limits like any request. A refused one is not logged: the relay then sends the calls
-    themselves, which are refused in their protocol's format.
+    The relay states their cost in a request without a body, which must pass the client's limits. If it does not, the
+    relay gets an unlogged 429, and sends the calls themselves, so that they are refused in their protocol's format.
     """
     refused = ("if", *if_found(Var.RULE))
     lines = (
@@ -122,8 +126,9 @@ def with_fallback(
 ) -> Backend:
     """Return a variant of the backend `relay` that sends requests on to a node while the relay is down.
 
-    The same retry covers an idle connection that the relay closes, so connections are reused. Under a REST policy they
-    are not, because its broadcasts take this backend too, and may be too large for a retry.
+    HAProxy does so by retrying the request on a second server. That retry also covers an idle connection that the relay
+    has just closed, so connections to the relay are reused. The exception is a REST policy, whose broadcasts may be too
+    large for a retry.
 
     - `socket`: the relay's socket; by default the one that it shares with its workers.
     """
@@ -137,8 +142,8 @@ def with_fallback(
     lines = (
         *(line for line in relay.lines if line[:2] not in replaced),
         *reuse,
-        # A large broadcast may leave no room for the next two headers. With strict mode off it goes on without them,
-        # and fails only if the relay is down.
+        # A large request may leave no buffer space for the two internal headers that are set next. With strict mode
+        # off, HAProxy sends it without them, and it fails only if the relay is down.
         words("http-request", "strict-mode", "off"),
         words("http-request", "set-header", DECISION, direct),
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),

@@ -133,8 +133,8 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
         # proxy's headers, from which the guard finds the client again.
         CLIENT: f"%[src,concat(),{UNMAPPED}]",
     }
-    # The id of a client with an API key is set by a conditional rule, because pools without a policy have no decision
-    # that names it.
+    # Identify a client with an API key to the relay by its key instead of its address. The rule is conditional, because
+    # only the guard knows keys, and it does not run for pools without a policy.
     if gateway.policies:
         client_id = f"%[{from_guard(Part.KEY_CLIENT_ID)}]"
         lines += (

@@ -80,7 +80,7 @@ def relay_backend(
             *lines,
             *COMPRESSION,
             *(words("http-response", "del-header", name) for name in ("Server", DECISION)),
-            # This uses `server-template`, because `server` lines are reserved for nodes.
+            # This uses `server-template`, because nodegate takes every `server` line for a node.
             words("server-template", "service", 1, f"unix@{socket}"),
         ),
     )
@@ -126,8 +126,9 @@ def charge_hit_lines(*when: str) -> tuple[Words, ...]:
 
 
 def unbilled_error_line(*when: str) -> Words:
-    """Return the rule that keeps the gateway's own error responses from being billed, whatever their status. Backends
-    that bypass the relay need it, because an error from the frontend `calls` looks like a node's response to them."""
+    """Return the rule that keeps the gateway's own error responses from counting towards an API key's usage, whatever
+    their status. Backends that send a request through HAProxy a second time need it, because an error from that trip
+    looks like a node's response."""
     is_error = cond(f"res.hdr({RULE})", "-m", "found")
     return words("http-after-response", f"unset-var({Var.VERDICT})", "if", *when, *is_error)
 
@@ -156,14 +157,16 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.SESS_CLIENT, f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT_NETWORK, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
         set_var(Var.PEER, f"req.hdr({PEER})"),
-        # A relay of an earlier release does not send the peer's address, so it needs a default.
+        # A relay of an earlier release does not send the address that originally connected, so it defaults to the
+        # client's.
         peer_line(),
         set_var(Var.REPORTED_PROTO, f"req.hdr({PROTO})", *cond(f"req.hdr({PROTO})", "-m", "len", "1:")),
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
         *stopping_lines(),
-        # Keep only the fact that the API key was charged. The original request keeps the receipt, so it is billed once.
+        # Keep only the word `charged`, so that the API key is not charged again. The details after the colon stay with
+        # the client's original request, which alone counts towards the key's usage.
         set_var(Var.CHARGED, f"req.hdr({CHARGED}),field(1,:)"),
         set_var(
             Var.UNBUFFERED,

@@ -1,8 +1,8 @@
 """Hands reads to the relay if HAProxy could not inspect or replace their responses: log ranges, batches that are not
 known to be small, and results that may have gaps.
 
-The guard marks them with `Route.HELD`. They are complete without the relay, so they go straight to a lane while it is
-busy, and take the fallback of `finalized` while it is down. See docs/decisions/failover.md.
+The guard marks them with `Route.HELD`. The relay only adds retries to them, so they go straight to a node while it is
+busy or down. See docs/decisions/failover.md.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.variables import Var
 
 MAX_IN_RELAY = 64
-"""The number of a policy's requests in the relay at which reads with large results start to bypass it. So the relay
-never limits the throughput, and needs no memory budget for their bodies."""
+"""The number of requests in flight at the relay, per policy, from which reads with large results go straight to a node.
+Below it, the relay buffers their responses so that it can retry. The cap keeps the relay from limiting throughput, and
+bounds its memory for request bodies."""
 
 
 def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:

@@ -30,10 +30,11 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "bodies:"
-"""The name prefix of the relay's backends, one per policy. Their servers are not nodes."""
+"""The name prefix of the backends that hand large bodies and split requests to the relay, one per policy."""
 
 OUTCOMES = (Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.FAN_OUT)
-"""The guard's outcomes for incomplete bodies, and for requests that need several calls to nodes."""
+"""The guard's outcomes that send a request to the relay: its body exceeds HAProxy's buffer, it is a batch that must be
+split, or it needs other handling there, such as a broadcast."""
 
 _SERVER_TIMEOUT = "2h"
 """How long HAProxy waits for the relay's response. The time is long, so that the lanes' own timeouts expire first."""

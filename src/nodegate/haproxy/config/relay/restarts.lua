@@ -1,24 +1,25 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: requests that outlast a restart of the relay. restarts.py has the rules.
+-- Appended to guard.lua: lets requests survive a restart of the relay. restarts.py has the rules.
 --
---   lua.nodegate_await_relay SOCKET  an action: waits until a relay responds there, or none is to be expected
+--   lua.nodegate_await_relay SOCKET  an action: waits until the relay responds on SOCKET, or the wait times out
 --   lua.nodegate_only_reads          a sample: 1 if all calls of the request's batch may be repeated
 
 do
-  -- How long a request waits for anything to listen on the relay's socket. Even a busy daemon listens in place of a
-  -- dead relay within this time.
+  -- How long a request waits while the relay's socket refuses connections. When the relay dies, the daemon listens on
+  -- the socket until a new relay runs, and even a busy daemon starts to do so within this time.
   local MAX_WAIT_MS = 2020
   -- How long a starting relay may take to respond. Afterwards the request is sent anyway, and waits in the socket's
   -- backlog.
   local START_TIMEOUT_MS = 10 * 1000
   local TIMED_OUT = 504
-  -- The lane of calls for filters. They may be repeated, because a restarted relay still has the filters, and
-  -- recognises a repeated poll.
+  -- The lane of filter calls, such as `eth_getFilterChanges`. They may be repeated after the relay has died, because
+  -- the next relay still has the filters, and recognises a repeated poll.
   local FILTERS_LANE = "subscriptions"
 
-  -- The rules that refuse a call for every client, so that repeating the call is harmless. Other refusals may not apply
-  -- to this client, whom `guard.calls` does not know.
+  -- The refusals that apply to every client. A call with one of them never reaches a node, so it does not make its
+  -- batch unsafe to repeat. Other refusals prove nothing, because the batch is validated here without knowing its
+  -- client.
   local REFUSED_FOR_ALL = { ["method-denied"] = true, ["method-unknown"] = true }
 
   -- Waits until the relay responds to an HTTP request. Merely connecting would prove nothing: a dying process keeps its

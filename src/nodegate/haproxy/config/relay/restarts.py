@@ -46,13 +46,14 @@ def surviving_restart(gateway: GatewaySpec, relay: Backend, repeat_lines: tuple[
         words("balance", "first"),
         # One retry is the limit, because the request itself may have killed the relay.
         words("retries", 1),
-        # A WebSocket waits for the relay in this backend. A detour through the frontend `restart` would cost it a
-        # second connection for as long as it is open.
+        # Other requests wait for a restarting relay in the frontend `restart`. A WebSocket waits here instead, because
+        # that detour would take a second connection for as long as the WebSocket is open.
         words("force-persist", "if", *is_upgrade),
         (*_await_relay(gateway), "if", *is_upgrade),
         words("retry-on", "conn-failure", "empty-response"),
         *repeat_lines,
-        # Replace the error from the frontend `restart`, because only this backend knows the client's error format.
+        # If the retry at the restarted relay has failed too, replace the generic error with this backend's own, which
+        # is in the format of the client's API.
         *(
             words("http-response", "deny", "deny_status", status, "if", *cond("status", status), *has_failed)
             for status in _FAILURES

@@ -49,7 +49,7 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "subscriptions:"
-"""The name prefix of the relay's backends, one per policy. Their servers are not nodes."""
+"""The name prefix of the backends that hand WebSockets and filter calls to the relay, one per policy."""
 
 FRONTEND = "reads"
 """The frontend for the relay's own requests to nodes."""
@@ -57,11 +57,12 @@ FRONTEND = "reads"
 MAX_CONNECTIONS = 1000
 
 OWN_READ = internal_call_line("eth_blockNumber", timeout=5000)
-"""The decision for the relay's own requests: they are free, and may be retried on another node."""
+"""A fixed stand-in for the guard's decision, for the relay's own requests, which the guard does not validate. It makes
+them free of charge and retryable on another node."""
 
 OWN_WRITE = internal_call_line("eth_blockNumber", timeout=5000, idempotent=False)
-"""The decision for those of the relay's own requests that must not be retried, which have the header `ONCE`. They are
-free."""
+"""A fixed stand-in for the guard's decision, for the relay's own requests with the header X-Nodegate-Once. It makes
+them free of charge, and forbids retries."""
 
 
 def limit_key(policy: str) -> str:
@@ -94,7 +95,8 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         words("timeout", "server", "30s"),
         # The relay pings each client every 30 s, so a live WebSocket never reaches this timeout.
         words("timeout", "tunnel", "10m"),
-        # Two relays run briefly after an upgrade, and a client's calls must reach the one that holds its state.
+        # Clients do not share connections to the relay: after an upgrade, the old and the new relay briefly run
+        # together, and a kept connection could lead to the one without the client's subscriptions and filters.
         words("http-reuse", "never"),
         # Not even one client's requests share a connection: if the relay dies on a reused one, HAProxy disconnects the
         # client without a response.
@@ -150,7 +152,8 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.DECISION, f"str({OWN_WRITE})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.NEXT_SERVER, f"req.hdr({SERVER})"),
-            # Unlike `txn.next_server`, `txn.pinned` also selects the server in pools that do not route by block height.
+            # Pin a request that must not be retried to the server that the relay names. `txn.next_server` alone would
+            # be ignored in pools that do not route by block height.
             set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.BALANCED, f"req.hdr({BALANCED})"),
             set_var(Var.TRUST, f"req.hdr({TRUSTED_ONLY})"),

@@ -59,8 +59,8 @@ Users = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Services:
-    """The routes that services declare, and the features that these routes need. Unused features add no HAProxy
-    rules."""
+    """The Fabio-style routes that services declare, with flags for what they use, such as globs, redirects or weights.
+    HAProxy gets rules only for what is used."""
 
     routes: tuple[PlacedRoute, ...]
     rules: MatchOptions
@@ -91,7 +91,8 @@ def rules_of(settings: Settings) -> MatchOptions:
 
 
 def services_of(routes: Sequence[PlacedRoute], settings: Settings, users: Users = ()) -> Services:
-    """Bundle the service routes with the features that they need, and the users for basic authentication."""
+    """Build `Services` from the routes and the users for basic authentication, noting whether any route uses globs,
+    ports, access rules, redirects or weights."""
     rules = rules_of(settings)
     hosts = [normal_host(route.host, tls=rules.tls) for route in routes]
     treatments = [variant.treatment for route in routes for variant in route.variants]
@@ -172,7 +173,8 @@ class _MapBuilder:
     def _with_earlier_globs(
         self, host: str, own: list[PlacedRoute], patterns: list[str], by_host: Mapping[str, list[PlacedRoute]]
     ) -> list[PlacedRoute]:
-        """The routes of a host and of the globs that are tried before it, most specific first."""
+        """Return the routes of `host`, preceded by those of the host patterns (such as `*.example.com`) that match it
+        and take precedence in Fabio's order."""
         if not host or (":" in host and not self.rules.exact_port):
             return own
         earlier = [
@@ -183,7 +185,9 @@ class _MapBuilder:
         return [route for pattern in earlier for route in by_host[pattern]] + own
 
     def _add_prefixes(self, host: str, routes: list[PlacedRoute], prefix: str) -> None:
-        """Add routes for longest-prefix matching. Skip a path that an earlier route covers, as it would wrongly win."""
+        """Add a host's routes, given in order of precedence, to the map in which the longest path prefix wins. A route
+        is skipped if an earlier one of another host pattern covers its path: `/a/b` would otherwise beat the earlier
+        `/a`."""
         seen: list[tuple[str, str]] = []
         for route in routes:
             path = self._cased(route.path)
@@ -252,8 +256,12 @@ def treatment_entries(treatment: RouteActions) -> Entries:
 
 
 def location_entries(url: str) -> Entries:
-    """Split a redirect URL into literals `a`, `b`, `c` and the placeholders `x`, `y` between them (`host` or `path`).
-    `query` means that the query string is kept. `/$path` equals `$path`, which begins with a slash."""
+    """Split a redirect URL into the map entries from which HAProxy builds the Location header.
+
+    The keys `a`, `b` and `c` have literal text, and `x` and `y` the placeholders between them. So
+    `https://$host/v2$path` gives a=`https://`, x=`host`, b=`/v2` and y=`path`. The key `query` means that the request's
+    query string is kept. `/$path` equals `$path`, which begins with a slash.
+    """
     url = url.replace("/$path", "$path")
     scheme, slashes, rest = url.rpartition("://")
     if slashes and "/" not in rest and "$path" not in rest:
@@ -268,8 +276,8 @@ def location_entries(url: str) -> Entries:
 def access_entries(treatments: Mapping[str, RouteActions]) -> tuple[Entries, Entries]:
     """Return the two maps for the routes' allowlists and denylists.
 
-    The first maps an address to the smallest listed network that contains it. The second has the key `ID/NETWORK` if
-    that network lies within the list of the route actions with this id.
+    The first maps an address to the label of the smallest listed network that contains it, such as `n3`. The second has
+    the key `ID/n3` if that network is covered by the allowlist or denylist of `treatments[ID]`.
     """
     lists = {
         name: [ipaddress.ip_network(text) for text in (*each.allow, *each.deny)]

@@ -225,8 +225,9 @@ def _cased(path: str, services: Services) -> str:
 
 
 def _restore_slashes(services: Services) -> list[Words]:
-    """Forward doubled slashes if the original path matches the same route. Otherwise the node gets the normalised path,
-    or the request is refused if that cannot be expressed."""
+    """Return the rules that undo the merging of slashes (`/a//b` to `/a/b`) if both paths match the same route. If the
+    routes differ, the node gets the merged path, or the request is refused if that path still has `//` once it is
+    percent-decoded."""
     has_raw = if_found(Var.RAW_PATH)
     same = cond(f"var({Var.ROUTE}),strcmp({Var.FLAT})", "eq", 0)
     return [
@@ -272,8 +273,8 @@ def _resolve(services: Services) -> list[Words]:
             set_var(Var.ROUTE, buckets, *weighted),
         ]
     if services.treated:
-        # The route's second field is a number for a pool from the settings, and an id that starts with `t` for a
-        # service route with actions.
+        # The second field of `txn.route` starts with `t` if it is the id of a service route's actions, such as a
+        # redirect. Otherwise it is a number.
         is_treated = cond(f"var({Var.ROUTE}),field(2,/)", "-m", "beg", "t")
         lines += [set_var(Var.TREATMENT, f"var({Var.ROUTE}),field(2,/)", *is_treated), *_new_path()]
     return lines
