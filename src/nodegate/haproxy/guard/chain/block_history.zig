@@ -16,7 +16,7 @@ pub fn stampAt(ms: i64) Stamp {
 /// A block's identity: its height and a short form of its hash.
 pub const Block = struct {
     height: u64 = 0,
-    /// The number that `hash_digits` hexadecimal digits of the block's hash form; 0 if unknown.
+    /// The block's hash, shortened to 12 hexadecimal digits and read as a number; 0 if unknown.
     hash: u64 = 0,
 
     pub fn conflictsWith(self: Block, other: Block) bool {
@@ -44,8 +44,8 @@ pub fn parseHash(digits: []const u8) u64 {
 
 /// What a response proves about a block that it names.
 pub const Evidence = enum {
-    /// The response only mentions the block, and proves nothing: a receipt may be preconfirmed, and a block that is
-    /// found by its hash may not be canonical.
+    /// The response only mentions the block, and proves nothing: a transaction receipt may be preconfirmed, and a block
+    /// that is found by its hash may not be canonical.
     claim,
     /// The node has the block.
     present,
@@ -75,14 +75,16 @@ pub const History = struct {
     dropped_height: u64 = 0,
     /// The height that the node was known to have just after its last reorg.
     kept_height: u64 = 0,
-    /// The value of `ceiling` before the node's last reorg.
+    /// The height above which the guard already suspected the node of having lost its blocks, just before the node's
+    /// last reorg was noticed; `no_ceiling` if there was no suspicion.
     dropped_ceiling: u64 = no_ceiling,
     /// When the node was last found to have rewound, that is, to have a lower head than before.
     rewound_at: Stamp = 0,
-    /// The height above which the node's recorded blocks are in doubt, and do not count until it shows them again. It
-    /// is set when another node, or one of several behind this node's address, has gone back.
+    /// The height above which the guard ignores the node's known blocks until the node returns them again, because it
+    /// may have lost them. Normally there is no limit. One is set when another node's head falls, or when one of
+    /// several backends behind this node's address turns out to lag.
     ceiling: u64 = no_ceiling,
-    /// When `doubtAbove` last put the node's newest blocks in doubt.
+    /// When the guard last found a sign that the node may have lost its newest blocks, such as another node's rewind.
     doubted_at: Stamp = 0,
 
     pub fn records(self: *const History) []const Record {
@@ -93,7 +95,8 @@ pub const History = struct {
     /// `started` and `ended` are the times of the request.
     pub fn add(self: *History, block: Block, is_head: bool, started: Stamp, ended: Stamp) bool {
         verify(ended >= self.reorg_at);
-        // A request from before the node's last reorg may show the old branch.
+        // The response to a request that started before the node's last reorg may be from the old branch, so it is
+        // ignored.
         if (started < self.reorg_at) return false;
         var is_reorg = false;
         for (self.records()) |record| {
@@ -143,7 +146,7 @@ pub const History = struct {
         if (is_fuzzing) assert(self.count == 0 or self.top().height < height);
     }
 
-    /// Stop counting the node's blocks above `height` until it shows them again, because it may have lost them.
+    /// Ignore the node's known blocks above `height` until it returns them again, because it may have lost them.
     pub fn doubtAbove(self: *History, height: u64, at: Stamp) void {
         self.ceiling = @min(self.ceiling, height);
         self.doubted_at = at;
@@ -153,21 +156,22 @@ pub const History = struct {
         return self.ceiling != no_ceiling;
     }
 
-    /// True if the node's last reorg was after the time `at`, and the node had reached `height` before the reorg. A
-    /// node that is behind goes through old reorgs late, which says nothing about newer blocks.
+    /// True if the node may have lost its block at `height` since the time `at`: it has had a reorg since, and had
+    /// reached `height` before. The second condition excludes a lagging node that goes through an old reorg late.
     pub fn hasDropped(self: *const History, height: u64, at: Stamp) bool {
         return self.reorg_at > at and self.dropped_height >= height;
     }
 
-    /// True if the node's dropped blocks of this height were already in doubt before the time `at`. The node has then
-    /// only followed another node's earlier rewind, which a large pool may notice long afterwards.
+    /// True if the loss of the node's block at `height` in its last reorg was already expected before the time `at`,
+    /// because another node had rewound below that height. The reorg is then just that earlier rewind, which in a large
+    /// pool the guard may notice on this node much later.
     pub fn hasDroppedOnlyDoubted(self: *const History, height: u64, at: Stamp) bool {
         return self.doubted_at < at and self.dropped_ceiling < height;
     }
 
     /// The node's first head that was observed after the time `at`, or null. No earlier response of the node can have
-    /// shown a newer block. If `with_hash` is set, heads without a hash are skipped, since they can hide a reorg at the
-    /// same height.
+    /// reflected a newer block. If `with_hash` is set, heads without a hash are skipped, since they can hide a reorg at
+    /// the same height.
     pub fn headAfter(self: *const History, at: Stamp, with_hash: bool) ?Head {
         var first: ?*const Record = null;
         for (self.records()) |*record| {
@@ -178,14 +182,15 @@ pub const History = struct {
         return .{ .block = found.block, .at = found.head_at, .since = found.since };
     }
 
-    /// The node's highest recorded block, even if it is in doubt after a rewind.
+    /// The node's highest known block, even if another node's rewind suggests that this node has lost it.
     pub fn top(self: *const History) Block {
         var found: Block = .{};
         for (self.records()) |record| found = found.max(record.block);
         return found;
     }
 
-    /// The highest block that the node is known to have had at the time `at`, ignoring blocks that are in doubt.
+    /// The highest block that the node is known to have had at the time `at`, ignoring blocks that it is suspected of
+    /// having lost since.
     pub fn highest(self: *const History, at: Stamp) Block {
         var found: Block = .{};
         for (self.records()) |record| {
@@ -202,19 +207,19 @@ pub const History = struct {
         return false;
     }
 
-    /// True if the node has shown a block of exactly this height, with or without its hash.
+    /// True if the node has recently returned a block of exactly this height, with or without its hash.
     pub fn hasHeight(self: *const History, height: u64) bool {
         for (self.records()) |record| if (record.block.height == height) return true;
         return false;
     }
 
-    /// True if the node had shown a block above `height` before the time `at`, even one that is in doubt now.
+    /// True if the node had returned a block above `height` before the time `at`, even one that it may have lost since.
     pub fn wasAbove(self: *const History, height: u64, at: Stamp) bool {
         for (self.records()) |record| if (record.block.height > height and record.since < at) return true;
         return false;
     }
 
-    /// True if the node has a different block at the height of `block`, and first showed it after the time `at`.
+    /// True if the node has a different block at the height of `block`, and first returned it after the time `at`.
     pub fn hasRivalSince(self: *const History, block: Block, at: Stamp) bool {
         for (self.records()) |record| if (record.since > at and record.block.conflictsWith(block)) return true;
         return false;

@@ -1,8 +1,8 @@
 //! Which of a pool's competing blocks is the newer one. Pure.
 //!
-//! Only the nodes know their fork choice. A block has lost once a node has *replaced* it with another of its height.
-//! Of the others, the one that appeared last counts as the winner, and all the rest as orphans. That is a guess, since
-//! a node that lags may show an orphan late. The fork is *decided* once all blocks but one have been replaced.
+//! Only the nodes know their fork choice. A block has lost once a node has *replaced* it with another of its height. Of
+//! the others, the one that appeared last counts as the winner, and all the rest as orphans. That is a guess, since a
+//! node that lags may return an orphan late. The fork is *decided* once all blocks but one have been replaced.
 
 const std = @import("std");
 const Block = @import("block_history.zig").Block;
@@ -45,7 +45,8 @@ const Rivals = struct {
             if (self.indexOf(previous)) |index| self.is_replaced[index] = true;
         }
         if (self.indexOf(hash)) |index| {
-            // A replaced block is revived only if no other is left. Otherwise the node that shows it is just late.
+            // A block that was reorged out counts as canonical again only if no competitor is left. Otherwise the node
+            // that still has it is just late with the reorg.
             if (self.winner() == 0) self.is_replaced[index] = false;
             return;
         }
@@ -107,33 +108,36 @@ pub const Branches = struct {
         return rivals.indexOf(block.hash) != null and rivals.winner() != block.hash;
     }
 
-    /// True if a node has gone back below the block, and none has shown a block of its height since.
+    /// True if a rewind has removed `block`: a node's head has fallen below it, and no node has returned a block of its
+    /// height since.
     pub fn isRewound(self: *const Branches, block: Block) bool {
         return self.isOrphan(block) and self.winnerAt(block.height).hash == 0;
     }
 
-    /// True if the block competes with another of its height, and no node has replaced it.
+    /// True if `block` may be the winner of a fork: another block of its height is known, and no node has dropped
+    /// `block` in a reorg.
     pub fn mayHaveWon(self: *const Branches, block: Block) bool {
         const rivals = self.find(block.height) orelse return false;
         const index = rivals.indexOf(block.hash) orelse return false;
         return rivals.isFork() and !rivals.is_replaced[index];
     }
 
-    /// True if a node has replaced the block, and another of its height is left.
+    /// True if `block` has lost a fork: a node has dropped it in a reorg, and a competitor of its height remains.
     pub fn hasLost(self: *const Branches, block: Block) bool {
         const rivals = self.find(block.height) orelse return false;
         const index = rivals.indexOf(block.hash) orelse return false;
         return rivals.isFork() and rivals.is_replaced[index];
     }
 
-    /// True if at most one block of this height is left that no node has replaced, so that the winner is no guess.
+    /// True if the canonical block at `height` is not in dispute: nodes have reorged away from all known blocks of that
+    /// height but at most one.
     pub fn isDecided(self: *const Branches, height: u64) bool {
         const rivals = self.find(height) orelse return true;
         return rivals.isDecided();
     }
 
-    /// True if it is known which of two blocks of one height is the newer: their fork is decided, and not both have
-    /// lost.
+    /// True if it is known which of two competing blocks of one height is the newer: nodes have reorged away from all
+    /// blocks of that height but at most one, and the two have not both lost to a third block.
     pub fn areOrdered(self: *const Branches, block: Block, other: Block) bool {
         return self.isDecided(block.height) and !(self.hasLost(block) and self.hasLost(other));
     }

@@ -1,9 +1,14 @@
-//! Monotonic reads: what each client has seen of the chain, and whose responses it may therefore get.
+//! Monotonic reads: what each client has seen of the chain, and which responses are therefore new enough for it.
 //!
-//! The invariant: a client has seen nothing newer than its *floor* (a block) and its *open reads* (responses that did
-//! not name their block, each bounded by the next head that is observed at its node). A response, cached or not,
-//! reaches it only if, for each of these, its request started later at the same node, or at a node known to have that
-//! block. A node with backends can break that order, so its response must also not show a lower block.
+//! The invariant is that a client has seen nothing newer than these two:
+//!
+//! - Its *floor*: the newest block that it is known to have seen.
+//! - Its *open reads*: responses that did not name their block, such as a balance. Each is no newer than the next head
+//!   that the responding node reports.
+//!
+//! A further response, cached or not, must be at least as new as each of them. It is, if its request started later at
+//! the same node, or at a node that was known to have the block in question. A provider with several backends can go
+//! back in time between requests, so its response must also not name a lower block.
 //!
 //! Everything here needs the lock of `shared.zig`. See docs/decisions/monotonic-reads.md.
 
@@ -24,23 +29,25 @@ pub const Read = struct { node: u64 = 0, started: Stamp = 0, ended: Stamp = 0 };
 /// A block that a response names, and what the response proves about it.
 pub const Shown = struct { block: Block, evidence: history.Evidence };
 
-/// A placeholder for the hash of a client's newest block, which only the fork's winner at that height satisfies. The
-/// client has seen two blocks of that height or an orphan, and it is unknown which of the others are older.
+/// A special hash for the newest block that a client has seen, meaning "whichever block wins the fork at this height".
+/// It is used after the client has seen two competing blocks or an orphan, when only the winner is sure not to be a
+/// step back.
 const either_branch = std.math.maxInt(u64);
 
-/// The most blocks by which an orphaned branch is assumed to be longer than any node has shown.
+/// How many blocks an orphaned branch is assumed to extend, at most, beyond its highest known block.
 const unseen_orphans = 4;
 
 /// The newest block that a client has seen. The client's later responses must not be older.
 pub const Floor = struct {
     block: Block = .{},
-    /// The server id of the node that last showed the block to the client; 0 if there is no single source.
+    /// The server id of the node from which the client last got this block; 0 if no single node supplied it, as with a
+    /// quorum read.
     node: u64 = 0,
-    /// When the client was last shown the block.
+    /// When the client last received this block.
     at: Stamp = 0,
 
-    /// Raise this floor to `other` if that is newer. If the two are competing blocks in an unknown order, the floor
-    /// demands whichever wins the fork.
+    /// Replace the newest block that the client has seen with `other`, if that is newer. If the two compete at one
+    /// height and it is unknown which is newer, the client requires whichever block wins the fork.
     pub fn advance(self: *Floor, pool: *const Pool, other: Floor) void {
         const height = self.block.height;
         if (other.block.conflictsWith(self.block) and !pool.branches.areOrdered(self.block, other.block)) {
@@ -48,15 +55,17 @@ pub const Floor = struct {
         } else if (self.isOlderThan(pool, other)) {
             self.moveTo(other);
         }
-        // The height never falls here. Only `advanceToHead`, `release` and `Client.reopenFloor` lower it.
+        // This function must never lower the height that the client has seen.
         verify(self.block.height == @max(height, other.block.height));
     }
 
-    /// Relax a floor whose block no node has, by one step per call:
+    /// Lower the client's requirement when no node has the newest block that the client has seen, so that it can be
+    /// served again. Each call takes the first step that applies:
     ///
-    /// - Drop the hash. If the block is an orphan, nodes that have passed it are still newer than one that has stalled.
-    /// - Sink to the highest block that a node has, since the client may have seen lower blocks meanwhile.
-    /// - Drop the floor altogether.
+    /// - Require only the height, not the hash. If the block is an orphan, nodes that have passed it are still newer
+    ///   than one that has stalled.
+    /// - Require only the greatest height of any reachable, trusted node. The client may have seen that block too.
+    /// - Require nothing.
     pub fn release(self: *Floor, pool: *Pool, now: i64) void {
         const available = pool.greatestReachableHeight(now);
         if (self.block.hash != 0) {
@@ -68,16 +77,16 @@ pub const Floor = struct {
         }
     }
 
-    /// True if a block of the floor's height is known to exist. False if only a third party has shown one, or if the
-    /// nodes may have gone back below it.
+    /// True if the chain is known to have reached the greatest height that the client has seen. False if only a third
+    /// party has claimed that height, or if the nodes may have rewound below it.
     pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
         if (self.mayPredateRewind(pool, now)) return pool.greatestReachableHeight(now) >= self.block.height;
         if (pool.trust.includes(self.node)) return true;
         return self.block.height <= (pool.height orelse 0) or pool.hasReached(self.block.height, now);
     }
 
-    /// True if a recent rewind may have removed the floor's block, and no node's head can settle that: the block is a
-    /// guess, or the node that showed it is gone.
+    /// True if a recent rewind may have removed the newest block that the client has seen, and there is no node to ask:
+    /// the block's height was only estimated, or the node that supplied it is unavailable.
     fn mayPredateRewind(self: Floor, pool: *Pool, now: i64) bool {
         if (!pool.hasRecentRewind(now)) return false;
         if (self.node == 0) return self.block.hash == 0;
@@ -102,46 +111,49 @@ pub const Floor = struct {
         return other.at >= self.at and other.node != 0 and (other.block.hash != 0 or other.node == self.node);
     }
 
-    /// True if the node with this id has dropped blocks of the floor's height since the floor was shown.
+    /// True if node `id` may have lost the newest block that the client has seen: the node had reached that height, and
+    /// has had a reorg since the client saw the block.
     fn isDroppedBy(self: Floor, pool: *Pool, id: u64) bool {
         const node = pool.byId(id) orelse return false;
         return node.history.hasDropped(self.block.height, self.at);
     }
 
-    /// True if the node with this id has dropped blocks of the floor's height since the floor was shown, and has not
-    /// just been late with an earlier rewind.
+    /// True if node `id` may have lost the newest block that the client has seen, in a reorg that happened afterwards.
+    /// Unlike in `isDroppedBy`, it does not count if the node has only caught up with an earlier rewind of other nodes.
     fn isLeftBy(self: Floor, pool: *Pool, id: u64) bool {
         const node = pool.byId(id) orelse return false;
         const is_late = !node.has_backends and node.history.hasDroppedOnlyDoubted(self.block.height, self.at);
         return !is_late and self.isDroppedBy(pool, id);
     }
 
-    /// True if the node with this id was last seen with a block that the floor's block has replaced in a reorg. The
-    /// node's higher blocks may be orphans too.
+    /// True if node `id` has missed a reorg that the client has seen: at the height of the client's newest block, the
+    /// node was last known to have an orphan. Its higher blocks may be orphans too.
     fn isMissedBy(self: Floor, pool: *Pool, id: u64) bool {
         const node = pool.byId(id) orelse return false;
         return pool.branches.isNewer(self.block, node.history.blockAt(self.block.height));
     }
 
-    /// Advance the floor to `head`, the newest block that the response to `read` can reflect. `observed_at` is when the
-    /// responding node had this head. After a reorg, the floor may go down.
+    /// Record that the client has seen `head`, which the node that served `read` had as its head at the time
+    /// `observed_at`. Normally the client's height only rises, but it may follow a node down after a reorg.
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
         if (self.isAboveBackend(pool, read.node, head.height)) return;
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
-        // After a reorg, clients follow their node, even to a lower height. Another node may be late with an old reorg.
+        // A lower head is normally ignored, since the responding node may just be late. It lowers the client's height
+        // only if this node supplied the client's newest block, or has since dropped that block in a reorg.
         const is_lower_branch = head.height < self.block.height and !pool.branches.hasLost(head);
         const has_gone_back = is_lower_branch and self.isLeftBy(pool, read.node);
         const replaces = observed_at > self.at and (read.node == self.node or has_gone_back);
         if (replaces) self.moveTo(other) else self.advance(pool, other);
     }
 
-    /// Advance the floor to a block that a response mentions without proving it, as a receipt does. If the block is
-    /// preconfirmed, the responding node is one block short of it.
+    /// Record that the client has seen `block`, which a response has only mentioned, as a transaction receipt does. The
+    /// responding node may not have the block yet, because a receipt can be preconfirmed.
     fn advanceToClaim(self: *Floor, pool: *Pool, read: Read, block: Block) void {
         var other: Floor = .{ .block = block, .node = read.node, .at = read.ended };
         if (pool.branches.isOrphan(block)) {
             if (!pool.branches.isDecided(block.height)) return self.advance(pool, other);
-            // The client has fetched a known orphan by its hash. After a rewind, no node has a block of that height.
+            // The client has fetched a known orphan by its hash, so from now on it needs the block that has replaced
+            // the orphan. After a rewind there may be no replacement yet, and nothing changes.
             const is_replaced = pool.branches.winnerAt(block.height).hash != 0;
             if (!is_replaced or std.meta.eql(block, self.block) or self.hasWinnerAt(pool, block.height)) return;
             self.advance(pool, .{ .block = .{ .height = block.height, .hash = either_branch }, .at = read.ended });
@@ -150,7 +162,8 @@ pub const Floor = struct {
         if (!pool.branches.isWinner(block)) {
             const node = pool.byId(read.node) orelse return;
             if (block.height == self.block.height or !pool.isOnNewestBranch(node, read.ended)) return;
-            // Without a hash, any node that proves this height can serve the client.
+            // The mentioned block is not known to be canonical, so only its height is recorded. Any node that reaches
+            // this height can serve the client.
             other.block.hash = 0;
         }
         self.advance(pool, other);
@@ -160,17 +173,18 @@ pub const Floor = struct {
         return self.block.height == height and pool.branches.isWinner(self.block);
     }
 
-    /// Advance the floor to cover `read`, a response that named no block, by using its node's next head. False if the
-    /// node has yet to be asked for its head. If the node does not report one, the best guess is the highest block that
-    /// it has named or any trusted node has.
+    /// Work out which block the client may have seen in `read`, a response that named none (a balance, say), and record
+    /// it as seen. That block is the first head that the responding node has reported since. Return false, and change
+    /// nothing, if the node has yet to be asked for its head. If asking has failed, assume the highest block that this
+    /// node has named or that any trusted node has.
     pub fn close(self: *Floor, pool: *Pool, read: Read, now: i64) bool {
         const node = pool.byId(read.node) orelse return pool.height != null;
         if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
-            // Only a head from after the response limits what the response can have shown.
+            // Only a head that was observed after a response is an upper bound on the block that the response reflects.
             verify(head.at > read.ended);
-            // The new floor admits every request that started later at this node. But a cached read, and the requests
-            // after it, can be older than the present floor. In that case, only requests since the node has had this
-            // head are safe.
+            // Normally, any request that this node started after `read` is new enough for the client. But `read` may be
+            // a cached response from before the newest block that the client has seen. Then only requests that started
+            // once the node had `head` are safe, so the recorded time moves forward.
             var closed = read;
             if (!self.allows(pool, .{ .node = read.node, .started = read.ended +| 1 }, null, now)) {
                 closed.ended = @max(read.ended, head.since);
@@ -187,21 +201,23 @@ pub const Floor = struct {
             if (!other.listed or block.height <= self.block.height or self.isMissedBy(pool, other.id)) continue;
             self.* = .{ .block = block, .node = other.id, .at = at };
         }
-        // The unresponsive node may have been alone on a newer branch, which only the next block settles.
+        // The node does not report its head. If it last mentioned an unknown competitor of a known block, it may be
+        // alone on a newer branch. The client then requires the next height, which settles the fork.
         if (pool.branches.isNewRival(node.unproven)) {
             self.advance(pool, .{ .block = .{ .height = node.unproven.height +| 1 }, .at = at });
         } else if (node.unproven.hash != 0 and node.unproven.height == self.block.height) {
-            // The block that the node last mentioned may compete with the client's newest one, or with one that a
-            // lagging node has yet to show.
+            // The node last mentioned a block at the client's own height. Its hash is recorded as seen, because it may
+            // compete with the client's block, or with one that a lagging node will return later.
             self.advance(pool, .{ .block = node.unproven, .node = read.node, .at = read.ended });
         }
-        // The response may have been to a batch, and have named a newer block than any node has proved.
+        // The greatest height that the node has mentioned also counts as seen: the client may have found it in a
+        // batch's response, before any node was known to have that block.
         self.advance(pool, .{ .block = .{ .height = node.shownHeight(now) }, .at = at });
         return true;
     }
 
-    /// True if the response to `read` is not older than the client's newest block. `head` is the responding node's
-    /// head, if the response names it.
+    /// True if the response to `read` is not older than the newest block that the client has seen. `head` is the
+    /// responding node's head, if the response names it.
     pub fn allows(self: Floor, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
         if (self.block.height == 0) return true;
         if (head) |block| {
@@ -225,13 +241,14 @@ pub const Floor = struct {
         if (rival.hash != 0) {
             return node.history.contained(rival, read.started) and pool.branches.isNewer(rival, self.block);
         }
-        // The node's hash at this height is unknown, so it may have a competing block. Even the node that showed the
-        // client's block may have replaced it since.
+        // The node is at the client's height, but its hash there is unknown. It is accepted only if no canonical hash
+        // is known either, and if it did not supply the client's block, which it may have replaced since.
         return read.node != self.node and pool.branches.winnerAt(self.block.height).hash == 0;
     }
 
-    /// True if a response with no block above `height` is below the floor because one of several backends behind the
-    /// node's address lags. Some node must have proved a higher block, since the floor's may be preconfirmed.
+    /// True if a response of node `id` at `height` is too old for the client because it came from a lagging backend, as
+    /// at a provider with several backends. Some node must be known to have a block above `height`, because the
+    /// client's newer block may be only preconfirmed.
     pub inline fn isAboveBackend(self: Floor, pool: *Pool, id: u64, height: u64) bool {
         if (height >= self.block.height) return false;
         const node = pool.byId(id) orelse return false;
@@ -239,16 +256,18 @@ pub const Floor = struct {
         return height < (pool.highestNode() orelse node).history.top().height;
     }
 
-    /// True if `read` started after one of the backends behind its node's address was found to lack the floor's block,
-    /// and the node has not shown the block since.
+    /// True if `read` may have been served by a provider's lagging backend. Before it started, one of the node's
+    /// backends was found to lack the newest block that the client has seen, and the node has not returned that block
+    /// since.
     fn followsLag(self: Floor, pool: *Pool, read: Read) bool {
         const node = pool.byId(read.node) orelse return false;
         if (!pool.isLagging(node) or read.started < node.history.doubted_at) return false;
         return self.isAboveBackend(pool, read.node, node.history.ceiling);
     }
 
-    /// True if the node that served `read` had the block which has replaced the floor's in a reorg. At least two nodes
-    /// must have the new block, and more than have the old one, since one node alone may be on a fork.
+    /// True if a reorg has replaced the newest block that the client has seen, and the node that served `read` had the
+    /// replacement. One node alone may be on a fork, so at least two must have the replacement, and more than have the
+    /// old block.
     fn isReplacedFor(self: Floor, pool: *Pool, read: Read) bool {
         const winner = pool.branches.winnerAt(self.block.height);
         const node = pool.byId(read.node) orelse return false;
@@ -256,9 +275,10 @@ pub const Floor = struct {
         return pool.countHolders(winner) > @max(1, pool.countHolders(self.block));
     }
 
-    /// True if the floor's block is an orphan that only unavailable nodes have had, and the node that served `read` is
-    /// well past it. No node can be seen to replace such a block, so the evidence is growth beyond any possible end of
-    /// its branch. Two nodes must have grown, or the only one left.
+    /// True if the node that served `read` is so far past the newest block that the client has seen that it need not
+    /// have that block's hash. This frees a client whose block is an orphan that only unavailable nodes have had. The
+    /// node must be above any height that the orphaned branch can have reached, and so must two trusted nodes in all,
+    /// or the only one left.
     fn isOutgrownFor(self: Floor, pool: *Pool, read: Read, now: i64) bool {
         const reader = pool.byId(read.node) orelse return false;
         if (!self.hasGrownAbove(reader, self.block.height +| unseen_orphans, read.started)) return false;
@@ -279,13 +299,13 @@ pub const Floor = struct {
         return grown >= std.math.clamp(live, 1, 2) and self.hasGrownAbove(reader, possible_end, read.started);
     }
 
-    /// True if, at the time `at`, the node had a block above `height` which it had gained since the floor was shown.
+    /// True if, at the time `at`, `node` was above `height`, and higher than when the client saw its newest block.
     fn hasGrownAbove(self: Floor, node: *const Node, height: u64, at: Stamp) bool {
         return node.history.highest(at).height > @max(height, node.history.highest(self.at).height);
     }
 
-    /// True if the node that served `read` had passed the fork at the floor's height, or had its winning block. The
-    /// floor's hash must be `either_branch`.
+    /// True if the node that served `read` is new enough for a client that needs the winner of a fork. When the request
+    /// started, the node must have been above the fork's height, or have had the winning block.
     fn isSettledFor(self: Floor, pool: *Pool, read: Read) bool {
         verify(self.block.hash == either_branch);
         const node = pool.byId(read.node) orelse return false;
@@ -295,9 +315,9 @@ pub const Floor = struct {
         return node.history.contained(pool.branches.winnerAt(height), read.started);
     }
 
-    /// True if the client may get an item that `read` has found in `block`, even from a node that lacks the client's
-    /// newest block. If `block` is slightly older than that, and an up-to-date node has not found the item, a reorg has
-    /// probably replaced `block`.
+    /// True if the client may get an item, such as a transaction receipt, that a retry (`read`) has found in `block`
+    /// after another node found nothing. `block` must be above the newest block that the client has seen, or too deep
+    /// for a reorg. In between, the first node should have had the item too, so `block` is probably an orphan.
     pub fn allowsFound(self: Floor, pool: *Pool, read: Read, block: Block, now: i64) bool {
         if (block.height +| reorg_blocks < self.block.height) return true;
         const node = pool.byId(read.node) orelse return false;
@@ -305,8 +325,9 @@ pub const Floor = struct {
         return block.height > self.block.height;
     }
 
-    /// True if the node that served `read` had passed the floor's block, perhaps on another branch. Either the node was
-    /// on the pool's newest branch, or it was ahead of the next head of the node that showed the block.
+    /// True if the node that served `read` was past the newest block that the client has seen, perhaps on another
+    /// branch. The node must have gone through the pool's last reorg, or be ahead of the node that supplied the
+    /// client's block.
     pub fn isPassedBy(self: Floor, pool: *Pool, read: Read) bool {
         const node = pool.byId(read.node) orelse return false;
         const known = node.history.highest(read.started);
@@ -316,9 +337,9 @@ pub const Floor = struct {
         return known.height >= self.block.height and pool.branches.isNewer(known, head.block);
     }
 
-    /// True if a node must have the floor's exact block, because a height proves nothing during a fork. The exception
-    /// is a block whose node is gone, and that is not known to result from a reorg: no other node may ever have its
-    /// hash.
+    /// True if a node must have the newest block that the client has seen by hash, not just by height. That is so
+    /// during a fork, unless the node that supplied the block is gone and had not gone through the pool's last reorg:
+    /// no other node may ever have that hash.
     pub fn needsHash(self: Floor, pool: *Pool, now: i64) bool {
         if (self.block.hash == 0 or !pool.isForked(now)) return false;
         if (self.hasLiveSource(pool, now)) return true;
@@ -326,7 +347,7 @@ pub const Floor = struct {
         return source.history.reorg_at > 0 and source.history.reorg_at >= pool.reorg_at;
     }
 
-    /// True unless the node that showed the floor's block is out of service or unreachable.
+    /// True unless the node that supplied the newest block that the client has seen is out of service or unreachable.
     fn hasLiveSource(self: Floor, pool: *Pool, now: i64) bool {
         const source = pool.byId(self.node) orelse return self.node == 0;
         return source.listed and source.isReachable(now);
@@ -338,21 +359,24 @@ pub const max_open_reads = 3;
 /// What one client has seen of a pool's chain, and which node serves it.
 pub const Client = struct {
     floor: Floor = .{},
-    /// The client's open reads: responses that named no block, and whose node has not shown its head since. Each node
-    /// has at most one, the latest. Unused slots have node 0.
+    /// The client's responses whose block is still unknown: they named none (a balance, say), and the responding node
+    /// has not reported its head since. Only the latest one per node is kept. Unused slots have node 0.
     open: [max_open_reads]Read = @splat(.{}),
     /// The node that load balancing last chose for the client; 0 if unknown.
     home: u64 = 0,
-    /// The node that load balancing last chose for the client in a lane that may lack some nodes, such as the lanes for
-    /// old data and for features; 0 if unknown.
+    /// The node that load balancing last chose for the client in a lane that may lack some nodes, such as a lane for
+    /// archive data or for debug methods; 0 if unknown.
     partial_lane_home: u64 = 0,
-    /// The `Trust.revision` for which `home` and `partial_lane_home` are valid.
+    /// The version of the daemon's list of trusted nodes under which the client's usual nodes were recorded. A new
+    /// version may come with new weights, so the usual nodes are then forgotten.
     trust_revision: u32 = 0,
-    /// The time, in ms, until which the client's last write may be visible only on its own node.
+    /// The time, in ms, until which the client's last write may be visible only on the node that took it.
     writing_until: i64 = 0,
-    /// The time, in ms, until which the client counts as spread over all nodes. A read with a sticky session resets it.
+    /// The time, in ms, until which the client's requests are assumed to be balanced over all nodes, without a sticky
+    /// session. A read with a sticky session resets it to 0.
     spread_until: i64 = 0,
-    /// The time of the last block that was announced to all clients and is recorded as seen by this one.
+    /// The timestamp of the last pool-wide subscription block (`Pool.announced`) that was recorded as seen by this
+    /// client. It keeps the same block from being recorded twice.
     announced_at: Stamp = 0,
 
     /// The field that holds the client's usual node, for a lane with all nodes or for one that may lack some.
@@ -363,7 +387,8 @@ pub const Client = struct {
     /// Update what the client may have seen, from the blocks sent to subscribers and from the nodes' latest heads.
     pub fn update(self: *Client, pool: *Pool, now: i64) void {
         if (self.trust_revision != pool.trust.revision) {
-            // Weights may have changed, and a third party must not keep a client that load balancing has moved.
+            // The daemon has resent its list of trusted nodes, as it does when weights change. The client's usual node
+            // is forgotten, so that a third party cannot keep a client that load balancing has moved.
             self.trust_revision = pool.trust.revision;
             if (now >= self.writing_until or !pool.trust.includes(self.home)) self.home = 0;
             self.partial_lane_home = 0;
@@ -398,9 +423,9 @@ pub const Client = struct {
         }
     }
 
-    /// Forget the client's newest block after some node has gone back below it. The next head of the node that showed
-    /// the block takes its place. A filter's or a quorum's block has no such node, so two heads count: that of the
-    /// highest node, and that of the node which went back.
+    /// Forget the newest block that the client has seen, after a rewind below it. Instead, the client requires the next
+    /// head of the node that supplied the block. If no single node did, as with a filter or a quorum read, it requires
+    /// the next heads of both the highest node and the node that has rewound.
     fn reopenFloor(self: *Client, pool: *Pool) void {
         const own = pool.byId(self.floor.node);
         const node = own orelse pool.highestNode() orelse return;
@@ -427,9 +452,9 @@ pub const Client = struct {
         return self.floor.allows(pool, read, head, now);
     }
 
-    /// True if responses that name no block are tracked for the client. Except during a fork, they are not while the
-    /// client is spread over the nodes. It then always has requests in flight, so tracking would deny it all cache
-    /// hits.
+    /// True if the guard should remember the client's responses that name no block, such as balances, to keep older
+    /// responses from it. That is the normal case. Outside forks, a client without a sticky session is exempt: it
+    /// always has requests in flight at several nodes, and would never get a cache hit.
     pub fn tracksOpenReads(self: *const Client, pool: *const Pool, now: i64) bool {
         return now >= self.spread_until or pool.isForked(now);
     }
@@ -449,11 +474,12 @@ pub const Client = struct {
         if (may_be_newer and read.node != 0) self.addOpenRead(pool, read);
     }
 
-    /// Record a block from a subscription as seen by the client. The block's node may be late with a reorg that the
-    /// client already knows, so only the node's next head can lower the client's height.
+    /// Record a block from a subscription as seen by the client. A lower block does not lower the client's height at
+    /// once, even with `is_reorg`, since the supplying node may be late with an old reorg. That node's next head
+    /// decides.
     pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
-        // The relay has announced a block that a rewind has removed. The highest node's next head shows whether the
-        // block still exists.
+        // A block that a rewind seems to have removed is not recorded as seen, because no node may have it. The client
+        // requires the highest node's next head instead.
         if (announced.node == 0 and pool.branches.isRewound(announced.block)) {
             if (pool.highestNode()) |node| return self.addOpenRead(pool, .{ .node = node.id, .ended = announced.at });
         }
@@ -477,7 +503,8 @@ pub const Client = struct {
             }
             if (open.ended < oldest.ended) oldest = open;
         }
-        // All slots may be in use. The oldest read is evicted, and its node's highest block at the time counts as seen.
+        // If all slots are in use, the oldest tracked response is dropped. In its place, the highest block that its
+        // node had at the time is recorded as seen by the client.
         if (pool.byId(oldest.node)) |node| {
             const block = node.history.highest(oldest.ended);
             self.floor.advance(pool, .{ .block = block, .node = node.id, .at = oldest.ended });

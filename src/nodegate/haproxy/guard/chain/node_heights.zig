@@ -19,30 +19,34 @@ const is_fuzzing = @import("../assertions.zig").is_fuzzing;
 const verify = @import("../assertions.zig").verify;
 
 const max_name_bytes = 255;
-/// Milliseconds for which a height from a response counts. The node may restart, or the response may have been wrong.
+/// Milliseconds for which the guard believes a node's height that it has read from a response. The height expires
+/// because the node may restart, or the response may have been wrong.
 const report_ttl_ms = 10_000;
-/// The blocks by which a plausible height may always exceed the pool's. `Pool.isPlausible` adds an allowance for time.
+/// How many blocks a node's height may always exceed the pool's before the guard ignores it as implausible.
+/// `Pool.isPlausible` adds an allowance for elapsed time.
 const min_lead_blocks = 16;
 /// Milliseconds that are added to the age of the pool's height when estimating how far the chain may have grown.
 const lead_grace_ms = 30_000;
 const default_block_ms = 100;
 /// The depth in blocks beyond which no reorg is expected: two epochs of a beacon chain.
 pub const reorg_blocks = 64;
-/// How long nodes may be on different branches after the last sign of a reorg.
+/// Milliseconds after the last sign of a reorg for which the nodes are assumed to be on different branches.
 const fork_ms = 15_000;
 /// Milliseconds for which a node counts as unreachable after it has failed one of the gateway's own calls.
 pub const unreachable_ms = 2000;
-/// Milliseconds that a node with several backends behind its address must stay below a block that it has shown, before
-/// this counts as a rewind rather than as a lagging backend.
+/// Milliseconds that a node with several backends behind its address must stay below a block that it has returned,
+/// before this counts as a rewind rather than as a lagging backend.
 const backend_lag_ms = 5000;
 /// Milliseconds for which the guard remembers that one of the backends behind a node's address has lagged. After a
 /// second lag, clients avoid the node for as long.
 const lag_memory_ms = 600_000;
-/// The text that the daemon sends in place of node heights when a pool has grown too large for further reports.
+/// The text that the daemon sends in place of the nodes' heights when a pool has too many nodes to list. The guard then
+/// discards the previous list.
 const no_report = "none";
 
-/// The highest block that a node's responses have named. It may be preconfirmed, or on a branch that the node has left.
-/// Only the node's head lowers it: the blocks above a reorg that is noticed late may be those of the new branch.
+/// The greatest height that a node's responses have mentioned, and when. The block may be preconfirmed, or on a branch
+/// that the node has left. The height expires, or falls when the node reports a lower head. A reorg alone does not
+/// lower it: if the reorg is noticed late, the height may already be from the new branch.
 const Claim = struct {
     height: u64 = 0,
     at: i64 = 0,
@@ -51,14 +55,16 @@ const Claim = struct {
         return if (now -| self.at > report_ttl_ms) 0 else self.height;
     }
 
-    /// Raise the claim to `height`, and restart its lifetime. A lower height is ignored, so a wrong high claim expires.
+    /// Record that the node has mentioned `height`, and restart the expiry timer. A lower height than the stored one is
+    /// ignored, so that a wrong high one still expires.
     fn raise(self: *Claim, height: u64, now: i64) void {
         if (height < self.current(now)) return;
         self.height = height;
         self.at = now;
     }
 
-    /// Lower the claim to `height`, the most that the node had at the time `started`. A more recent claim stays.
+    /// Cap the stored height at `height`, the node's highest possible block at the time `started`. A height that was
+    /// stored after that time stays.
     fn limit(self: *Claim, height: u64, started: Stamp) void {
         if (block_history.stampAt(self.at +| 1) <= started) self.height = @min(self.height, height);
     }
@@ -70,7 +76,8 @@ pub const Node = struct {
     id: u64,
     name_buffer: [max_name_bytes]u8 = undefined,
     name_length: usize = 0,
-    /// The node takes part in normal load balancing. Other nodes get no requests that any node could serve.
+    /// The node takes part in normal load balancing. If false, as for a backup, it gets only requests that the regular
+    /// nodes cannot serve.
     preferred: bool = true,
     /// Several backends may respond at the node's address, as at a provider, so a later response may be older.
     has_backends: bool = false,
@@ -81,10 +88,10 @@ pub const Node = struct {
     /// The time, in ms, until which clients are routed away from the node, because the backends behind its address
     /// differ in height. See `leaveBackends` in `monotonic.zig`.
     avoided_until: i64 = 0,
-    /// The earliest time, in ms, at which the node may again be asked for its head just to move a client to another
-    /// node.
+    /// The earliest time, in ms, for the next try to move a client off this node because its backends differ in height.
+    /// Tries are spaced out, since each costs a call for the node's head.
     next_ask_at: i64 = 0,
-    /// The daemon's last report lists the node as in service.
+    /// The node is in service, according to the daemon's last list of the pool's nodes.
     listed: bool = false,
     listed_at: i64 = 0,
     /// The node's height according to the daemon's last probe.
@@ -95,19 +102,22 @@ pub const Node = struct {
     /// When the node's known height last changed, in ms.
     changed_at: i64 = 0,
     claimed: Claim = .{},
-    /// The greatest height that the node's responses have named without a hash, such as any number in a batch's
-    /// response. A client can choose such numbers, so they attract no requests. They only cause retries, and estimate
-    /// what the node's clients have seen if it dies.
+    /// The greatest number in the node's responses that may be a block height but has no hash, such as any numeric
+    /// result in a batch. A client can forge such numbers, so they never steer a request's first attempt. They only
+    /// select nodes for retries, and estimate what the node's clients have seen if the node dies.
     guessed: Claim = .{},
-    /// The last block that a receipt or the like has named, until the node proves a block of that height.
+    /// The last block that the node has only mentioned, as in a transaction receipt, and may not have yet. It is
+    /// cleared once the node is known to have a block at least as high.
     unproven: Block = .{},
-    /// When the node last named a recent block at a height for which the pool knows no hash to compare; 0 if never. The
-    /// block may be from an unnoticed reorg.
+    /// When the node last mentioned a recent block whose hash the guard could not compare with a known one; 0 if never.
+    /// The node may then be on a new branch, so calls that find nothing elsewhere are retried on it until it next
+    /// reports its head.
     uncompared_at: Stamp = 0,
-    /// The hash of the last block from another gateway that has set `uncompared_at`, so that no block does so twice.
+    /// The hash of the last unfamiliar block that another gateway has seen on this node. Such a block marks the node as
+    /// possibly on a new branch, and this field keeps the same block from doing so twice.
     uncompared_tip: u32 = 0,
     history: block_history.History = .{},
-    /// The node has shown blocks with their hashes, not only with their heights.
+    /// The node has reported blocks with their hashes, not only with their heights.
     has_hashes: bool = false,
     /// When the node's last probe started, in ms since the epoch. This identifies the probe.
     probe_started: i64 = 0,
@@ -139,13 +149,13 @@ pub const Node = struct {
         return @max(self.probedHeight(), self.recent(now));
     }
 
-    /// The newest block that a recent response has named, which a client may have seen.
+    /// The greatest height that the node's recent responses have mentioned, and that a client may therefore have seen.
     pub fn shownHeight(self: *const Node, now: i64) u64 {
         return @max(self.claimed.current(now), self.guessed.current(now), @min(self.reported, self.height(now)));
     }
 
-    /// The greatest height that the node has recently named, leaving out numbers that a client may have chosen and
-    /// blocks that a rewind has put in doubt.
+    /// The greatest height that the node's recent responses have mentioned, leaving out numbers that a client may have
+    /// forged and blocks that the node may have lost in a rewind.
     pub fn claimedHeight(self: *const Node, now: i64) u64 {
         return @min(self.claimed.current(now), self.history.ceiling);
     }
@@ -155,13 +165,14 @@ pub const Node = struct {
         return @max(self.height(now), self.shownHeight(now));
     }
 
-    /// True if a response may have shown a reorg that only the node's next head will reveal.
+    /// True if the node may be on a new branch: it has mentioned a block whose hash the guard could not verify, and has
+    /// not reported its head since.
     pub fn mayHaveShownReorg(self: *const Node) bool {
         return self.uncompared_at != 0 and self.history.headAfter(self.uncompared_at, self.has_hashes) == null;
     }
 
-    /// Record a block that a third party has shown. Only this node's record changes, because a third party's blocks and
-    /// reorgs say nothing about the other nodes.
+    /// Record a block that a third party has returned. Only this node's state changes, because a third party's blocks
+    /// and reorgs say nothing about the other nodes.
     fn learnUnconfirmed(self: *Node, shown: floors.Shown, started: Stamp, ended: Stamp) void {
         if (self.history.hasRivalSince(shown.block, started)) return;
         const has_dropped_blocks = self.history.add(shown.block, shown.evidence == .head, started, ended);
@@ -199,8 +210,9 @@ pub const Node = struct {
         return now < self.no_head_until and at < block_history.stampAt(asked_at +| 1);
     }
 
-    /// True if the record of a node that is absent from the daemon's report must still be kept. `complete` is false if
-    /// the report has only some of the pool's nodes.
+    /// True if the guard must keep its state for a node that is missing from the daemon's latest list of nodes. If the
+    /// list is `complete`, the node has left service and is kept for a grace period. Otherwise it is kept while a
+    /// recent response gives its height.
     fn outlivesListing(self: *const Node, complete: bool, now: i64) bool {
         if (complete) return now -| self.listed_at < report_ttl_ms;
         return self.recent(now) > 0;
@@ -218,9 +230,9 @@ pub const Pool = struct {
     /// The height that all nodes have reached, backups included.
     common: u64 = 0,
     table: NodeTable = .{},
-    /// The start of the oldest among the last probes of the nodes in service.
+    /// A time since which every node in service has been probed: the earliest start among their latest probes.
     oldest_probe: Stamp = std.math.maxInt(Stamp),
-    /// The daemon's last report has all of the pool's nodes, not just a selection.
+    /// The daemon's last list of node heights has all of the pool's nodes, not just a selection.
     is_complete: bool = false,
     /// The pool's head, finalized block and available history, as the daemon last reported them. `pools.zig` has a copy
     /// that needs no lock.
@@ -242,13 +254,16 @@ pub const Pool = struct {
     fence: Stamp = 0,
     /// The time, in ms, until which the nodes are assumed to be on different branches.
     forked_until: i64 = 0,
-    /// The last block from a subscription that counts as seen by all clients.
+    /// The last block that the relay has sent to subscribers without saying who they are. All of the pool's clients are
+    /// assumed to have seen it.
     announced: floors.Floor = .{},
-    /// When a block that was announced to all clients last replaced earlier ones.
+    /// When the relay last sent subscribers a reorg that all of the pool's clients are assumed to have seen.
     announced_reorg_at: Stamp = 0,
-    /// The time, in ms, at which `announced` expires. The relay renews it for as long as it has subscribers.
+    /// The time, in ms, until which all clients are assumed to have seen the last subscription block, `announced`. The
+    /// relay extends it for as long as it has subscribers.
     announced_until: i64 = 0,
-    /// When the guard last had the relay ask the nodes for a block that a client has seen, in ms.
+    /// When the guard last handed a request to the relay to find a node that is new enough for its client, in ms. The
+    /// guard spaces such requests out, because the relay may have to query the nodes.
     asked_at: i64 = 0,
     tip: Tip = .{},
     /// The newest block that this gateway has reported to the other gateways of its cluster.
@@ -297,9 +312,9 @@ pub const Pool = struct {
         self.oldest_probe = oldest;
     }
 
-    /// The daemon's heights, corrected for a rewind that it may not have noticed: no block near the new head counts as
-    /// final. This keeps the 64 blocks below the new head, and later ones, out of the persistent cache for at least 15
-    /// s.
+    /// The pool's heights from the daemon, corrected for a recent rewind that the daemon may not have noticed. For at
+    /// least 15 seconds after a rewind, only blocks that are 64 or more below the new head may count as finalized or
+    /// enter the persistent cache.
     pub fn usableHeights(self: *Pool, now: i64) Heights {
         var usable = self.heights;
         if (!self.hasRecentRewind(now) and !self.hasUnprobedRewind()) return usable;
@@ -318,16 +333,16 @@ pub const Pool = struct {
         return highest.height > fork.height and !self.branches.isOrphan(highest);
     }
 
-    /// True if, by the time `at`, the node had gone through the pool's last reorg, or had any block of an undecided
-    /// fork.
+    /// True if the node may have been on the canonical branch at the time `at`: it had gone through the pool's last
+    /// reorg, or was at the height of a fork whose winner is still unknown.
     pub fn mayBeOnNewestBranch(self: *const Pool, node: *const Node, at: Stamp) bool {
         const height = self.branches.fork_height;
         if (!self.branches.isDecided(height) and node.history.highest(at).height == height) return true;
         return self.isOnNewestBranch(node, at);
     }
 
-    /// True if `node` is as high as `other`, on a branch that may have won a recent fork, and `other` is not known to
-    /// have been on that branch at `at`.
+    /// True if `node` may have gone through a recent reorg that `other` had missed at the time `at`. `node` must be at
+    /// least as high, and have a possible winner of the fork that `other` is not known to have had.
     pub fn mayHaveLeftBehind(self: *const Pool, node: *const Node, other: *const Node, at: Stamp, now: i64) bool {
         if (!self.isForked(now) or node.mayHave(now) < other.height(now)) return false;
         const top = node.history.top();
@@ -352,13 +367,13 @@ pub const Pool = struct {
         if (shown.evidence == .head) node.no_head_until = 0;
         if (block.hash != 0) node.has_hashes = true;
         const ended = self.stamp(now);
-        // Timestamps are unique, so `rewound_at == ended` below means that this very response has shown a rewind.
+        // Timestamps are unique, so `rewound_at == ended` below means that this very response has revealed a rewind.
         verify(ended > node.history.reorg_at);
         if (!self.trust.includes(node.id)) return node.learnUnconfirmed(shown, started, ended);
         if (node.history.hasRivalSince(block, started)) return self.learnUnordered(node, block, ended, now);
         if (node.has_backends and shown.evidence == .head and self.isLaggingHead(node, block, started, now)) {
-            // A lagging backend's head is no limit on what the node's other backends have shown, so it counts as no
-            // head.
+            // This head is from a provider's lagging backend, and clients may have seen newer blocks on its other
+            // backends. So the node is treated as if it had failed to report its head.
             node.no_head_until = now +| unreachable_ms;
             return self.learnLag(node, block.height, now);
         }
@@ -369,16 +384,18 @@ pub const Pool = struct {
         const has_dropped_blocks = node.history.add(block, shown.evidence == .head, started, ended);
         if (has_dropped_blocks) self.afterReorg(node, block.height, ended, now);
         if (shown.evidence == .head) {
-            // A node may serve one preconfirmed block above its head, but a reorg drops that as well.
+            // The node's head caps the heights that it has mentioned before. One block more is allowed, since it may be
+            // preconfirmed, except after a reorg.
             const highest = block.height +| @intFromBool(!has_dropped_blocks);
             node.claimed.limit(highest, started);
             node.guessed.limit(highest, started);
-            // The pool's newest known block may be an orphan that a client fetched by its hash after a rewind. It would
-            // hide all lower blocks from the other gateways.
+            // The newest block that this gateway shares with its cluster is lowered if the supplying node is now below
+            // it. It may be an orphan that a client fetched by hash after a rewind, and would keep all lower blocks
+            // from being shared.
             if (self.tip.node == node.id and node.mayHave(now) < self.tip.height) self.tip = .at(node.id, block);
         }
-        // A node whose blocks were already in doubt has only followed another node's rewind, which must not count
-        // twice.
+        // If this response reveals that the node's head has fallen, the whole pool is assumed to have rewound. This is
+        // skipped if the node only follows another node's rewind, which must not count twice.
         if (node.history.rewound_at == ended and !was_doubted) {
             self.branches.rewind(block.height);
             self.doubtOthers(node, block, ended);
@@ -386,8 +403,9 @@ pub const Pool = struct {
         if (is_new and self.hasRival(block)) self.forked_until = now +| fork_ms;
     }
 
-    /// True if a trusted node has a different block at this height. Each node shows each block, so a large pool caches
-    /// a negative result. Code that gives a trusted node a block must call this function or `forgetUnrivalled`.
+    /// True if a trusted node has a different block at the height of `block`. This runs for each new block of each
+    /// node, so a large pool caches a negative result. To keep that cache valid, code that records a block for a
+    /// trusted node must call this function or `forgetUnrivalled`.
     fn hasRival(self: *Pool, block: Block) bool {
         const known = if (self.table.large()) |large| &large.unrivalled[block.height % large.unrivalled.len] else null;
         if (known != null and std.meta.eql(known.?.*, block)) return false;
@@ -403,7 +421,7 @@ pub const Pool = struct {
     }
 
     /// True if `head` is best explained by a lagging backend behind the node's address: it is below a block that the
-    /// node has shown, and nothing else indicates a reorg or a rewind.
+    /// node has returned before, and nothing else indicates a reorg or a rewind.
     fn isLaggingHead(self: *const Pool, node: *const Node, head: Block, started: Stamp, now: i64) bool {
         const history = &node.history;
         if (!history.wasAbove(head.height, started)) return false;
@@ -413,24 +431,25 @@ pub const Pool = struct {
         return self.isLagging(node) and history.doubted_at > block_history.stampAt(now -| backend_lag_ms);
     }
 
-    /// Record that one of the backends behind the node's address has no block above `height`, which puts the node's
-    /// higher blocks in doubt. Repeats are ignored: under load, no request would otherwise be recent enough to end the
-    /// doubt.
+    /// Record that one of the backends behind the node's address has no block above `height`. The guard ignores the
+    /// node's higher blocks until a request that starts after now returns them. A repeat of a known lag changes
+    /// nothing, or under load no request would ever have started late enough.
     pub fn learnLag(self: *Pool, node: *Node, height: u64, now: i64) void {
         if (height >= node.history.ceiling) return;
         self.lagged_at = self.stamp(now);
-        // Only a node that has shown a higher block has backends that differ. Any other may be behind as a whole.
+        // The node's backends are known to differ only if it has returned a higher block before. Otherwise all of them
+        // may be equally far behind.
         if (node.history.top().height > height) node.recordLag(now);
         node.history.doubtAbove(height, self.lagged_at);
     }
 
-    /// True if the node's newest blocks are in doubt because a backend behind its address has lagged, and not because
-    /// another node has gone back.
+    /// True if the guard currently ignores the node's newest blocks because a backend behind its address has lagged,
+    /// rather than because another node has rewound.
     pub fn isLagging(self: *const Pool, node: *const Node) bool {
         return node.history.isDoubted() and node.history.doubted_at > self.rewound_at;
     }
 
-    /// Record a fork in which either block may be the newer: `node` has shown `block` and another of its height to
+    /// Record a fork in which either block may be the newer: `node` has returned `block` and another of its height to
     /// overlapping requests, such as a slow probe and a client's call.
     fn learnUnordered(self: *Pool, node: *Node, block: Block, at: Stamp, now: i64) void {
         if (self.branches.isNewRival(block)) node.claimed.raise(block.height +| 1, now);
@@ -442,19 +461,22 @@ pub const Pool = struct {
     fn learnClaim(self: *Pool, node: *Node, block: Block, started: Stamp, now: i64) void {
         if (block.hash == 0 or !self.trust.includes(node.id)) return node.guessed.raise(block.height, now);
         self.recordIfUncompared(node, block, now);
-        // A block of a height that the node has already had is not preconfirmed, so it reveals a reorg.
+        // A block with an unfamiliar hash may just be preconfirmed. But if the node had already reached that height,
+        // the block reveals a reorg.
         const has_had_height = block.height <= node.history.highest(started).height;
         const is_reorg = has_had_height and !node.history.hasRivalSince(block, started);
         if (is_reorg and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
-        // A new competitor counts one block higher, so that nodes with the other block of its height count as behind.
+        // A block that newly competes with a known one is recorded as one higher than it is. Nodes that have the known
+        // block then count as behind this node.
         const claimed = block.height +| @intFromBool(self.branches.isNewRival(block));
         if (claimed < @max(node.height(now), node.claimed.current(now)) or self.branches.isOrphan(block)) return;
         node.claimed.raise(claimed, now);
         node.unproven = block;
     }
 
-    /// Mark the node as possibly on a new branch, if it has named a recent block at a height that the pool has passed
-    /// without learning a hash. That happens between two probes, or where the chain has skipped a height.
+    /// Mark the node as possibly on a new branch, if it has mentioned a recent `block` whose hash cannot be verified:
+    /// the pool has reached that height, but the guard knows no hash for it. That happens to blocks between two probes,
+    /// and where the chain has skipped a height.
     pub fn recordIfUncompared(self: *Pool, node: *Node, block: Block, now: i64) void {
         if (block.hash == 0 or block.height +| reorg_blocks <= node.height(now)) return;
         if (self.branches.winnerAt(block.height).hash != 0 or !self.hasReached(block.height, now)) return;
@@ -474,7 +496,7 @@ pub const Pool = struct {
         node.uncompared_at = self.stamp(now);
     }
 
-    /// The node with this id, if it is trusted and may have that height.
+    /// The node with this id; null if it is unknown or a third party, or if the chain cannot have reached `height`.
     fn claimant(self: *Pool, id: u64, height: u64, now: i64) ?*Node {
         return if (self.trust.includes(id) and self.isPlausible(height, now)) self.byId(id) else null;
     }
@@ -503,8 +525,8 @@ pub const Pool = struct {
         node.reported = @min(node.reported, height);
     }
 
-    /// Record that `node` has gone back to `block`, and put the other nodes' higher blocks in doubt, since they have
-    /// probably gone back too.
+    /// Record that the head of `node` has fallen to `block`. The other nodes have probably rewound too, so the guard
+    /// ignores their higher blocks until they return them again.
     fn doubtOthers(self: *Pool, node: *const Node, block: Block, at: Stamp) void {
         verify(at >= self.rewound_at);
         self.rewound_at = at;
@@ -534,7 +556,7 @@ pub const Pool = struct {
         return count;
     }
 
-    /// The trusted node in service with the highest block, even if a rewind has put the block in doubt.
+    /// The trusted node in service with the highest block, even if a rewind may have removed that block.
     pub fn highestNode(self: *Pool) ?*Node {
         var highest: ?*Node = null;
         for (self.nodes()) |*node| {
@@ -552,7 +574,7 @@ pub const Pool = struct {
         return null;
     }
 
-    /// The greatest height of any trusted node, ignoring blocks that a rewind has put in doubt.
+    /// The greatest height of any trusted node, ignoring blocks that a rewind may have removed.
     pub fn greatestHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| {
@@ -577,7 +599,7 @@ pub const Pool = struct {
         return greatest;
     }
 
-    /// The highest block that a trusted node which can take requests has proved.
+    /// The greatest height that a trusted, reachable node in service is known to have.
     pub fn greatestReachableHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| {
@@ -629,9 +651,9 @@ pub const Pool = struct {
         self.prune(false, now);
     }
 
-    /// Forget the nodes that are absent from the daemon's report, after a grace period: a node's history still shows
-    /// what its clients may have seen. If `complete` is false, the report is only a selection, and a node stays while
-    /// it has a height from a recent response.
+    /// Forget the nodes that are missing from the daemon's latest list. Each is kept for a grace period, because its
+    /// blocks tell what its clients may have seen. If `complete` is false, the list is only a selection, and an
+    /// unlisted node stays while a recent response gives its height.
     fn prune(self: *Pool, complete: bool, now: i64) void {
         const slots = self.nodes();
         var kept: usize = 0;
@@ -712,7 +734,7 @@ pub fn report(
     if (shown.evidence == .claim) return true;
     node.claimed.raise(height, now);
     const is_outdated = request_started < node.history.reorg_at and height > node.history.kept_height;
-    // A lower height does not renew a higher one, so that a wrong height expires.
+    // A response below the node's stored height does not postpone that height's expiry, so a wrong height cannot last.
     if (is_outdated or height < node.recent(now)) return true;
     if (height > before) node.changed_at = now;
     node.reported = height;
@@ -766,7 +788,7 @@ fn listNodes(pool: *Pool, records: *std.mem.SplitIterator(u8, .scalar), now: i64
         // A reload may renumber servers whose names have the same hash.
         node.id = id;
         const before = node.height(now);
-        // A lower probe means that the node has gone back, so the height from its responses is void.
+        // If the probed height has fallen, the node has rewound, so the height from its earlier responses is discarded.
         if (probed < node.probed) node.reported = 0;
         node.probed = if (pool.isPlausible(probed, now)) probed else 0;
         node.preferred = preferred != 0;
@@ -789,11 +811,13 @@ pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset
         const id, const height, const since_epoch = try numbers(3, &fields);
         const started = std.math.cast(i64, since_epoch) orelse return error.Invalid;
         const node = pool.byId(id) orelse continue;
-        // A probe from the future means that the system's clock has been set back.
+        // A probe is skipped if it was already applied, has an implausible height, or seems to be from the future
+        // because the system's clock was set back.
         if (started == node.probe_started or started +| offset > now or !pool.isPlausible(height, now)) continue;
         node.probe_started = started;
         node.probe_stamp = block_history.stampAt(started +| offset);
-        // The pool's previous policy may have had hashes. Clients would wait for ever for a head with a hash.
+        // After a change to a policy without block hashes, the guard must stop expecting them from the node. Clients
+        // would otherwise wait for ever for a head with a hash.
         if (!with_hashes) node.has_hashes = false;
         const hash = if (with_hashes) block_history.parseHash(fields.rest()) else 0;
         const block: Block = .{ .height = height, .hash = hash };
@@ -831,8 +855,8 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     pool.announced = floor;
 }
 
-/// True if the server with this id may have replaced `block` since the relay got it there. The block's announcement
-/// must then not be taken for a reorg back to it.
+/// True if `block`, which the relay got from server `id` and is sending to subscribers, may have been reorged out
+/// since. The caller must then not record it as the node's block, which would look like a reorg back to it.
 pub fn isOutdated(name: []const u8, id: u64, block: Block, is_reorg: bool) bool {
     defer unlock();
     const pool = lock(name) orelse return false;
@@ -854,8 +878,9 @@ pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
     pools.setHeights(name, pool.usableHeights(now));
 }
 
-/// True if responses have already shown the reorg to `block`. The relay is seconds late with a rewind, which it
-/// confirms first. The node's blocks above `block` are then new ones, and must not be forgotten.
+/// True if the guard already knows from responses about the reorg to `block` that the relay now reports. The relay
+/// confirms a rewind first, and so is seconds late. Applying the reorg again would discard the new blocks that the node
+/// has gained since.
 fn hasSeenReorg(pool: *const Pool, node: *const Node, block: Block, now: i64) bool {
     if (block.hash == 0 or node.history.reorg_at == 0) return false;
     if (node.history.contained(block, pool.last_stamp)) return true;

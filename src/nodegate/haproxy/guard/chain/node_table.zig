@@ -34,7 +34,8 @@ const Index = struct {
         for (0..self.entries.len) |offset| {
             const entry = self.entries[(hash +% offset) % self.entries.len];
             if (entry == 0) break;
-            // A worker that is killed may leave entries beyond the last node.
+            // The bounds check is needed because an HAProxy worker that is killed during an update may leave index
+            // entries that point beyond the last node.
             if (entry <= nodes.len and matches(&nodes[entry - 1], key)) return &nodes[entry - 1];
         }
         return null;

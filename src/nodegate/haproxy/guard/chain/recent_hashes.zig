@@ -13,14 +13,18 @@ const shared = @import("../shared.zig");
 const new_ms = 180_000;
 const height_mask: u64 = (1 << 40) - 1;
 
-/// What is stored about a recent hash.
+/// What is stored about the hash of a recent block or transaction.
 ///
-/// - `new_until`: the time, in ms, until which the hash counts as new.
-/// - `report`: the height of its unfinalized block in the low 40 bits, and a fingerprint of the whole hash in the rest.
-///   The table's key covers only a prefix, so a made-up hash could otherwise keep a real one out of the cache.
+/// - `new_until`: the time, in ms, until which calls for the hash skip the persistent cache and the lanes for old data.
+/// - `report`: set if the relay has found the hash in an unfinalized block. The low 40 bits are that block's height,
+///   and the rest a fingerprint of the whole hash. The table's key covers only a prefix, so without the fingerprint a
+///   made-up hash could keep a real one out of the persistent cache.
 pub const Entry = struct { new_until: i64 = 0, report: u64 = 0 };
 
-/// What is known about a hash. `height` is that of its block, if the relay has reported it as not final yet.
+/// What is known about the hash of a block or transaction.
+///
+/// - `is_new`: the pool has received it within the last three minutes.
+/// - `height`: the height of its block, if the relay has found that block to be unfinalized.
 pub const Recent = struct { is_new: bool = false, height: ?u64 = null };
 
 /// Record new blocks and transactions. `prefixes` has the first `hash_digits` digits of each hash, in lower case.
@@ -53,8 +57,8 @@ pub fn luaUnfinalized(lua: *api.Lua) callconv(.c) c_int {
     const height: u64 = @intCast(std.math.clamp(api.toInteger(lua, 3), 0, height_mask));
     defer shared.unlock();
     const table = &(shared.lock() orelse return 0).recent_hashes;
-    // Clients can cause any number of these reports. Their entries are backdated, so that they evict each other rather
-    // than the hashes of new blocks.
+    // Clients can make the relay add any number of unfinalized hashes. These entries are backdated, so that in a full
+    // table they evict each other rather than the hashes of new blocks.
     const entry = table.get(key) orelse table.getOrAdd(key, clock.monotonic() - new_ms);
     entry.report = fingerprintOf(hash) | height;
     return 0;

@@ -13,15 +13,17 @@ const startsWith = std.mem.startsWith;
 
 /// The most bytes of a height in JSON, with its quotes and the colon before it.
 const max_number_bytes = 24;
-/// How far from a block's height its hash is searched for, in bytes. A block's header is shorter than this.
+/// How many bytes before and after a height field in a response are searched for the same block's hash. A block's
+/// header is shorter than this.
 const max_hash_distance = 2048;
-/// How many blocks below the greatest plausible height a block in a batch's response may be for its hash to be read.
+/// In a batch's response, hashes are read only for recent blocks: at most this many below the greatest plausible
+/// height.
 const max_hashed_depth = 80;
 /// The start of the `blockHash` that some nodes give a preconfirmed result, instead of null.
 pub const zero_hash = "\"0x00000000000000000000000000000000";
 
-/// What a response of this method proves about the block that it names. `at_latest` is true if the call asks for the
-/// latest block.
+/// Whether the block in a response of this method is the node's head, as with `eth_blockNumber`, or is only mentioned,
+/// as in a transaction receipt. `at_latest` is true if the call asks for the latest block.
 pub fn evidenceOf(method: *const Method, at_latest: bool) history.Evidence {
     if (method.block != null) return if (at_latest) .head else .claim;
     const is_lookup = method.blocks != null or method.receipts != null or method.lookup or method.final;
@@ -73,7 +75,8 @@ pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?S
         const is_preconfirmed = startsWith(u8, hash, "null") or startsWith(u8, hash, zero_hash);
         if (is_preconfirmed) return null;
         var block: history.Block = .{ .height = height };
-        // In a batch, the height may be that of a simulated block. In a list, the first hash may be another block's.
+        // No hash is read from a JSON array. In a batch, the height may be that of a simulated block, and in a list the
+        // first hash may belong to another block.
         if (startsWith(u8, text, "[")) return .{ .block = block, .evidence = evidence };
         if (is_single) {
             block.hash = if (hash.len > 0) parseHash(hash) else hashOfBlock(text);
@@ -104,15 +107,15 @@ pub const BatchBlocks = struct {
     /// The greatest number in the response that may be a height. Results are not matched to calls, so any number
     /// counts.
     height: u64 = 0,
-    /// The highest block with a hash, and another of its height: one of them may be an orphan that was found by its
-    /// hash. Unused slots have hash 0.
+    /// The highest block that the response names with a hash, and a competing block of the same height, if any. Both
+    /// are kept, since either may be an orphan that the client has fetched by hash. Unused slots have hash 0.
     hashed: [2]history.Block = @splat(.{}),
     /// The result of some call is null.
     has_null: bool = false,
 
-    /// The height up to which calls that found nothing elsewhere are worth retrying on the responding node. A new
-    /// competitor of a known block counts one higher, since nodes with the known block may be behind. That is no proof
-    /// of a reorg: the block may be an uncle, or simulated.
+    /// The height to assume for the responding node when choosing where to retry calls that found nothing. It is
+    /// normally the greatest height in the batch's response. A new competitor of a known block counts one higher, so
+    /// that nodes with the known block count as behind. No reorg is inferred, since it may be an uncle or simulated.
     pub fn heightToRetry(self: BatchBlocks, branches: *const Branches) u64 {
         for (self.hashed) |block| if (branches.isNewRival(block)) return @max(self.height, block.height +| 1);
         return self.height;
@@ -149,7 +152,8 @@ pub fn readBatch(text: []const u8, limit: u64) BatchBlocks {
     return found;
 }
 
-/// The hash in the field `name` of the object that contains `position`; 0 if another object is between the two.
+/// The short form of the hash in the field `name` of the JSON object around index `position`; 0 if there is none, or if
+/// a nested object lies between `position` and the field.
 fn hashBeside(text: []const u8, position: usize, name: []const u8) u64 {
     const earliest = position -| max_hash_distance;
     const nearby = text[earliest..@min(text.len, position + max_hash_distance)];

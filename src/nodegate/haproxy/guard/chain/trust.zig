@@ -1,7 +1,8 @@
-//! A pool's trusted nodes, as the daemon has decided (`common/model/trust.py`). The guard cannot confirm a claim, so:
+//! A pool's trusted nodes, as the daemon has decided (`common/model/trust.py`). The guard cannot verify a third party's
+//! blocks, so:
 //!
-//! - What a third party shows changes only its own record, and the floors of the clients that have seen it.
-//! - A third party serves the clients that load balancing gives it. Any detour goes to a trusted node.
+//! - They affect only what the guard knows about that node, and about the clients that have received them.
+//! - A third party serves the clients that load balancing gives it. Requests are diverted only to trusted nodes.
 
 const std = @import("std");
 
@@ -15,8 +16,8 @@ pub const Trust = struct {
     /// The server ids of the trusted nodes, in ascending order.
     ids: [max_trusted]u32 = undefined,
     count: usize = 0,
-    /// How many reports with third parties the daemon has sent. It repeats its report whenever weights change, so a new
-    /// revision means that clients may have moved to other nodes.
+    /// How often the daemon has sent the list of trusted nodes while the pool had third parties. It resends the list
+    /// whenever weights change, so a new value means that clients may have moved to other nodes.
     revision: u32 = 0,
 
     pub fn includes(self: *const Trust, id: u64) bool {

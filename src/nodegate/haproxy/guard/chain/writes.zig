@@ -5,8 +5,8 @@ const std = @import("std");
 const floors = @import("floors.zig");
 const shared = @import("../shared.zig");
 
-/// Milliseconds for which a client bypasses the head cache and hedging after sending a transaction. Its receipt may be
-/// from a newer block than the cache or another node has.
+/// Milliseconds for which a client bypasses the head cache and hedging after sending a transaction. The transaction's
+/// receipt may be from a newer block than the cache or another node has.
 const writer_ttl_ms = 60_000;
 /// Milliseconds for which a client stays with the node that took its transaction, even if weights change. After this
 /// long, the other nodes know the transaction.

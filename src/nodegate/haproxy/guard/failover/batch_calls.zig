@@ -1,4 +1,5 @@
-//! The calls within a batch: finds those whose responses would not be accepted if they had come alone. Pure.
+//! Finds the calls in a batch whose responses would be retried if they had been sent alone, such as a null result for a
+//! block that exists. Pure.
 
 const classify = @import("classify.zig");
 const compare = @import("../validation/compare.zig");

@@ -84,8 +84,9 @@ const Response = struct {
         );
     }
 
-    /// Classify a batch's response again with the request's body, which shows whether a null result means missing data.
-    /// This does not read `decision`, whose buffer may have been reused.
+    /// Classify a batch's response that has null results. The methods and arguments in `request`, the batch's body,
+    /// tell whether a null means that the node lacks data. This must not read `self.decision`, whose buffer HAProxy may
+    /// have reused.
     fn readNulls(self: *Response, request: []const u8) classify.Reading {
         self.request = request;
         _ = guard.protected(runNulls, self);
@@ -113,8 +114,8 @@ const Response = struct {
         return false;
     }
 
-    /// True if a null result of this call means that the node lacks data which it should have. A null receipt or
-    /// transaction, like an empty list, is nearly always right; spot checks find the nodes where it is not.
+    /// True if a null result of this call means that the node lacks data which it should have. A null for a transaction
+    /// or its receipt, like an empty list, is nearly always right; spot checks find the nodes where it is not.
     fn isNullMissing(self: *const Response) bool {
         const policy = self.policy orelse return false;
         const method = policy.by_name.get(self.method) orelse return false;
@@ -144,14 +145,16 @@ fn policyOf(pool: []const u8) ?*const Policy {
 /// providers/quotas.py.
 const held_back = 425;
 
-/// The name under which a request is counted; empty for the gateway's own calls and responses, which are not inspected.
+/// The name under which a response is counted: the request's method, or `batch`. Empty if it is neither classified nor
+/// counted, because the gateway itself has made the call or refused it for a provider's limits.
 fn methodOf(decision: []const u8, status: i64) []const u8 {
     const lead = leadMethodOf(decision);
     if (status == held_back or lead.len == 0) return "";
     return if (decisions.numberPart(decision, .batch_size) == 1) lead else "batch";
 }
 
-/// The request's method, or a batch's highest-ranking one; empty for the gateway's own calls.
+/// The request's method; for a batch, that of the call whose class ranks highest in the policy. Empty for the gateway's
+/// own calls.
 fn leadMethodOf(decision: []const u8) []const u8 {
     const policy_and_method = decisions.extract(decision, .key);
     const slash = find(policy_and_method, 0, '/') orelse return "";
@@ -169,7 +172,8 @@ const Classification = extern struct {
     is_throttling: bool,
 };
 
-/// C API: classify a JSON-RPC response. A null result is classified as for a block that exists.
+/// C API: classify a JSON-RPC response. The request is not available, so a null result is judged on the assumption that
+/// the requested block exists.
 export fn guard_classify(
     loaded: *const guard.LoadedPolicy,
     method: guard.String,
@@ -199,7 +203,8 @@ export fn guard_classify(
     out.suggested_blocks = match.numbers.suggestedBlocks() orelse -1;
 }
 
-/// Runs one of the checks of a batch's calls under panic protection.
+/// The arguments and result of a scan of a response for missing data, bundled so that a panic in the scan can be
+/// caught.
 const CallCheck = struct {
     policy: *const Policy,
     method: []const u8 = "",
@@ -247,8 +252,8 @@ threadlocal var key_buffer: [1024]u8 = undefined;
 const allocator = std.heap.c_allocator;
 
 var mutex: std.c.pthread_mutex_t = .{};
-/// The responses since the daemon last collected the counts, by `BACKEND SERVER OUTCOME SUBJECT`. The subject is a
-/// method or an error's text.
+/// The number of responses since the daemon last collected the counts, by `BACKEND SERVER OUTCOME SUBJECT`. The subject
+/// is a method or an error's text.
 var counters: std.StringHashMapUnmanaged(u64) = .empty;
 var unmatched_texts: usize = 0;
 
@@ -274,8 +279,8 @@ fn count(parts: [4][]const u8) void {
     counters.put(allocator, owned, 1) catch allocator.free(owned);
 }
 
-/// Count a timeout of a client's request at `server`. It is counted under the pool's main backend, which has all
-/// servers.
+/// Count a timeout of a client's request at `server`. Whatever the request's lane, it is counted under the HAProxy
+/// backend `pool_POOL`, which has all servers.
 pub fn countTimeout(pool: []const u8, server: []const u8, decision: []const u8) void {
     const method = methodOf(decision, 0);
     if (method.len == 0) return;
@@ -302,7 +307,7 @@ const getVariable = api.symbol(
     "vars_get_by_name",
 );
 
-/// The value of a string variable of the request that `sample` belongs to. It replaces the sample.
+/// Read a string variable of HAProxy for the request that `sample` belongs to; null if unset. This overwrites `sample`.
 pub fn variable(sample: *Sample, name: []const u8) ?[]const u8 {
     return if (getVariable.?(name.ptr, name.len, sample, null) == 0) null else sample.bytes();
 }
@@ -320,7 +325,8 @@ pub fn register() !void {
 /// Converter: classify and count the current response, whose status is the input. There is no sample if the response
 /// may be the node's fault, or while more of the body is needed.
 ///
-/// The decision's text stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
+/// The string with the guard's decision needs no copy: HAProxy alternates between two scratch buffers, and only one
+/// later fetch, that of the body, takes one.
 pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
     const decision = variable(sample, contract.variables.decision) orelse return 1;
@@ -344,7 +350,8 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     };
     var reading = response.read();
     const may_grow = reading.needs_more and sample.flags & may_change != 0;
-    // The wait ends at `inspected_bytes`, because the buffer may be full before HAProxy says so.
+    // Returning no sample makes HAProxy wait for more of the body. The guard stops asking at a fixed size, because
+    // HAProxy may still promise more data when its buffer is already full.
     if (may_grow and response.body.?.len < contract.inspected_bytes) return 0;
     if (response.has_batched_null) {
         // Fetching the request overwrites the buffer that `method` points into, so the name is copied first.

@@ -31,7 +31,7 @@ pub const Outcome = enum(u8) {
 /// The classification of a response.
 pub const Reading = struct {
     outcome: Outcome,
-    /// More of the body could change the classification, which holds only if the body ends here.
+    /// The classification is provisional: it could change if more of the body arrives.
     needs_more: bool = false,
     /// A single call's result is null.
     is_null: bool = false,
@@ -45,7 +45,7 @@ pub const Reading = struct {
     unmatched: ?[]const u8 = null,
 };
 
-/// How much of an error object is read, whatever its size.
+/// The most bytes of a node's error object that are read to classify it.
 const max_error_bytes = 1024;
 /// The most bytes that are decompressed of a single call's response.
 const max_single_bytes = 2048;
@@ -74,7 +74,7 @@ pub fn read(table: Table, status: i64, raw: []const u8) Reading {
     // The body has no JSON-RPC error, so the HTTP status decides.
     if (isRefusal(status)) return .{ .outcome = .refused };
     var reading: Reading = .{ .outcome = ofStatus(status), .needs_more = found.needs_more };
-    // Only in REST does 501 mean that the node lacks the method.
+    // In REST, status 501 means that the node lacks the method. In JSON-RPC, it counts as an internal error.
     if (status == not_implemented) reading.outcome = .internal;
     if (status == too_many_requests) {
         reading.class = .@"rate-limit";

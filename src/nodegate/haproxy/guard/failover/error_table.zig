@@ -48,7 +48,8 @@ pub const Text = struct { bytes: []const u8 = "", is_whole: bool = true };
 
 pub const NodeError = struct { status: i64, code: ?i64 = null, message: Text = .{}, data: Text = .{} };
 
-/// The values of a pattern's placeholders.
+/// The numbers that an error pattern's placeholders have captured from a node's error, such as a limit or a block
+/// range.
 pub const Numbers = struct {
     limit: ?i64 = null,
     blocks: ?i64 = null,

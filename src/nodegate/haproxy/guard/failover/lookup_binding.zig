@@ -1,5 +1,6 @@
-//! The HAProxy binding for lookups, the calls that ask for one item such as a receipt. It reads the items from a
-//! request, and finds other nodes for the items that a response lacks. `config/retries/failover.py` has the rules.
+//! The HAProxy binding for lookups, the calls that ask for one item such as a transaction receipt. It reads the items
+//! from a request, and finds other nodes for the items that a response lacks. `config/retries/failover.py` has
+//! HAProxy's rules.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -35,10 +36,11 @@ fn contextOf(backend: []const u8, decision: []const u8) ?lookups.Context {
 /// Extracts the items that a request looks up. A request that causes a panic counts as having none.
 const RequestReader = struct {
     context: lookups.Context,
-    /// The target of a REST request, otherwise the body.
+    /// The text that names the requested items: a REST request's path and query, or any other request's body.
     text: []const u8,
 
-    /// Return the request's items, serialised for HAProxy's variable `txn.lookups`; empty if there is nothing to keep.
+    /// Return the items, such as transactions, that the request looks up, serialised for HAProxy's variable
+    /// `txn.lookups`; empty if there is nothing to track.
     fn read(self: *RequestReader, shape: lookups.Request.Shape) []const u8 {
         request.at = clock.monotonic();
         request.shape = shape;
@@ -63,16 +65,21 @@ const ResponseReader = struct {
     /// More of the body may arrive.
     is_partial: bool,
     needs_more: bool = false,
-    /// The client can use this response, so another node's may replace it only if that is more complete.
+    /// The response is good enough to send, as with a pending transaction. A retry's response may replace it only if
+    /// that is more complete.
     has_usable_results: bool = false,
-    /// An item was not found, and may be old, since no client has sent it lately. Computed only if `grades` is set.
+    /// The node has not found a requested item, such as a transaction, that may be old: no client has submitted it
+    /// through this gateway lately. Computed only if `grades` is set.
     lacks_old_item: bool = false,
-    /// The nodes' heads must be compared, because a node that is not yet known to be ahead may have a missing item.
+    /// The nodes must be asked for their heads before a retry, because the item that was not found may be on a node
+    /// that is not yet known to be ahead.
     needs_heads: bool = false,
-    /// An optional output that receives how complete the result for each item is.
+    /// An optional output with one entry per requested item: whether it is missing, pending, possibly preconfirmed or
+    /// complete.
     grades: ?[]sightings.Grade = null,
 
-    /// Record what the node has, and return the nodes to retry on; null if more of the body is needed first.
+    /// Remember which of the requested items, such as transactions, the responding node has found. Return the server
+    /// ids on which to retry for the others, or null if more of the body is needed first.
     fn alternatives(self: *ResponseReader) ?[]const u64 {
         if (!guard.protected(run, self)) return &.{};
         if (self.needs_more) return null;
@@ -97,7 +104,8 @@ const ResponseReader = struct {
             for (grades[0..request.count], own_results) |*grade, result| grade.* = response.gradeOf(result);
             self.lacks_old_item = response.lacksOldItem();
         }
-        // Read-your-writes: only the client's own node is sure to count its transactions in a pending nonce.
+        // A batch that reads pending state is not retried elsewhere: only the client's usual node is sure to count the
+        // client's transactions in a pending nonce.
         const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
         if (!may_be_behind or reads_pending) return &.{};
         self.needs_heads = self.comparesHeads() and !is_paid and response.pool.nodes().len > 1;
@@ -105,7 +113,8 @@ const ResponseReader = struct {
         return response.alternatives(&server_ids);
     }
 
-    /// True if a call lacks a complete result, and the policy sets `compare_heads` for its method.
+    /// True if a call has no complete result, and its method's policy (`compare_heads`) says to ask the nodes for their
+    /// heads and retry on the highest.
     fn comparesHeads(self: *const ResponseReader) bool {
         for (request.all(), results[0..request.count]) |item, result| {
             const method = self.context.methodOf(&request, item) orelse continue;
@@ -172,7 +181,8 @@ pub fn register() !void {
 /// Converter: serialise the items that the current request looks up, for `txn.lookups`. The input is the guard's
 /// decision. There is no sample if the request is neither a lookup nor a write.
 ///
-/// The decision's text stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
+/// The input needs no copy: HAProxy alternates between two scratch buffers, and only one later fetch, that of the body,
+/// takes one.
 fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const decision = sample.bytes();
     if (!fetches.backend.of(sample)) return 0;
@@ -259,7 +269,8 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     return pushed;
 }
 
-/// is_just_sent(LOOKUPS): true if clients have lately sent all of the requested items through this gateway.
+/// is_just_sent(LOOKUPS): true if every item that a request looks up, such as a transaction, was recently submitted
+/// through this gateway.
 fn luaIsJustSent(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, request.restore(toString(lua, 1)) and isJustSent());
 }

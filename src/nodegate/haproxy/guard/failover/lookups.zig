@@ -1,5 +1,5 @@
-//! Lookups: calls that ask for one thing, such as a receipt, which a node that is behind does not have yet. This file
-//! reads what a request looks up, and what the response has found. Pure.
+//! Lookups: calls that ask for one thing, such as a transaction receipt, which a node that is behind does not have yet.
+//! This file reads what a request looks up, and what the response has found. Pure.
 
 const std = @import("std");
 const blocks = @import("../validation/blocks.zig");
@@ -19,9 +19,11 @@ const assert = @import("../assertions.zig").assert;
 
 /// The most items that are tracked per request, which is as many calls as HAProxy forwards in one batch.
 pub const max_items = 100;
-/// The shortest string in a write's response that is taken for an id: a digest in base58.
+/// The shortest string in a write's response that is taken for the id of a new transaction or object. This is the
+/// length of a digest in base58.
 const min_id_bytes = 43;
-/// The longest string in a write's response that is taken for an id: a hash in trytes.
+/// The longest string in a write's response that is taken for the id of a new transaction or object. This is the length
+/// of an IOTA hash in trytes.
 const max_id_bytes = 81;
 /// The offsets of the address and of the bundle hash in an IRI transaction, in trytes.
 const iri_address_offset = 2187;
@@ -31,7 +33,7 @@ const ok_status = 200;
 const first_redirect_status = 300;
 const not_found_status = 404;
 
-/// One thing that a request looks up, such as a receipt.
+/// One thing that a request looks up, such as a transaction receipt.
 ///
 /// - `key`: a hash that identifies the item across all pools.
 /// - `call`: the hash of its JSON-RPC call's id.
@@ -83,10 +85,10 @@ pub const Context = struct {
     pool: []const u8,
     policy: *const policies.Policy,
     decision: []const u8,
-    /// A node was chosen for its height, but another one has responded.
+    /// The guard steered the request to a node with a new enough block, but HAProxy has sent it to another node.
     is_diverted: bool = false,
 
-    /// The request's method, or a batch's highest-ranking one.
+    /// The request's method; for a batch, that of the call whose class ranks highest in the policy.
     pub fn method(self: Context) ?*const policies.Method {
         const key = decisions.extract(self.decision, .key);
         const slash = find(key, 0, '/') orelse return null;
@@ -165,7 +167,8 @@ pub fn readTarget(context: Context, target: []const u8, request: *Request) void 
     request.add(.{ .key = context.keyOf("", segments.next() orelse return) });
 }
 
-/// Add the lookups of a JSON-RPC call or batch, or of an IRI command; for IRI also what a write creates.
+/// Add the items that `body` looks up, such as transactions, to `request`. `body` is a JSON-RPC call or batch, or a
+/// command for IOTA's IRI. For an IRI write, add the items that it creates.
 pub fn readBody(context: Context, scratch: *json.Scratch, body: []const u8, request: *Request) void {
     const document = Document.parse(scratch, body, context.policy.depth, context.policy.values) orelse return;
     const root = &document.values[0];
@@ -182,8 +185,8 @@ fn readCall(context: Context, document: Document, call: *const Value, request: *
     const is_command = context.policy.form == .command;
     const name = document.field(call, if (is_command) "command" else "method") orelse return;
     var method = context.policy.by_name.get(name.text) orelse return;
-    // The policy may treat a call as a variant of its method. Such a call is never batched, so the decision names the
-    // variant.
+    // The policy may have a separate entry (a variant) for some calls of a method. The body has only the plain name, so
+    // the entry is taken from the guard's decision. Calls of a variant are never batched.
     if (method.variant != null and decisions.numberPart(context.decision, .batch_size) == 1) {
         method = context.method() orelse return;
     }
@@ -210,7 +213,8 @@ fn hashOfCall(id: []const u8) u32 {
     return @truncate(Wyhash.hash(0, id));
 }
 
-/// Add the addresses and bundles of the transactions that an IRI command stores. Its response names nothing.
+/// Add the addresses and bundle hashes of the transactions that an IRI command stores to `request`, so that later
+/// lookups can find the node. They are read from the command, because its response has no ids.
 fn readTransactions(context: Context, document: Document, command: *const Value, request: *Request) void {
     for (stringsIn(document, document.field(command, "trytes") orelse return)) |*transaction| {
         if (transaction.text.len < iri_bundle_offset + max_id_bytes) continue;
@@ -247,10 +251,11 @@ pub fn argumentAt(document: Document, arguments: *const Value, path: policies.Pa
 
 /// What a response says about an item.
 pub const Result = union(enum) {
-    /// The response does not tell: it has an unrelated error, or the item lies beyond the inspected beginning.
+    /// The response does not tell whether the node has the item: it has an unrelated error, or the item's result lies
+    /// beyond the part that the guard reads.
     unknown,
-    /// The item may be missing: it lies beyond the inspected beginning of the response, and the batch has not reached
-    /// the node that was chosen for its height.
+    /// The item's result lies beyond the part of a batch's response that the guard reads. It is treated as missing,
+    /// because the batch was steered to an up-to-date node but answered by another one.
     unread,
     found,
     /// A transaction's receipt in this block. Some nodes give a preconfirmed one a block hash that looks real.
@@ -270,7 +275,7 @@ pub const Result = union(enum) {
 /// How many bytes of a response are searched for the block that its result belongs to.
 const block_search_bytes = 2048;
 
-/// Whether more of the body could change the results. `body` is decompressed.
+/// True if more of the response's body could change which requested items count as found. `body` is decompressed.
 pub fn needsMore(context: Context, request: *const Request, body: []const u8) bool {
     if (request.shape != .single) return true;
     const method = context.method() orelse return false;
@@ -278,7 +283,8 @@ pub fn needsMore(context: Context, request: *const Request, body: []const u8) bo
     return context.policy.form == .jsonrpc and classify.readCall(&.{}, ok_status, body).needs_more;
 }
 
-/// Write the result for each item of the request.
+/// Fill `results` with what the response says about each item that `request` looks up: found, pending, missing and so
+/// on.
 pub fn readResponse(context: Context, request: *const Request, status: i64, body: []const u8, results: []Result) void {
     assert(results.len == request.count);
     if (request.shape != .batch) return @memset(results, resultOfCall(context.policy, context.method(), status, body));
@@ -360,7 +366,8 @@ pub fn callIdOf(response: []const u8) ?[]const u8 {
     return null;
 }
 
-/// Add the ids in the response to a write: transactions, blocks and objects that its node now has.
+/// Add the ids of the transactions, blocks and objects that a write has created to `request`, reading them from the
+/// response's `body`. A failed write leaves `request` empty.
 pub fn readCreated(context: Context, status: i64, body: []const u8, request: *Request) void {
     const is_failure = status >= first_redirect_status or
         (context.policy.form == .jsonrpc and classify.readSingle(body).failure != null);

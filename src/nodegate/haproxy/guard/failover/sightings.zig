@@ -1,5 +1,5 @@
-//! Finds the nodes that may have an item, such as a receipt, which another node has not found: those that have returned
-//! or created the item, and trusted nodes that are ahead.
+//! Finds the nodes that may have an item, such as a transaction receipt, which another node has not found: those that
+//! have returned or created the item, and trusted nodes that are ahead.
 //!
 //! A pending transaction is on no node's chain, so each lookup is retried only once for each new height. Times are in
 //! ms.
@@ -15,12 +15,13 @@ const few_nodes = @import("../chain/node_table.zig").few_nodes;
 /// Milliseconds for which the guard remembers which node has an item. After this long, gossip has spread the item, or
 /// the probes show which nodes are behind.
 const ttl_ms = 60_000;
-/// The longest time between two nodes' probes, in ms, that is accepted as the reason for their different heights.
+/// The cap, in ms, on the time between two nodes' probes when their heights are compared. The node that was probed
+/// later counts as ahead only if it leads by more blocks than the chain can have gained in that time.
 const max_probe_gap_ms = 5_000;
 /// The most nodes that `alternatives` returns.
 pub const max_alternatives = few_nodes;
-/// The most nodes of a large pool that are offered for a retry because they are ahead. Each costs Lua a search of the
-/// lane.
+/// The most nodes of a large pool that are proposed for retrying a "not found" because they are ahead. The number is
+/// low, because the Lua code searches the lane's servers for each one.
 const max_ahead_in_large_pool = 6;
 
 /// Where an item, such as a transaction, was recently found or missed. Nodes are server ids, and 0 is none.
@@ -37,11 +38,12 @@ pub const Sighting = struct {
     absent_since: block_history.Stamp = 0,
 };
 
-/// How complete a result is, as a digit that Lua can compare. An `unproven` receipt may be preconfirmed.
+/// How complete the result for a requested item is, as a digit that Lua can compare. `unproven` is a transaction
+/// receipt that may be only preconfirmed.
 pub const Grade = enum(u8) { missing = '0', pending = '1', unproven = '2', complete = '3' };
 
-/// True if clients have lately sent all of a request's items through this gateway. The caller holds the lock on
-/// `state`.
+/// True if every item that `request` looks up, such as a transaction, was recently submitted through this gateway. The
+/// caller holds the lock on `state`.
 pub fn isJustSent(state: *shared.State, request: *const lookups.Request, now: i64) bool {
     for (request.all()) |item| {
         const sighting = state.sightings.get(item.key) orelse return false;
@@ -69,7 +71,8 @@ pub const Response = struct {
         return sighting;
     }
 
-    /// Remember which items the responding node has and lacks; of a third party, only what was sent to it. Idempotent.
+    /// Remember which of the requested items, such as transactions, the responding node has found or missed. For a
+    /// third party, remember only the items that clients have submitted to it. Idempotent.
     pub fn record(self: Response) void {
         for (self.request.all(), self.results) |item, result| {
             if (result == .unknown or result == .unread) continue;
@@ -81,7 +84,8 @@ pub const Response = struct {
                 if (self.request.shape != .write or result.isMissing()) continue;
                 self.recordWritten(&sighting);
             } else if (result.isMissing()) {
-                // The node may have got the item while this response was on its way.
+                // A node that misses an item no longer counts as having it, unless it has returned the item to another
+                // request since this one started.
                 if (sighting.found_on == self.server and sighting.at < self.request.at) sighting.found_on = 0;
                 self.recordAbsent(&sighting);
             } else if (result == .pending) {
@@ -110,7 +114,8 @@ pub const Response = struct {
         const own = self.ownNode() orelse return;
         if (self.hasAdvanced(own) or !self.wasOnNewestBranch(own)) return;
         if (self.now < own.lag_known_until) {
-            // A lagging backend may have responded, so the miss is ignored if a node without backends is as high.
+            // This "not found" may be from a provider's lagging backend. It is not recorded if an ordinary node is at
+            // least as high, so that the call can still be retried there.
             for (self.pool.nodes()) |*node| if (self.mayLeadBackend(node, own)) return;
         }
         sighting.absent_at = @max(sighting.absent_at, own.height(self.now));
@@ -133,8 +138,8 @@ pub const Response = struct {
         return if (self.isUnconfirmed(result)) .unproven else .complete;
     }
 
-    /// True if the client can use this response, so that another node's may replace it only if that is more complete.
-    /// The other node may not know a pending transaction at all.
+    /// True if this response is good enough to send, as with a pending transaction. A retry's response may then replace
+    /// it only if that is more complete, since another node may not know the transaction at all.
     pub fn hasUsableResults(self: Response) bool {
         for (self.results) |result| if (result.isMissing()) return self.hasFreshWrite();
         return true;
@@ -158,8 +163,8 @@ pub const Response = struct {
             if (result != .not_found or !is_unseen_write or !self.isUsable(sighting.written_to)) continue;
             appendNew(&ids, sighting.written_to);
         }
-        // Read-your-writes: the nodes that took the items stay first, whatever their branch. In a large pool, other
-        // nodes could use up all retries.
+        // Read-your-writes: the nodes to which the missing items were submitted are tried first, and are left out of
+        // the sorting below. In a large pool, other nodes could otherwise use up all retries.
         const writers = ids.items.len;
         var absent_at: ?u64 = null;
         for (self.request.all(), self.results) |item, result| {
@@ -187,7 +192,8 @@ pub const Response = struct {
         const is_large = nodes.len > few_nodes;
         var best: std.ArrayList(*const Node) = .initBuffer(if (is_large) out[0..max_ahead_in_large_pool] else out);
         const was_on_old_branch = !self.wasOnNewestBranch(own);
-        // Each node starts the scan elsewhere: among equals the first wins, and would get the retries of all others.
+        // In a large pool, the scan's start depends on the responding node. The first of equally good candidates wins,
+        // so with a fixed start one node would get all retries.
         const start = if (is_large) own.id % nodes.len else 0;
         for ([_][]Node{ nodes[start..], nodes[0..start] }) |part| for (part) |*node| {
             if (node == own) continue;
@@ -209,8 +215,8 @@ pub const Response = struct {
         return if (is_newest == self.mayBeOnNewestBranch(other)) isHigher(self.now, node, other) else is_newest;
     }
 
-    /// Read-your-writes: true if one of the request's several items was just sent to the responding node. The request
-    /// is retried as a whole, and another node may lack that item.
+    /// True if the request looks up several items, and one of them was just submitted to the responding node. A retry
+    /// could then break read-your-writes: it repeats the whole request, on a node that may lack that item.
     fn hasFreshWrite(self: Response) bool {
         if (self.request.count == 1) return false;
         for (self.request.all(), self.results) |item, result| {
@@ -240,8 +246,9 @@ pub const Response = struct {
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
     }
 
-    /// True if `node` is sure to have a block that some backend behind the address of `other` may lack, because one of
-    /// these backends has lagged lately.
+    /// True if `node` is worth a retry because `other` may have answered from a lagging backend. One of the backends
+    /// behind the address of `other` has lagged lately, while `node` is a single, trusted node that is at least as
+    /// high.
     fn mayLeadBackend(self: Response, node: *const Node, other: *const Node) bool {
         if (self.now >= other.lag_known_until or node.has_backends or !node.listed or !node.preferred) return false;
         return node.height(self.now) >= other.height(self.now) and self.pool.trust.includes(node.id);
@@ -275,12 +282,13 @@ pub const Response = struct {
         return if (block_ms == 0 or gap < block_ms) 0 else gap / block_ms + 1;
     }
 
-    /// Whether the node's known height has changed while it had the request.
+    /// True if the node's known height has changed since the request started.
     fn hasAdvanced(self: Response, node: *const Node) bool {
         return node.changed_at >= self.request.at;
     }
 
-    /// A height that the node was known to have when it got the request. A distant one may have gained several since.
+    /// A height that the node is known to have had when the request started. A node with high latency may have gained
+    /// several blocks before its response arrives.
     fn heightAtRequest(self: Response, node: *const Node) u64 {
         const height = node.height(self.now);
         if (!self.hasAdvanced(node)) return height;

@@ -1,7 +1,7 @@
-//! Frees a request's slot at its node while the relay reviews the complete response.
+//! Frees a request's connection slot at its node while the relay checks the complete response.
 //!
-//! HAProxy counts a request against its server's `maxconn` until the response is forwarded. A review makes calls of its
-//! own, which need slots too. So a lane full of reviews would wait for itself.
+//! HAProxy counts a request against its server's `maxconn` until the response is forwarded. The relay's check makes
+//! further calls to nodes, which need slots too. A lane whose slots all waited for such checks would deadlock.
 
 const api = @import("../lua.zig");
 

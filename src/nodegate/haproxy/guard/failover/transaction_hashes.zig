@@ -116,7 +116,7 @@ const BitcoinFields = struct {
     /// The cursor's position, in decoded bytes.
     at: usize = 0,
 
-    /// Skip a list whose items have a script, with this many bytes before and after it.
+    /// Skip a transaction's list of inputs or outputs. Each entry has `before` bytes, a script and `after` bytes.
     fn skipScripts(self: *BitcoinFields, before: usize, after: usize) ?void {
         for (0..self.count() orelse return null) |_| {
             self.at += before;

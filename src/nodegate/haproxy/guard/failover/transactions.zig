@@ -13,7 +13,7 @@ const Lua = api.Lua;
 /// The placeholder for the hash of a transaction that may be resent, but whose hash is unknown.
 const no_hash = "-";
 
-/// Reads a call's transaction under panic protection.
+/// Computes the hash of the signed transaction in a call, catching any panic.
 const Reader = struct {
     policy: *const policies.Policy,
     method: *const policies.Method,
@@ -21,7 +21,8 @@ const Reader = struct {
     buffer: hashes.Buffer = undefined,
     hash: ?[]const u8 = null,
 
-    /// The hash of the call's transaction, or `no_hash`; null if the method is not resent.
+    /// The hash of the call's transaction, or `-` if unknown; null if the policy never resends this method to a second
+    /// node.
     fn read(self: *Reader) ?[]const u8 {
         if (!self.method.resend) return null;
         if (self.method.transaction_hash == null or !guard.protected(run, self)) return no_hash;

@@ -18,7 +18,7 @@ const startsWith = std.mem.startsWith;
 
 const pool = "pool";
 const clients = [_][]const u8{ "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4" };
-/// The simulated nodes. The daemon's reports never list the last one.
+/// The simulated nodes. The last one is left out of the simulated probes, so the guard knows it only from responses.
 const nodes = [_]storage.Node{
     .{ .id = "1", .server = "a" },
     .{ .id = "2", .server = "b" },
@@ -76,7 +76,10 @@ const Step = packed struct(u16) {
     }
 };
 
-/// A client's last request that missed the cache: its serialised `Miss`, and the `Simulation.epoch` at the time.
+/// A client's last request that missed the cache.
+///
+/// - `line`: the serialised `Miss`, which is needed to store the response.
+/// - `epoch`: the simulation's counter of cache invalidations at the time of the miss.
 const Pending = struct { line: []const u8 = "", epoch: u64 = 0 };
 
 var output: [cache.max_output_bytes]u8 = undefined;
@@ -240,7 +243,7 @@ const Simulation = struct {
         }, self.subject.now);
     }
 
-    /// Simulate the daemon's report on up to three nodes, of which one may be a block behind.
+    /// Simulate the daemon sending the probed heights of up to three nodes, of which one may be a block behind.
     fn probe(self: *const Simulation, step: Step) !void {
         var report: Writer = .fixed(&output);
         const height = step.height();
@@ -304,7 +307,7 @@ fn isHit(action: []const u8) bool {
     return startsWith(u8, action, "hit--|") or startsWith(u8, action, "stale|");
 }
 
-/// Replace the placeholders in a response.
+/// Fill in a response template for this step: `$N` becomes a height, `$H` a hash and `$P` padding.
 fn expand(template: []const u8, step: Step) ![]const u8 {
     const max_response_bytes = 32 * 1024;
     const padding_bytes = 3000;

@@ -43,7 +43,7 @@ fn checkReading(reading: classify.Reading) void {
         if (match.numbers.suggestedBlocks() != null) support.reached("suggested range");
     }
     if (reading.unmatched) |failure| {
-        // The daemon reads the description as one line with three fields.
+        // The description of an unrecognised error must be one line, `CODE|MESSAGE|DATA`, because the daemon parses it.
         const description = error_patterns.describe(failure);
         for (description) |char| assert(std.ascii.isPrint(char));
         assert(std.mem.count(u8, description, "|") == 2);

@@ -22,7 +22,7 @@ end
 core.register_action("nodegate_hedge_timer", { "tcp-res" }, function(txn)
   local delay = tonumber(txn:get_var(Var.HEDGE_DELAY))
   txn:unset_var(Var.HEDGE_DELAY)
-  -- Once the response has arrived, no further event would end the wait.
+  -- No timer is set if the response has already arrived, because no further event would wake the stream early.
   if txn.f:status() then return end
   -- The extra millisecond is needed because HAProxy's timers and its `date` round differently.
   act.wake_time(delay + 1)

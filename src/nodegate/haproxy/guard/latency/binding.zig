@@ -18,23 +18,24 @@ const Kind = @import("tracker.zig").Kind;
 const Tracker = @import("tracker.zig").Tracker;
 const Lua = api.Lua;
 
-/// Milliseconds between two responses whose latency a lane measures, after an initial burst. Each measurement costs
-/// 2,000 instructions.
+/// Milliseconds between two latency measurements in one lane, after an initial burst. Responses are only sampled,
+/// because each measurement costs 2,000 instructions.
 const sample_interval_ms = 10;
 const sample_burst_ms = 1000;
 
-/// How many requests get a hedge timer after a node has stalled. Timers are not always set, because they need Lua,
-/// which costs a third of a request's CPU.
+/// How many requests get a hedge timer after an unusually slow response. At other times no timers are set, because they
+/// need Lua, which costs a third of a request's CPU.
 const timers_per_stall = 2000;
 
-/// The age in ms from which a request is late: it may be given a deadline, and counts as a timeout without a response.
+/// The age, in ms, from which a request counts as slow. A slow request may get a deadline for its response body, and
+/// is counted as a timeout of its node if it ends without a response.
 const late_ms = 900;
 
 const max_subject_bytes = 512;
 
 /// The response times of all pools. The cache's lock guards them, since hedging also depends on the cache's state.
 var tracker: Tracker = .{ .allocator = std.heap.c_allocator };
-/// The time, in ms, from which each lane may measure its next response. Lanes share these slots by hash.
+/// The earliest time, in ms, for the next latency measurement in each lane. Lanes share these slots by hash.
 var next_sample_at: [256]std.atomic.Value(i64) = @splat(.init(0));
 var timers_left: std.atomic.Value(i64) = .init(0);
 threadlocal var digits: [20]u8 = undefined;
@@ -102,8 +103,9 @@ fn recordResponse(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
     return null;
 }
 
-/// The milliseconds after which to hedge the request; null if hedging would cost money or could show another head, or
-/// if the usual latency is unknown. The request also adds to the hedge budget.
+/// The milliseconds after which to hedge the request. Null, for no hedge, if calls cost money, if the nodes differ in
+/// height and the response could reveal that, or if the usual latency is unknown. The request also adds to the hedge
+/// budget.
 fn timerFor(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
     _ = timers_left.fetchSub(1, .monotonic);
     try tracker.earn(request.kind);
@@ -174,7 +176,8 @@ fn recordWrite(input: []const u8) []const u8 {
 /// The id of the trusted server that has just taken a client's transaction, or empty. `input` is `CLIENT|POOL`.
 fn lastWrite(input: []const u8) []const u8 {
     const server = writes.serverOf(input, clock.monotonic()) orelse return "";
-    // Clients do not follow their writes to a third party, which could otherwise keep a frequent sender for ever.
+    // A client is not pinned to a third party that took its transaction, or that node could keep a frequent sender for
+    // ever.
     _, const pool = std.mem.cutScalar(u8, input, '|') orelse return "";
     if (!node_heights.isTrusted(pool, server)) return "";
     return std.fmt.bufPrint(&digits, "{d}", .{server}) catch "";

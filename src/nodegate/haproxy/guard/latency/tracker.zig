@@ -12,14 +12,15 @@ const max_samples = 256;
 /// The hedge delay is this multiple of the 90th percentile, but at least `min_delay_ms`.
 const delay_factor = 2;
 const min_delay_ms = 25;
-/// The shortest response time, in ms, that counts as a stall. A stall must also reach its method's hedge delay.
+/// The shortest response time, in ms, that counts as a stall and so switches hedging on for later requests. The
+/// response must also have taken at least its method's hedge delay.
 const min_stall_ms = 100;
 /// A response is slow if it took `slow_factor` times the first quartile, plus `slow_margin_ms`. The quartile describes
 /// the fast nodes even when a slow one has most of the traffic.
 const slow_factor = 3;
 const slow_margin_ms = 30;
-/// The excess over the usual response time, in ms, from which a slow response counts twice. A client may make only one
-/// call that is so slow.
+/// A response that takes this many ms longer than usual counts twice towards its client finding the node slow. One such
+/// response must suffice, because the client may make no second call.
 const long_delay_ms = 2000;
 /// Milliseconds after a client's last measured response during which it has a say in whether the node is slow.
 const client_ttl_ms = 30_000;
@@ -103,8 +104,8 @@ pub const Tracker = struct {
     votes: std.StringHashMapUnmanaged(Votes) = .empty,
     budgets: std.AutoHashMapUnmanaged(u64, i64) = .empty,
 
-    /// Record a response time of `ms`, and return true if it was long enough to be a stall. `subject` names the node
-    /// and the class of the call.
+    /// Record a response time of `ms`, and return true if it was so long that hedging should be switched on. `subject`
+    /// names the node and the class of the call.
     pub fn record(self: *Tracker, kind: Kind, subject: []const u8, client: []const u8, ms: i64, now: i64) !bool {
         if (self.histograms.count() >= max_entries) self.histograms.clearRetainingCapacity();
         const histogram = (try self.histograms.getOrPutValue(self.allocator, kind.hash(), .{})).value_ptr;

@@ -3,17 +3,17 @@
 -- The Lua binding of routing by height and of monotonic reads, appended to guard.lua.
 --
 --   ${NODEGATE_BLOCK_SERVER}       the server of a node that has the newest block the request needs, if some lack it
---   lua.nodegate_own_node          a converter from POOL|DECISION to 1 if the request needs its client's own node
---   lua.nodegate_floor_route       a converter to the request's ticket, for txn.floor
---   ${NODEGATE_FLOOR_CHECK}        a sample: present if the response may be older than the client's floor
---   lua.nodegate_floor_for_relay   a converter from POOL|DECISION to the height of the client's floor
+--   lua.nodegate_own_node          a converter from POOL|DECISION to 1 if the request needs its client's usual node
+--   lua.nodegate_floor_route       a converter to the request's route and monotonic-read state, for txn.floor
+--   ${NODEGATE_FLOOR_CHECK}        a sample: present if the response may be older than what the client has seen
+--   lua.nodegate_floor_for_relay   a converter from POOL|DECISION to the greatest height that the client has seen
 --   nodegate nodes and others      commands on the runtime socket
 
 -- Return "older" if the response may be older than what its client has seen. Otherwise record the response as seen.
 local function is_older(txn)
   local f, ticket = txn.f, txn:get_var(Var.FLOOR)
   local detour = (txn:get_var(Var.NEXT_SERVER) or "") .. (txn:get_var(Var.TRIED) or "")
-  -- An `@` in the ticket means that a response header, not the body, has the block's height.
+  -- An `@` in the request's monotonic-read state means that the block height is in a response header, not the body.
   local names_header = string.find(ticket, "@", 1, true)
   return guard.floor_check(f:srv_id() .. "|" .. detour .. "|" .. ticket, f:srv_name(), names_header and f:res_hdrs() or f:res_body() or "")
 end
@@ -43,9 +43,9 @@ do
   report("heads", "heads", guard.set_heads)
   report("trusted", "trusted nodes", guard.set_trusted)
 
-  -- The parts received so far of a long report on node heights. The guard gets the report in one piece, so no request
-  -- sees half of it. All parts arrive on one connection, and so on one thread. A new first part discards an unfinished
-  -- report.
+  -- The parts received so far of a list of node heights that the daemon has split over several commands. The guard gets
+  -- the list in one piece, so no request sees half of it. All parts arrive on one connection, and so on one thread. A
+  -- new first part discards an unfinished list.
   local parts = {}
   core.register_cli({ "nodegate", "part" }, "nodegate part POOL N COUNT TEXT: a part of a report for `nodegate nodes`", function(applet, ...)
     local pool, number, count, text = select(-4, ...)

@@ -1,5 +1,5 @@
 //! Routing by height: picks a node that has the block which a request needs (`Blocks.newest`). The HAProxy rules are in
-//! config/backend/affinity.py; whatever must wait is in relay/routing/blocks.py.
+//! config/backend/affinity.py; requests that must wait for a block are handled in relay/routing/blocks.py.
 
 const std = @import("std");
 const accounts = @import("../accounts.zig");
@@ -18,8 +18,8 @@ const writes = @import("../chain/writes.zig");
 const Lua = api.Lua;
 const eql = std.mem.eql;
 
-/// The placeholder for a server name that makes the relay choose, because the request must not go to a node without its
-/// block.
+/// A special server name that hands the choice of node to the relay. It is used when some nodes may lack a block that
+/// the request cannot do without, such as the end of a range of logs.
 const undecided = "?";
 
 /// The most bytes that `luaNodesByBlock` writes for one node.
@@ -29,7 +29,8 @@ threadlocal var output: [shortlist.max_nodes * max_line_bytes]u8 = undefined;
 /// What routing by height needs to know about a request.
 const Request = struct {
     pool: []const u8,
-    /// The newest block that the request needs, or one of the special values of `Blocks.newest`.
+    /// The height of the newest block that the request needs; 0 if it names no recent block. Special values (see
+    /// `Blocks.newest`) stand for pending state, a block of unknown height, or the mandatory end of a range.
     newest: u64,
     client: []const u8,
     /// The key that load balancing hashes: a sticky client's session, or else a random number.
@@ -45,14 +46,15 @@ const Request = struct {
 fn serverWith(request: Request, now: i64) []const u8 {
     if (request.newest == blocks.pending) return "";
     const is_required = request.newest >= blocks.required;
-    // Without stickiness, the affinity is a random number.
+    // The load-balancing key is a session for a sticky client, and a random decimal number for any other.
     const is_sticky = std.mem.findNone(u8, request.affinity, "0123456789") != null;
     const is_named = request.newest != 0 and request.newest != decisions.any_block;
     // A client that has just sent a transaction stays with its node, which knows the transaction before it is in a
     // block.
     const is_writer = !is_named and writes.isWriter(request.pool, request.client, now);
     if (is_writer and request.newest == 0) return "";
-    // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
+    // A batch that may ask about new blocks or transactions goes to an up-to-date node from the start. A retry could
+    // not repair a null result deep in its response, because the guard reads only the beginning.
     const has_batched_lookups = request.is_batch and request.newest != 0;
     const needs_newest = has_batched_lookups and !is_named and !is_writer;
     var height: u64 = 0;
@@ -68,21 +70,24 @@ fn serverWith(request: Request, now: i64) []const u8 {
         const may_be_missing = pool.height != null and (height > pool.common or has_rewound);
         return if (may_be_missing) undecided else "";
     }
-    // If the daemon lists only some nodes, most third parties have no known height, and all their clients would be
-    // diverted to the few trusted nodes.
+    // Normal load balancing applies if the daemon sends only some nodes' heights. Most third parties then have no known
+    // height, and all their clients would be diverted to the few trusted nodes.
     if (pool.trust.has_third_parties and !pool.is_complete and !is_named) return "";
     // A client that has sent a transaction to a third party stays there, because no retry would lead back to it.
     if (is_writer and pool.trust.has_third_parties and !pool.trust.includes(ownServer(pool, request, now))) return "";
     if (needs_newest) {
         height = @max(atMostReached(pool, pool.height orelse 0, now), pool.greatestClaimedHeight(now));
     } else if (has_rewound and !is_named) {
-        // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
+        // After a rewind that the daemon has yet to notice, no node may have the height that clients have seen. So the
+        // highest trusted node's height suffices.
         height = atMostReached(pool, height, now);
     } else if (is_named and has_batched_lookups and !pool.hasReached(height, now)) {
-        // No node has the named block, but the batch's other calls still need the newest block there is.
+        // No node has the highest block that the batch asks for. Its other calls still need recent blocks, so it goes
+        // to the highest node.
         height = @min(height, @max(pool.greatestHeight(now), pool.greatestClaimedHeight(now)));
     }
-    // A block that a node has only mentioned may be preconfirmed, so it counts only if no node has proved its height.
+    // Nodes that have only mentioned the needed block, as in a transaction receipt, qualify only if no node is known to
+    // have it. A mentioned block may be just preconfirmed.
     const trusts_claim = has_batched_lookups and !pool.hasReached(height, now);
     if (height == 0 or (height <= pool.level and !has_rewound)) return "";
     const need: Need = .{
@@ -94,7 +99,8 @@ fn serverWith(request: Request, now: i64) []const u8 {
     };
     const own_id = ownServer(pool, request, now);
     if (if (is_sticky) pool.byId(own_id) else null) |own| {
-        // A third party is never named here: only load balancing knows whether it is still the client's node.
+        // The client stays with its usual node if that has the needed block. For a third party, the choice is left to
+        // load balancing, which may have moved the client since.
         if (need.isMetBy(own, true)) return if (pool.trust.includes(own.id)) copy(own.name()) else "";
     }
     const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(now), request.affinity);
@@ -109,10 +115,12 @@ fn atMostReached(pool: *node_heights.Pool, height: u64, now: i64) u64 {
 const Need = struct {
     pool: *const node_heights.Pool,
     height: u64,
-    /// A node qualifies by having mentioned the block, as in a receipt, without proving that it has the block.
+    /// A node qualifies if it has only mentioned the needed block, as in a transaction receipt that may be
+    /// preconfirmed.
     trusts_claim: bool,
-    /// A probe's height suffices to divert the request to a node. This is set only for calls that need the block, since
-    /// the client's own node may just not have been probed yet.
+    /// The daemon's probes count as evidence that a node has the needed block, besides the node's responses. This is
+    /// set only for requests that name a block or need the newest one. Others are not diverted because of a probe,
+    /// since the client's usual node may just have been probed earlier.
     trusts_probe: bool,
     now: i64,
 
@@ -127,9 +135,9 @@ const Need = struct {
     }
 };
 
-/// The server id of the client's usual node; 0 if unknown. HAProxy's record of the last server is not used with an API
-/// key, where it may stem from another address or pool, nor with third parties, where it may stem from a diverted
-/// request.
+/// The server id of the client's usual node; 0 if unknown. It is normally the last server in HAProxy's stick table. The
+/// guard's own state is used instead with an API key, where the table's entry may be from another address or pool, and
+/// with third parties, where it may be from a diverted request.
 fn ownServer(pool: *node_heights.Pool, request: Request, now: i64) u64 {
     const is_known = request.last_server != 0 and !pool.trust.has_third_parties;
     if (is_known and !accounts.hasKey(request.decision)) return request.last_server;
@@ -141,7 +149,8 @@ fn homeOf(pool: *node_heights.Pool, name: []const u8, session: []const u8, now: 
     return node_heights.client(pool, floors.keyOf(name, session), now).home;
 }
 
-/// The newest block that the client may have seen.
+/// The greatest height that a client may have seen outside its usual node: the last block sent to subscribers if the
+/// client is sticky, and otherwise the pool's head.
 fn seenHeight(name: []const u8, is_sticky: bool) u64 {
     const store = cache.lock();
     defer cache.unlock();
@@ -154,7 +163,8 @@ fn copy(text: []const u8) []const u8 {
     return output[0..text.len];
 }
 
-/// Choose a server by the block that a request needs, as `serverWith` does. `input` is POOL|AFFINITY|DECISION.
+/// The name of a server that has the block which a request needs, `?` if the relay must choose, or empty for normal
+/// load balancing. `input` is POOL|AFFINITY|DECISION.
 fn serverFor(input: []const u8, last_server: i64) []const u8 {
     var each = std.mem.splitScalar(u8, input, '|');
     const pool = each.first();
@@ -171,7 +181,7 @@ fn serverFor(input: []const u8, last_server: i64) []const u8 {
     }, clock.monotonic());
 }
 
-/// Read-your-writes: true if the request must go to its client's own node however busy that is. `input` is
+/// Read-your-writes: true if the request must go to its client's usual node, however busy that is. `input` is
 /// POOL|DECISION.
 fn needsOwnNode(input: []const u8) bool {
     var each = std.mem.splitScalar(u8, input, '|');
@@ -222,7 +232,8 @@ fn luaOwnNode(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, if (needsOwnNode(api.toString(lua, 1))) "1" else "0");
 }
 
-/// required_block(DECISION): the block without which a node must not serve the request, or nil.
+/// required_block(DECISION): the height that a node must have to serve the request, such as the end of a range of logs;
+/// nil if there is none.
 fn luaRequiredBlock(lua: *Lua) callconv(.c) c_int {
     const newest = decisions.newestOf(api.toString(lua, 1));
     return if (newest < blocks.required) 0 else api.pushInteger(lua, @intCast(newest % blocks.required));

@@ -6,20 +6,22 @@ const clock = @import("../clock.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const Lua = api.Lua;
 
-/// Milliseconds after the relay's last check of log indexes during which requests wait for the relay. It is normally
-/// restarted within seconds.
+/// Milliseconds for which the guard remembers that the relay has been checking whether nodes have indexed a new block's
+/// logs. If the relay stays unavailable in that time, requests for recent logs are refused rather than sent unchecked.
+/// The relay is normally restarted within seconds.
 const checked_ms = 60_000;
 /// Milliseconds for which a pool counts as having nodes that index logs late, after one was seen.
 const late_ms = 600_000;
 
-/// What the relay's checks of a pool's log indexes have found. Times are in ms.
+/// The outcome of the relay's checks for nodes that have a new block but have not indexed its logs yet, and so would
+/// return too few. Times are in ms.
 ///
 /// - `checked_until`: until when the last check counts as recent.
-/// - `late_until`: until when the pool counts as having a node that indexes logs late.
+/// - `late_until`: until when the pool counts as having such a node.
 pub const Checks = struct { checked_until: i64 = 0, late_until: i64 = 0 };
 
-/// record_log_check(POOL, HAS_LATE_NODE): record that the relay has checked the nodes' log indexes, and whether one
-/// lagged.
+/// record_log_check(POOL, HAS_LATE_NODE): record that the relay has checked whether nodes have indexed a new block's
+/// logs, and whether it has found one that indexes them late.
 fn luaRecord(lua: *Lua) callconv(.c) c_int {
     const has_late_node = api.toBoolean(lua, 2);
     const now = clock.monotonic();
@@ -30,7 +32,8 @@ fn luaRecord(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
-/// log_checks(POOL): return whether a node has recently indexed logs late, and whether the relay has recently checked.
+/// log_checks(POOL): return whether a node was recently found to index a new block's logs late, and whether the relay
+/// has recently looked for such nodes.
 fn luaChecks(lua: *Lua) callconv(.c) c_int {
     const checks: Checks = if (node_heights.lock(api.toString(lua, 1))) |pool| pool.log_checks else .{};
     node_heights.unlock();

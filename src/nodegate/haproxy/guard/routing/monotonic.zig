@@ -1,8 +1,8 @@
-//! Monotonic reads in the lanes: routes a request to a node that has the client's *floor*, the newest block that the
-//! client has seen. Then checks the response, and records what it shows.
+//! Monotonic reads: routes a request to a node that has the client's *floor*, the newest block that the client has
+//! seen. Then checks that the response is not older, and records its block as seen.
 //!
-//! `chain/floors.zig` has the invariant, and config/retries/monotonic.py the HAProxy rules. Whatever must wait is in
-//! relay/routing/floors.py.
+//! `chain/floors.zig` has the invariant, and config/retries/monotonic.py the HAProxy rules. Requests that must wait for
+//! a node are handled in relay/routing/floors.py.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -29,25 +29,25 @@ const Lua = api.Lua;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
 
-/// Milliseconds for which a client gets errors instead of older results, from when it last saw a block that no node has
-/// now.
+/// Milliseconds after a client has seen a block during which older results are refused. If no node has that block, the
+/// client gets errors for this long, and older results afterwards.
 const hold_ms = 5000;
-/// Milliseconds for which older results are kept from a client that has seen a block which may not exist
-/// (`Floor.isConfirmed`). A request waits longer than this, so the client gets no error.
+/// Milliseconds for which older results are refused after a client has seen a block that may not exist, such as one
+/// that only a third party has claimed. A request waits longer than this, so the client gets no error.
 const unconfirmed_hold_ms = 1400;
-/// How long after a client has seen a block a healthy node may still lack it.
+/// Milliseconds after a client has seen a block during which even a healthy node may not have received it yet.
 const fresh_ms = 1000;
-/// Milliseconds between two requests of a pool for which the relay asks the nodes whether they have a client's newest
-/// block. Requests in between go to a node that is known to have the block.
+/// The interval, in ms, at which a pool hands a request to the relay to ask nodes whether they have caught up with the
+/// request's client. Requests in between are diverted to a node that is known to be new enough, if possible.
 const ask_interval_ms = 100;
-/// The longest interval, in ms, between two calls for a provider's head that only serve to move clients to another
-/// node.
+/// The longest interval, in ms, between two tries to move a client off a provider whose backends differ in height. Each
+/// try costs a call for the provider's head.
 const max_leave_interval_ms = 10_000;
 /// Milliseconds after a write during which the client's reads wait for its node rather than go to another. After this
 /// long, the write is in a block.
 const write_hold_ms = 10_000;
-/// How long a client counts as spread over all nodes after a request that was balanced without affinity. The cache
-/// needs this state, because a hit is served before load balancing.
+/// Milliseconds for which a client counts as having no sticky session, after one of its requests was balanced at
+/// random. The head cache needs this state, because it serves hits before load balancing.
 const spread_ms = 2000;
 const reorg_blocks = node_heights.reorg_blocks;
 /// The longest response that is searched for a null result or an error.
@@ -55,8 +55,9 @@ const max_null_bytes = 256;
 /// The most blocks by which a number in a batch's response may exceed its node's height and still be taken for a
 /// height.
 const max_batch_lead = 16;
-/// How often a request is repeated for a response that only suggests a missing block (`mayLackNamed`). This must be
-/// below `MAX_OLDER` in relay/routing/faults.py.
+/// The most retries of a request whose responses suggest, but do not prove, that the node lacks the requested block,
+/// such as a batch with a null result. This must be below the limit on all retries for outdated responses, `MAX_OLDER`
+/// in relay/routing/faults.py.
 const max_unsure_repeats = 2;
 const ok_status = 200;
 
@@ -68,8 +69,8 @@ const Route = enum {
     use,
     /// The relay chooses the node, and may first ask the nodes for their blocks.
     ask,
-    /// The relay has chosen a node for its old data. The response counts as seen, but its node may be behind the
-    /// client.
+    /// The relay has chosen a node because it keeps old data. Its response is accepted even if the node is behind what
+    /// the client has seen, and is still recorded as seen.
     old,
 
     pub fn text(self: Route) []const u8 {
@@ -77,7 +78,8 @@ const Route = enum {
     }
 };
 
-/// An earlier response to the client that named no block: its server id and end time, in hexadecimal for a `Ticket`.
+/// An earlier response to the client that did not name its block, such as a balance: the responding server's id and the
+/// end time. Both are hexadecimal text, for storage in an HAProxy variable.
 const OpenRead = extern struct {
     node: [lines.hex_digits]u8,
     ended: [lines.hex_digits]u8,
@@ -95,7 +97,7 @@ const Ticket = struct {
     /// The request's `Options`, as bits.
     flags: u64 = 0,
     client: u64,
-    /// When the request first reached the cache, or else the lane.
+    /// When the request missed the head cache; if it was not looked up there, when it was first routed.
     started: u64,
     /// When the request's node was chosen.
     routed: u64,
@@ -117,15 +119,16 @@ const Ticket = struct {
         return .{ .block = .{ .height = self.height, .hash = self.hash }, .node = self.node, .at = self.at };
     }
 
-    /// The block that `node` needs in order to serve the client: the newest that the client may have seen, including in
-    /// other nodes' responses that named no block. Null while one of those nodes has yet to show its head.
+    /// The block that `node` must have to serve the client: the newest that the client may have seen. If another node
+    /// has sent the client a response that named no block, such as a balance, that node's next head counts as seen. The
+    /// result is null while that head is unknown.
     fn floorFor(self: *const Ticket, node: u64, pool: *node_heights.Pool, now: i64) ?floors.Floor {
         var advanced = self.floor();
         for (self.openReads()) |*open| {
             const read = open.parse();
             if (read.node == node) continue;
-            // If the other node has rewound since routing, its new head is no limit on what it showed the client
-            // before.
+            // A node's next head is normally an upper bound on what it has sent the client before. That fails if the
+            // node has rewound since this request was routed, so the needed block counts as unknown.
             const has_gone_back = if (pool.byId(read.node)) |other| other.history.rewound_at > self.routed else false;
             if (has_gone_back or !advanced.close(pool, read, now)) return null;
         }
@@ -141,7 +144,8 @@ const Ticket = struct {
         return reads[0 .. self.open.len / @sizeOf(OpenRead)];
     }
 
-    /// Copy what the client has seen into the ticket. `open` stays valid until this thread's next call.
+    /// Copy what the client has seen into this request's state. The field `open` points into a buffer that this
+    /// thread's next call overwrites.
     fn copyFrom(self: *Ticket, client: *const floors.Client) void {
         self.height = client.floor.block.height;
         self.hash = client.floor.block.hash;
@@ -156,9 +160,9 @@ const Ticket = struct {
         self.open = std.mem.sliceAsBytes(open_reads_buffer[0..count]);
     }
 
-    /// True if the node of `read` had the client's newest block, `floor_now`, and the last block of a requested range.
-    /// Even a call for an older block needs the former: a node without it may be on a branch that is not yet known to
-    /// be orphaned.
+    /// True if the node that served `read` was new enough for the request. It needs the last block of a requested
+    /// range, if any, and `floor_now`, the newest block that the client has seen. Even a call for an older block needs
+    /// `floor_now`, since a node without it may be on a branch that is not yet known to be orphaned.
     fn allows(
         self: *const Ticket,
         floor_now: floors.Floor,
@@ -180,9 +184,9 @@ const Ticket = struct {
         return self.allows(self.floor(), pool, .{ .node = id, .started = self.routed }, null, now);
     }
 
-    /// The newest block that the client may have seen, for a node with several backends behind its address. If an
-    /// earlier response of this node named no block, the best backend may have served it, so `closed` is raised to the
-    /// node's highest block.
+    /// The newest block that the client may have seen, for checking a response of a provider with several backends.
+    /// Normally this is `closed`. If `node` has earlier sent the client a response that named no block, its most
+    /// advanced backend may have served that, so the node's highest block also counts as seen.
     fn floorAtBackends(
         self: *const Ticket,
         closed: floors.Floor,
@@ -199,8 +203,8 @@ const Ticket = struct {
     }
 
     /// True if the response proves that the node has the new block `block`, because the request has fetched it by
-    /// number. Unlike a receipt, such a result is never preconfirmed. Providers are rarely asked for their heads, so
-    /// this may be the only proof.
+    /// number. Unlike a transaction receipt, such a result is never preconfirmed. Providers are rarely asked for their
+    /// heads, so this may be the only proof.
     fn provesBlock(self: *const Ticket, block: history.Block, node: *const node_heights.Node) bool {
         if (!self.options().reads_named_only or !self.options().null_lacks_block) return false;
         if (block.height != self.named or block.height <= node.history.top().height) return false;
@@ -208,8 +212,9 @@ const Ticket = struct {
         return eql(u8, self.fields, call.height);
     }
 
-    /// The greatest height that a node can have, given that it has not found the requested block; null if nothing
-    /// follows from that. The block must be known to exist, because some chains skip heights.
+    /// The greatest height that a node can have if it has not found the requested block: 99 after a null result for
+    /// block 100. Null if nothing can be inferred, as when the block is not known to exist, since some chains skip
+    /// heights.
     fn heightAfterNull(
         self: *const Ticket,
         seen: floors.Floor,
@@ -224,13 +229,14 @@ const Ticket = struct {
         return if (is_shown or pool.branches.winnerAt(self.named).hash != 0) self.named - 1 else null;
     }
 
-    /// The newest block that the lookups of a batch may be about.
+    /// The height that a node needs for a batch that asks about recent blocks or transactions: the greatest that any
+    /// trusted node has mentioned, capped at the highest block that the batch names, if any.
     fn heightForBatch(self: *const Ticket, pool: *node_heights.Pool, now: i64) u64 {
         const newest = pool.greatestClaimedHeight(now);
         return if (self.named == 0) newest else @min(self.named, newest);
     }
 
-    /// True if the client has had a response from another node than `node` whose block is still unknown.
+    /// True if a node other than `node` has sent the client a response whose block is still unknown, such as a balance.
     fn isOpenElsewhere(self: *const Ticket, node: u64) bool {
         for (self.openReads()) |*open| if (open.parse().node != node) return true;
         return false;
@@ -244,12 +250,13 @@ const Options = packed struct(OptionBits) {
     is_routed: bool = false,
     /// The response is discarded if it may be older than what the client has seen.
     is_checked: bool = false,
-    /// Only a null result is checked for its age, because the requested item is the same on all nodes that have it.
+    /// Only a null result is discarded if its node is behind the client. Any other result is accepted, because the
+    /// requested item is the same on all nodes that have it.
     checks_null_only: bool = false,
     /// A pending transaction is accepted even from a node that is behind, because other nodes may not know it.
     accepts_pending: bool = false,
-    /// Load balancing keeps the client at one node. For other clients, tracking responses that name no block would cost
-    /// a call for a head per request.
+    /// Load balancing keeps the client at one node. Only then does the guard track responses that name no block, such
+    /// as balances: for a client that keeps changing nodes, each request would cost an extra call for a node's head.
     is_sticky: bool = false,
     /// The relay has fixed the request's node, as for a quorum read.
     is_pinned: bool = false,
@@ -259,33 +266,35 @@ const Options = packed struct(OptionBits) {
     reads_named_only: bool = false,
     /// The request reads a range of blocks, which a node without the last block would cut short.
     requires_named: bool = false,
-    /// The request reads an old range, so only its node's branch matters. Other rules ensure that the node has the
-    /// blocks.
+    /// The request reads a range of old blocks, so monotonic reads apply only during a fork, to keep it on the client's
+    /// branch. Routing by height already ensures that the node has the blocks.
     needs_branch_only: bool = false,
-    /// The request is a write whose effects its node shows at once, before they are in a block.
+    /// The request is a write whose effects can be read on the receiving node at once, before they are in a block.
     is_write: bool = false,
-    /// The request looks up one item, such as a receipt. If an up-to-date node has not found the item, any node that
-    /// finds it is new enough.
+    /// The request looks up one item, such as a transaction receipt. If an up-to-date node has not found the item, any
+    /// node that finds it is new enough.
     is_lookup: bool = false,
     /// The request's lane may lack some nodes, so load balancing may choose another node than in the other lanes.
     in_partial_lane: bool = false,
     is_batch: bool = false,
     /// The request is a batch with calls that may be about a new block.
     has_batched_lookups: bool = false,
-    /// The request's node must also be as new as the client's earlier responses that named no block.
+    /// The request's node must also have caught up with the nodes that have sent the client responses without a block
+    /// number, such as balances.
     follows_open_reads: bool = false,
     /// The call's result is null only if the node lacks the requested block.
     null_lacks_block: bool = false,
     /// The request is a single call that a pruned node may fail. Old data is accepted from a node that is behind, since
     /// the up-to-date nodes may have pruned it.
     may_be_pruned: bool = false,
-    /// The request prefers trusted nodes, while its client's usual node may be a third party. A third party could claim
-    /// a block that trusted nodes lack, so their responses are only delayed for it, never discarded: see
-    /// relay/routing/preference.py.
+    /// The call prefers trusted nodes, while its client's usual node may be a third party. The call waits briefly for a
+    /// trusted node to reach the newest block that the client has seen. That node's response is accepted even if it
+    /// stays behind, since the third party may have invented the block. See relay/routing/preference.py.
     leaves_third_party: bool = false,
     unused: u13 = 0,
 
-    /// True if a null result or an error is checked differently from any other response.
+    /// True if the guard must know whether the response is null or an error, to decide if it is new enough for the
+    /// client.
     fn dependsOnNull(self: Options) bool {
         return self.is_lookup or self.null_lacks_block or self.may_be_pruned;
     }
@@ -341,10 +350,12 @@ fn optionsOf(
         return options;
     }
     if (newest == blocks.pending or (is_single and newest == decisions.any_block)) {
-        // Read-your-writes: only its own node is sure to know a client's pending transaction.
+        // Read-your-writes: a client that has just sent a transaction is not diverted, because only its usual node is
+        // sure to know the transaction.
         if (writes.isWriter(pool, sessions.of(decision), now)) {
             options.accepts_pending = options.is_lookup and !is_pinned;
-            // A nonce is checked too, but another node's nonce replaces it only if that is greater.
+            // A nonce from a node that is behind the client is still retried elsewhere. The second node's nonce is used
+            // only if it is greater.
             options.is_checked = options.accepts_pending or (method.nonce and !is_pinned);
             return options;
         }
@@ -354,8 +365,9 @@ fn optionsOf(
     return options;
 }
 
-/// Decide how monotonic reads treat a request whose policy has the table `monotonic`; null if they do not apply. In a
-/// policy without `describes_blocks`, calls name no recent blocks and are never batched.
+/// Decide how monotonic reads treat a request, for a policy that configures them in its section `monotonic`; null if
+/// they do not apply. Unless the policy says where JSON-RPC calls name blocks, each call is taken to be a single one at
+/// the head.
 fn optionsByTable(
     policy: *const policies.Policy,
     method: *const policies.Method,
@@ -380,8 +392,8 @@ fn optionsByTable(
     const is_recent = number != null and number.? > pools.headOf(pool) - reorg_blocks;
     return .{
         .is_routed = true,
-        // Only responses about the head or a recent slot are checked. After a 404 for a recent slot, a node that is
-        // behind may return an orphan, whereas older blocks are the same on all nodes.
+        // A response from a node that is behind the client is discarded only if it is about the head or a recent slot,
+        // where that node may return an orphan. Older blocks are the same on all nodes.
         .is_checked = at_latest or is_recent,
         .names_head = shown_block.evidenceOf(method, at_latest) == .head,
         .is_lookup = method.lookup and method.block == null,
@@ -396,8 +408,9 @@ fn isHistoryLane(policy: *const policies.Policy, name: []const u8) bool {
         eql(u8, lane, policy.receipts_lane);
 }
 
-/// Route a request for monotonic reads, and write its `Ticket`; nothing if they do not apply. `input` is
-/// POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION, where STARTED is the time of the cache miss, if there was one.
+/// Route a request for monotonic reads. Write the route and what the client has seen to `out`, as a serialised
+/// `Ticket`; write nothing if monotonic reads do not apply. `input` is POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION,
+/// where STARTED is the time of the cache miss, if there was one.
 fn route(input: []const u8, now: i64, out: *Writer) !void {
     const Input = struct {
         pool: []const u8,
@@ -424,7 +437,8 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     var options = found orelse return;
     const is_spread = isRandomNumber(request.affinity);
     options.is_sticky = !is_spread and !is_pinned;
-    // A height in the bare field `result` cannot be read from a batch, where every call has such a field.
+    // Methods such as `eth_blockNumber` have the height directly in `result`. In a batch, that field is not read as the
+    // method's height, because every call has a `result`.
     const is_single = decisions.numberPart(decision, .batch_size) == 1;
     const fields = method.height orelse method.bare_hash orelse "";
     const has_fields = is_single or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
@@ -478,8 +492,9 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     const open_reads = ticket.openReads().len;
     const at = ticket.routed;
     if (ticket.options().is_pinned) {
-        // The relay has picked a node that is high enough for the call. But it knows neither the client's branch, nor
-        // the client's responses that named no block.
+        // The relay has pinned the request to a node that is high enough for the call, without knowing what the client
+        // has seen. The relay is consulted again if that node may be on another branch than the client, or behind
+        // another node that has just served the client.
         const node = pool.find(pinned) orelse return;
         const is_open_elsewhere = ticket.isOpenElsewhere(node.id);
         const may_differ = pool.isForked(now) or node.history.highest(at).height == ticket.height;
@@ -499,15 +514,16 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
         if (ticket.isOpenElsewhere(home_id)) ticket.route = .ask;
         return;
     }
-    // `block_routing.zig` finds the node for a call about a newer block than the client has seen.
+    // A call for a newer block than the client has seen needs no route here: routing by height (`block_routing.zig`)
+    // already sends it to a node with that block.
     if (ticket.options().reads_named_only and ticket.named > ticket.height and open_reads == 0) return;
     if (ticket.options().has_batched_lookups and ticket.heightForBatch(pool, now) > @max(ticket.height, pool.level)) {
         return;
     }
     const all_have_it = !is_home_known and allHaveFloor(ticket, pool, now);
     if (all_have_it and open_reads == 0) return;
-    // A recent writer waits for its usual node. So does a third party's client, or the few trusted nodes would collect
-    // the clients of all third parties.
+    // Two kinds of client wait for their usual node to catch up instead of being diverted: one that has just written,
+    // and one that a third party serves. The few trusted nodes would otherwise collect all third parties' clients.
     const needs_home = now < client.writing_until or (ticket.options().is_sticky and !pool.trust.includes(home_id));
     const must_ask = all_have_it or needs_home or now -| pool.asked_at >= ask_interval_ms;
     if (if (must_ask) null else Detour.choose(.{ .ticket = ticket, .pool = pool, .now = now })) |node| {
@@ -519,9 +535,9 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     }
 }
 
-/// Route the request away from `home`, the client's usual node, whose address has several backends of different
-/// heights. Most responses do not reveal a lagging backend, so a single node that is new enough is safer. False if the
-/// request stays.
+/// Divert the request from `home`, the client's usual node, which has several backends at different heights. Most
+/// responses do not reveal a lagging backend, so an ordinary node that is new enough is safer. Return true if the
+/// request was diverted.
 fn leaveBackends(
     ticket: *Ticket,
     pool: *node_heights.Pool,
@@ -541,8 +557,8 @@ fn leaveBackends(
     const stays = last != null and steady.accepts(last.?);
     const node = (if (stays) last else pool.table.choose(ticket.client, steady)) orelse return false;
     if (needs_head) {
-        // Another node's response is accepted only once the provider has been asked for its head. That costs a call,
-        // and is in vain while the provider is ahead, so the intervals grow.
+        // Moving the client costs a call for the provider's head, to learn what the client may have seen there. The
+        // call is wasted while the provider is ahead of the other nodes, so tries become less frequent over time.
         const interval = @divFloor(home.avoidedFor(now), 2);
         home.next_ask_at = now +| std.math.clamp(interval, ask_interval_ms, max_leave_interval_ms);
     }
@@ -564,8 +580,8 @@ const SteadyDetour = struct {
 };
 
 /// True if every node in normal load balancing has the newest block that the client has seen. A busy client needs this
-/// for each request, so a large pool caches the result until the daemon's next report, or a sign that a node has gone
-/// back.
+/// for each request, so a large pool caches the result until the daemon next sends the nodes' heights, or a node is
+/// found to have lost blocks.
 fn allHaveFloor(ticket: *const Ticket, pool: *node_heights.Pool, now: i64) bool {
     const floor = ticket.floor().block;
     const needs_floor_only = !ticket.options().requires_named;
@@ -595,7 +611,8 @@ const Detour = struct {
         const open = ticket.openReads();
         const seed = if (ticket.options().is_sticky) ticket.client else ticket.routed;
         if (open.len == 0) return self.pool.table.choose(seed, self);
-        // An earlier response named no block. Only its node can serve the client without waiting for that node's head.
+        // The client has had a response that named no block, such as a balance. Only the node that sent it is sure to
+        // be new enough, so no other is chosen.
         const node = self.pool.byId(open[0].parse().node) orelse return null;
         return if (open.len == 1 and self.canServe(node)) node else null;
     }
@@ -618,7 +635,7 @@ const Attempts = struct {
     has_miss: bool = false,
     /// A node other than the responding one has not found what the request looks up.
     has_miss_elsewhere: bool = false,
-    /// Some attempt was discarded for a reason other than `behind` and `older`.
+    /// Some attempt has failed for a reason other than its node being behind, such as an error or pruned data.
     has_fault: bool = false,
     /// Some node has pruned the requested data.
     has_pruned: bool = false,
@@ -665,7 +682,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     // The body is decompressed only if it is read, since nodes such as geth compress even the shortest response.
     const needs_text = ticket.fields.len > 0 or (is_short and options.dependsOnNull());
     const whole = if (needs_text) classify.decompressed(response.body, .start) else response.body;
-    // A batch of one call counts as that call.
+    // The opening bracket of a batch with one call is skipped, so that it is read like a single call's response.
     const text = if (options.is_batch) whole else std.mem.trimStart(u8, whole, "[ \t\r\n");
     const may_be_null = is_short and std.mem.startsWith(u8, text, "{");
     const envelope: classify.Envelope = if (may_be_null) classify.readSingle(text) else .{};
@@ -696,8 +713,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
-    // A block that is named only by its hash may be newer than the node's known head, so other clients' lookups are
-    // worth retrying on this node.
+    // A block that is named only by its hash may be newer than the node's known head, so calls that find nothing on
+    // other nodes are worth retrying on this node.
     if (bare_hash != 0 and bare_hash != node.history.top().hash) {
         node.uncompared_at = pool.stamp(now);
         if (pool.trust.includes(id)) pool.tip.guess(id, node.mayHave(now) +| 1);
@@ -708,17 +725,20 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         pool.recordIfUncompared(node, found.hashed[0], now);
     }
     const client = node_heights.client(pool, ticket.client, now);
-    // A write also sets the client's usual node, because load balancing follows writes (config/backend/writers.py).
+    // The responding node becomes the client's usual node if load balancing chose it. So does a node that took a write,
+    // because HAProxy sends the client there afterwards (config/backend/writers.py).
     if ((response.is_home or options.is_write) and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
     if (options.is_write) client.writing_until = now +| write_hold_ms;
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
     const is_same_everywhere = options.checks_null_only and !is_null;
     const is_unconfirmed = options.accepts_pending and !is_null and shown == null;
-    // A node that has failed an earlier attempt may have the transaction in a block which the client has seen.
+    // A "pending" result is normally accepted even from a node that is behind. It is not if an earlier attempt has
+    // failed: the failed node may have the transaction in a block that the client has seen.
     const may_be_mined = is_unconfirmed and response.attempts.has_fault and !response.attempts.has_miss_elsewhere;
     const is_pending = is_unconfirmed and !may_be_mined;
-    // For data that nodes may have pruned, the least-pruned node's error is final even if that node is behind.
+    // If the requested data may be pruned, an error counts as an answer too. The node with the longest history has the
+    // last word, even if it is behind the client.
     const is_found = !is_null and (!is_error or options.may_be_pruned);
     const is_found_elsewhere = options.is_lookup and response.attempts.has_miss and is_found and !may_be_mined;
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
@@ -745,7 +765,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         }
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
         const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
-        // Only a lookup that another node has missed may move the client to a new branch before its usual node moves.
+        // A response from a newer branch than the client's is accepted here only if an earlier attempt found nothing.
+        // Otherwise the client should change branches together with its usual node.
         const is_on_newer_branch = response.attempts.has_miss and floor.isPassedBy(pool, routed);
         if (!is_found_beyond and !is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
     }
@@ -768,7 +789,7 @@ fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, respo
 }
 
 /// Mark the hashes of the head block in `body`, and of its transactions, as new. Any client's lookups for them then
-/// avoid the lanes for old data, which may lack the node that has shown the block.
+/// avoid the lanes for old data, which may lack the node that has returned the block.
 fn markAsNew(pool: []const u8, body: []const u8, now: i64) void {
     const block_hash = shown_block.valueAt(classify.decompressed(body, .start), "hash") orelse return;
     const prefix = hashPrefix(block_hash) orelse return;
@@ -785,8 +806,8 @@ fn hashPrefix(value: []const u8) ?[]const u8 {
     return if (digits.len < history.hash_digits) null else digits[0..history.hash_digits];
 }
 
-/// Scan a batch's response for blocks, since any of its calls may have shown a new one. The body is decompressed and
-/// scanned without the lock, which all threads need.
+/// Scan a batch's response for blocks, since any of its calls may have returned a new one. The body is decompressed and
+/// scanned without the shared memory's lock, which all threads need.
 fn readBatch(pool_name: []const u8, id: u64, response: Response, now: i64) ?shown_block.BatchBlocks {
     const known_height = locked: {
         defer node_heights.unlock();
@@ -797,8 +818,8 @@ fn readBatch(pool_name: []const u8, id: u64, response: Response, now: i64) ?show
     return shown_block.readBatch(classify.decompressed(response.body, .all), known_height +| max_batch_lead);
 }
 
-/// True if a response only mentions a block far below the head, as an indexer's receipts do. Such a block cannot
-/// outdate the head cache, so recording it does not need the cache's lock.
+/// True if a response only mentions a block far below the head, as an old transaction's receipt does. Such a block
+/// cannot outdate the head cache, so recording it does not need the cache's lock.
 fn isOldClaim(pool: []const u8, shown: floors.Shown) bool {
     return shown.evidence == .claim and shown.block.height < pools.headOf(pool) - reorg_blocks;
 }
@@ -820,9 +841,12 @@ fn protect(comptime work: anytype, arguments: anytype) []const u8 {
     return if (guard.protected(Task.run, &task)) task.out.buffered() else "";
 }
 
-/// Write `older` if the response may be older than what its client has seen. `input` is SERVER_ID|DETOUR|TICKET. DETOUR
-/// has the server to which the request was steered, and its discarded attempts; it is empty if load balancing has
-/// chosen the node.
+/// Write `older` if the response may be older than what its client has seen, and otherwise record it as seen. `input`
+/// is SERVER_ID|DETOUR|TICKET:
+///
+/// - DETOUR: the server to which the request was steered, and its discarded attempts; empty if load balancing has
+///   chosen the node.
+/// - TICKET: the request's state for monotonic reads, as `route` has written it.
 fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64, out: *Writer) !void {
     const Input = struct { node: []const u8, detour: []const u8, ticket: []const u8 };
     const fields = lines.parseFields(Input, input) orelse return;
@@ -885,7 +909,8 @@ fn pushFound(lua: *Lua, found: []const u8) c_int {
     return if (found.len > 0) api.pushString(lua, found) else 0;
 }
 
-/// floor_route(INPUT): route a request for monotonic reads, and return its `Ticket`, or nil. `route` describes INPUT.
+/// floor_route(INPUT): route a request for monotonic reads. Return the route and what the client has seen, serialised
+/// for txn.floor; nil if monotonic reads do not apply. `route` describes INPUT.
 fn luaRoute(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(route, .{api.toString(lua, 1)}));
 }
@@ -900,7 +925,8 @@ fn luaCheck(lua: *Lua) callconv(.c) c_int {
 const ByFloor = struct {
     ticket: *const Ticket,
     pool: *node_heights.Pool,
-    /// Also require the heads that nodes have shown since the client's responses that named no block.
+    /// A node must also be as new as the client's responses that named no block, such as balances. Each of those counts
+    /// as being from the next head that the responding node has reported.
     closes_reads: bool,
     now: i64,
 
@@ -916,14 +942,17 @@ const ByFloor = struct {
     }
 };
 
-/// Describe for the relay which nodes have a client's floor, the newest block that it has seen. The lines are:
+/// Write, for the relay, which nodes have the newest block that the client has seen. The lines are:
 ///
-/// - the ticket `text`, renewed for an attempt that starts now;
-/// - `HEIGHT HELD WRITING` about the floor, where HELD is 1 while older results are refused, and 2 while even a healthy
-///   node may lack the block;
-/// - `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` for each node that `shortlist.select` returns.
+/// - The request's serialised state, `text`, updated for an attempt that starts now.
+/// - `HEIGHT HELD WRITING`. HEIGHT is that of the client's block. HELD is 2 while even a healthy node may lack the
+///   block, then 1 while older results are still refused, then 0. WRITING is 1 after a recent write by the client.
+/// - `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` for each selected node. The six flags say that the node is
+///   in normal load balancing, has the client's block, has sent the client a response whose block is still unknown, is
+///   the client's usual node, can take requests, and has gone through the last reorg.
 ///
-/// If `release` is set, the floor is first relaxed by a step. For a large pool, nothing happens without a `query`.
+/// If `release` is set, the client's requirement is first lowered by a step (`Floor.release`). For a large pool,
+/// nothing happens without a `query`.
 fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
@@ -931,8 +960,9 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     if (query == null and shortlist.needsQuery(pool)) return;
     const client = node_heights.client(pool, ticket.client, now);
     if (release) client.floor.release(pool, now);
-    // Subscribers get blocks from several owners, but only one third party may serve this client. If that node lags by
-    // more than a block, it never has the latest one. So what the client had seen at the request's start suffices.
+    // A waiting request normally also needs the blocks that its client sees meanwhile. With third parties, blocks from
+    // subscriptions are exempt: they come from several owners' nodes, and the one third party that may serve this
+    // client might never catch up with them.
     const has_risen = client.floor.node == 0 and ticket.height > 0 and client.floor.block.height > ticket.height;
     const keeps_floor = pool.trust.has_third_parties and has_risen and !release and !pool.isForked(now);
     if (!keeps_floor) ticket.copyFrom(client);
@@ -973,7 +1003,7 @@ fn luaState(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(writeState, .{ api.toString(lua, 1), api.toBoolean(lua, 2), query }));
 }
 
-/// Write the newest block that the client is known to have seen. `input` is POOL|DECISION.
+/// Write the greatest height that the client is known to have seen. `input` is POOL|DECISION.
 fn writeFloorForRelay(input: []const u8, now: i64, out: *Writer) !void {
     const Input = struct { pool: []const u8, decision: []const u8 };
     const request = lines.parseFields(Input, input) orelse return;
@@ -983,8 +1013,8 @@ fn writeFloorForRelay(input: []const u8, now: i64, out: *Writer) !void {
     const client = node_heights.client(pool, floors.keyOf(request.pool, session), now);
     const newest = decisions.newestOf(request.decision);
     if (newest > 0 and decisions.isFinalized(request.decision)) {
-        // The block is recorded as seen here, because no lane sees a hit of the persistent cache. With instant
-        // finality, some nodes may still lack the block.
+        // A requested finalized block is recorded as seen in advance, because the guard does not inspect hits of the
+        // persistent cache. This matters with instant finality, where some nodes may still lack a finalized block.
         const cacheable = std.math.cast(u64, pools.cacheableOf(request.pool)) orelse 0;
         const named = if (newest == decisions.any_block) cacheable else newest % blocks.required;
         client.floor.advance(pool, .{ .block = .{ .height = @min(named, cacheable) }, .at = pool.stamp(now) });

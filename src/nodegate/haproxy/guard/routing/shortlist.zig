@@ -1,8 +1,8 @@
 //! Selects the nodes that the guard lists for the Lua code, which spends thousands of instructions on each, several
-//! times per waiting request. Of a large pool, Lua gets the nodes that it names, and a few more from the request's
-//! lane.
+//! times per waiting request. Of a large pool, Lua gets only the nodes that it asks for, and a few more from the
+//! request's lane.
 //!
-//! config/retries/record.lua is the other side. Everything here needs the lock of `shared.zig`.
+//! config/retries/record.lua reads the list. Everything here needs the lock of `shared.zig`.
 
 const std = @import("std");
 const api = @import("../lua.zig");
