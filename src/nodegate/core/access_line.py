@@ -13,7 +13,8 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant
 
 VERDICTS = ("served", "refused", "failed")
-"""Request outcomes: served, stopped by a rule or limit, or no response could be obtained."""
+"""The possible outcomes of a request: a response was served, the firewall or a limit refused the request, or no
+response could be obtained."""
 
 ABSENT = ("", "-")
 """How HAProxy logs a missing value."""
@@ -94,11 +95,13 @@ def parse_line(line: bytes | str) -> AccessLine:
     verdict = _required(data, "verdict")
     if verdict not in VERDICTS:
         raise Malformed(f"verdict is {verdict!r}, not one of {', '.join(VERDICTS)}")
-    # For a request that the guard refused, the field `class` holds the HTTP status.
+    # The field `class` normally holds the method's class, such as `read`. If the guard refused the request, it holds
+    # the HTTP status instead, which is discarded below.
     group = _string(data, "class")
     values: dict[str, Any] = {name: _string(data, name) for name in _STRING_FIELDS}
     values |= {name: _number(data, name) for name in _NUMBER_FIELDS}
-    # If the call was resent to another node, HAProxy's own fields describe the discarded response.
+    # If the call was resent to another node, the logged node and termination code belong to the discarded attempt.
+    # Report the node that got the resent call instead.
     if resent_to := _string(data, "resent_to"):
         values |= {"node": resent_to, "termination": None}
     return AccessLine(

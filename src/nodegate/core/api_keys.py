@@ -1,4 +1,4 @@
-"""Stored API keys: their settings and plans, their records, and how a record changes. Pure.
+"""The stored form of API keys and customer plans, and the changes to a key, such as rotation and revocation. Pure.
 
 Only a hash of the secret is stored. A revoked key keeps its record for as long as its usage is kept.
 """
@@ -187,8 +187,8 @@ class KeyRecord(BaseModel):
         return self._replaced(settings=self.settings.model_copy(update=settings))
 
     def _replaced(self, **fields: Any) -> KeyRecord:
-        """Return a copy with the given fields. Pydantic's `model_copy` would also copy the outdated cache of the
-        property `enforced`."""
+        """Return a copy with the given fields changed. It avoids pydantic's `model_copy`, which would carry over the
+        cached value of the property `enforced`, computed from the old fields."""
         known = {name: getattr(self, name) for name in KeyRecord.model_fields}
         return KeyRecord(**known | fields)
 
@@ -291,7 +291,8 @@ class KeyRecord(BaseModel):
 
 
 def valid_hashes(key: EnforcedKey, now: float) -> tuple[str, ...]:
-    """The hashes of the secrets that work now."""
+    """Return the hashes of an API key's secrets that work now. There are two during the grace period after a
+    rotation."""
     if key.revoked or 0 < key.expires <= now:
         return ()
     return key.hashes if now < key.previous_expires else key.hashes[:1]

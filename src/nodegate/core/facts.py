@@ -1,4 +1,5 @@
-"""The inputs of one reconciliation, as one value that health evaluation and the planner read."""
+"""The state of the nodes and of HAProxy, collected into one value for each reconciliation. Health evaluation and the
+planner decide from it."""
 
 from __future__ import annotations
 
@@ -40,14 +41,15 @@ class ReconcileFacts:
     health: FleetHealth
     """The health of all nodes and pools. It is the previous reconciliation's until this one has evaluated it."""
     observations: Mapping[str, Observation] = field(default_factory=dict)
-    """The latest probe result by node id, except for nodes whose records have changed since the probe."""
+    """The latest probe result, by node id. A node is left out if its entry in the registry has changed since the
+    probe."""
     criteria: Mapping[str, Criteria] = field(default_factory=dict)
     """The requirements for a node to be up, by pool."""
     ages: Mapping[str, Seconds] = field(default_factory=dict)
-    """For rarely probed nodes, by id: the maximum age of an observation. It is infinite for a node that is not
-    probed."""
+    """For rarely probed nodes, by id: the seconds for which a probe result stays valid. The value is infinite for a
+    node that is not probed."""
     chains: Mapping[str, str] = field(default_factory=dict)
-    """The chain that each pool is remembered to be on, by pool."""
+    """By pool, the id of the chain that was determined for it earlier, and that its nodes are expected to be on."""
     may_elect: bool = True
     """Whether a pool without a known chain may choose one from what its nodes report. False until the cluster's
     other gateways have been asked for their pools' chains."""
@@ -57,7 +59,8 @@ class ReconcileFacts:
     running: Routing = _NO_ROUTING
     """The whole routing that HAProxy runs now."""
     main: Routing = _NO_ROUTING
-    """HAProxy's running routing with only the main lane of each pool."""
+    """HAProxy's running routing, reduced to each pool's backend for ordinary reads. The backends of the other lanes
+    hold only copies of these servers."""
     affine: Set[str] = frozenset()
     """The names of the pools with sticky sessions."""
     granted: ProviderState = field(default_factory=ProviderState)
@@ -67,7 +70,7 @@ class ReconcileFacts:
     stored_readings: Mapping[str, Reading] = field(default_factory=dict)
     """By node id, how much chain history each node had, as saved before the daemon started."""
     memo: CallMemo = field(default_factory=Memo, compare=False)
-    """The reconciler's results of earlier reconciliations, which only save time. No decision depends on them."""
+    """A cache of function results from earlier reconciliations. It only saves time, and never changes a decision."""
 
     @property
     def index(self) -> NodeIndex:
@@ -96,8 +99,8 @@ class ReconcileFacts:
         return (observation.last_reading if observation else None) or self.stored_readings.get(node_id)
 
     def trust_of(self, pool: str) -> Trust:
-        """Return which of a pool's nodes are trusted or may vote. Call it only after the pool's health has been
-        evaluated: until then, all nodes count as trusted."""
+        """Return which of a pool's nodes are trusted, and which third parties may vote on its chain, height and data.
+        Call it only after the pool's health has been evaluated: until then, all nodes count as trusted."""
         view = self.health.pools.get(pool)
         if view is None:
             return Trust()

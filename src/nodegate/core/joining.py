@@ -35,8 +35,8 @@ def key_name_prefix(page: str, url: str, email: str) -> str:
 
 
 MAX_EARLIER_KEYS = 8
-"""Maximum number of its earlier API keys that a gateway names when it joins a pool again. More would not fit into a
-form's field."""
+"""When a volunteer's gateway joins a pool again, it identifies itself by the API keys that it has issued before. This
+is the most keys that it lists; more would not fit into the registration form's field."""
 
 
 def membership_proof(name: str, secret_hash: str) -> str:
@@ -55,14 +55,14 @@ class PoolKey(View):
 
 
 class PoolKeys(View):
-    """The keys that `nodegate join` has made, the newest first."""
+    """The API keys that `nodegate join` has issued to pools, newest first."""
 
     keys: tuple[PoolKey, ...]
 
 
 def rate_limits(capacity: int) -> dict[str, int]:
-    """Return an API key's rate limits, in compute units, for a capacity in calls per second. Both windows are set,
-    or the policy's limit for one client would apply."""
+    """Convert the calls per second that a volunteer offers into an API key's rate limits, in compute units per 10
+    seconds and per minute. Both are set, because an unset one would fall back to the policy's limit for one client."""
     return {"per_10s": 10 * UNITS_PER_CALL * capacity, "per_1m": 60 * UNITS_PER_CALL * capacity}
 
 
@@ -95,7 +95,8 @@ class Member(View):
     problem: str = ""
     """Why the pool's last check of the volunteer's API key failed; empty if it did not."""
     takes_secret: bool = False
-    """Whether the pool can take over the new secret of a rotated key. Pools up to release 0.6.0 cannot."""
+    """Whether the pool that the volunteer has joined accepts a new secret for the volunteer's API key after a rotation.
+    Pools that run nodegate 0.6.0 or older do not."""
 
     @property
     def is_open(self) -> bool:

@@ -23,7 +23,8 @@ class NodeIndex:
 
     @cached_property
     def by_server(self) -> Mapping[tuple[str, str], Node]:
-        """The nodes, by the backend and name of their HAProxy server in the pool's main lane."""
+        """The nodes, by (backend name, server name) in HAProxy. Only each pool's backend for ordinary reads is covered,
+        not those of its other lanes."""
         return {(backend_name(node.pool), node.id): node for node in self._nodes}
 
     @cached_property
@@ -46,7 +47,7 @@ class NodeIndex:
 
     @cached_property
     def trust(self) -> Mapping[str, Trust]:
-        """By pool, which nodes are trusted, and which third parties may vote."""
+        """By pool, which nodes are trusted, and which third parties may vote on the pool's chain, height and data."""
         return {pool: Trust.of(nodes) for pool, nodes in self.pools.items()}
 
     @cached_property
@@ -66,7 +67,7 @@ class NodeIndex:
 
     @cached_property
     def failing(self) -> Sequence[Node]:
-        """The nodes that fail the registry's own checks."""
+        """The nodes that Consul's own health checks report as failing, if Consul is the registry."""
         return [node for node in self._nodes if node.failing]
 
     @cached_property

@@ -1,4 +1,5 @@
-"""Capability routing: which nodes get requests that need a feature, old state, old blocks, old receipts, or a token's issuer.
+"""Capability routing: chooses the nodes for requests that not every node can serve. These need an optional API such as
+tracing, or old state, blocks or receipts, or the node that issued the client's token (JWT).
 
 Historical reads go to the least-pruned nodes. While all nodes have the same history, the lane for these reads has no
 servers and the calls are routed normally. Once it has servers it keeps them, so that no call is lost when the
@@ -66,8 +67,8 @@ _PARAMETER_RANKS = {BlockParameter.HONOURED: 0, BlockParameter.RECENT_ONLY: 1, B
 def nodes_with_history(
     feature: str, nodes: Iterable[Node], lane: str, facts: ReconcileFacts
 ) -> frozenset[str]:
-    """Return the ids of the nodes that should serve a lane for old data; empty if the nodes are equal and the lane
-    is not in use.
+    """Return the ids of the least-pruned nodes, which should serve a lane for old data. The result is empty if all
+    nodes keep the same history and the lane has no servers yet; HAProxy then routes calls for old data normally.
 
     - `feature`: the type of history: old state, blocks or receipts.
     - `lane`: the name of the lane's backend.
@@ -95,8 +96,12 @@ def nodes_with_history(
 
 
 def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
-    """Return the ids of the trusted nodes that alone keep all of one type of history (`feature`), but have not
-    served since HAProxy started."""
+    """Return the ids of a pool's trusted archive nodes if HAProxy has a server for none of its archives, as when they
+    have been down since HAProxy started. Their data then counts as temporarily unavailable instead of pruned. The
+    result is empty if no node is pruned.
+
+    - `feature`: the type of history that an archive must keep in full: old state, blocks or receipts.
+    """
     if not facts.stored_readings:
         return set()
     archives = [
@@ -110,8 +115,8 @@ def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) 
 
 
 def _confirmed(lacking: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
-    """Return how much history each node lacks, with third parties' unconfirmed claims cut back to the best confirmed
-    one."""
+    """Correct each node's claim of how much history it lacks, such as its pruning height. A third party is believed to
+    keep only as much as a trusted node or several owners do, unless the operator has declared it an archive."""
     if not lacking or not (trust := facts.trust_of(nodes[0].pool)).owners:
         return lacking
     return confirmed(lacking, trust, {node.id for node in nodes if is_declared_archive(node)})
@@ -130,7 +135,8 @@ def _without_gaps(names: set[str], with_gaps: set[str], facts: ReconcileFacts) -
 
 
 def _honouring_block(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
-    """The nodes that are best at honouring the block parameter. The others would return the latest state."""
+    """Return the nodes that best respect the block parameter of calls such as `eth_getBalance`. Some nodes respect it
+    only for recent blocks, or never, and return their latest state instead."""
     ranks = _confirmed(
         {node.id: _PARAMETER_RANKS[_block_parameter(node, facts)] for node in nodes}, nodes, facts
     )
@@ -192,12 +198,14 @@ def _retention(
     pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in able}, able, facts)
     unindexed = [_unindexed_height(feature, node, facts) for node in able]
     in_all = max((upto + 1 for upto in (*pruned.values(), *unindexed) if upto), default=0)
-    # How much state a node has is only known roughly, so the pool's `recent_state` setting decides.
+    # Probes find only roughly how far back a node keeps state. So assume that every node keeps the state of as many
+    # recent blocks as the pool's setting `recent_state` says.
     if feature == OLD_STATE:
         in_all = max(0, head - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
     least = min(pruned.values())
     first = min(in_all, least and least + 1)
-    # Logs are served only from where all the least-pruned nodes have them, so that none omits some silently.
+    # A node may silently omit logs that it has pruned. So logs and receipts count as available only from the first
+    # block for which every least-pruned node has logs.
     if feature == OLD_RECEIPTS and least:
         best = _least_pruned(pruned)
         first = max(first, *(_first_log(node, facts) for node in able if node.id in best))
@@ -213,15 +221,19 @@ def _retention(
     if any(
         (backend_name(pool, lane), name) not in outcome.servers for name in _with_gaps(feature, nodes, facts)
     ):
-        # The end of a node's gap is unknown, so calls for any finalized block must avoid that node.
+        # A node has a gap in its history, and where the gap ends is unknown. So all finalized blocks count as old,
+        # which sends calls for them to the lane for old data, from which that node is excluded.
         finalized = facts.consensus_of(pool).finalized
         in_all = max(in_all, finalized.height + 1 if finalized else head)
     return Retention(old=in_all, first=first)
 
 
 def _extra_lead(pool: str, facts: ReconcileFacts) -> int:
-    """Return how many blocks beyond `MAX_LEAD_BLOCKS` the nodes of a fast chain may have pruned the state of. Calls
-    for these blocks prefer archive nodes, but are never refused."""
+    """Return an additional safety margin, in blocks, for routing reads of old state on a fast chain.
+
+    Its nodes may be further ahead of the height that HAProxy knows than the fixed margin (`MAX_LEAD_BLOCKS`) allows
+    for, and so have pruned more. Calls within the additional margin prefer archive nodes, but are never refused.
+    """
     block_time = facts.health.pools[pool].step
     if block_time is None:
         return 0
@@ -290,8 +302,9 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
             elif len(members) < len(nodes):
                 eligible[backend] = frozenset(node.id for node in members)
             if trust.owners and lane == HISTORY_LANE:
-                # Only IRI's history lane has no entry yet. It may include third parties with a vote, because the
-                # relay can have several owners confirm a transaction.
+                # The lane for retries on nodes with more history already has its nodes, except for IRI, whose nodes do
+                # not report their history. For IRI, admit trusted nodes and third parties with a vote: the relay can
+                # have several owners confirm a transaction.
                 eligible.setdefault(backend, trust.trusted | trust.voters)
             elif trust.owners and feature is not None and eligible[backend]:
                 declared = {node.id for node in members if feature in node.declared_features}
@@ -302,9 +315,12 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
 def _feature_lane(
     nodes: Sequence[Node], config: LaneConfig, lane: str, facts: ReconcileFacts
 ) -> frozenset[str]:
-    """Return the ids of the nodes that may serve a lane which requires a feature. A node whose last probe failed
-    keeps its lanes. Unless the lane is `feature_only`, a node that does not report its features is eligible, and all
-    are if none has the feature: their own error best explains what is missing."""
+    """Return the ids of the nodes that may serve a lane whose methods need an optional capability, such as tracing.
+
+    A node whose last probe failed stays in the lane. Nodes with unknown capabilities qualify too. If no node qualifies,
+    all are returned, because a node's own error best explains what is missing. The policy key `feature_only` turns
+    these two fallbacks off.
+    """
     found = [node for node in nodes if _has_feature(node, config, lane, facts)]
     if found and not facts.trust_of(found[0].pool).confirms([node.id for node in found]):
         found = [node for node in found if config.feature in node.declared_features]
@@ -315,8 +331,8 @@ def _feature_lane(
 
 
 def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) -> frozenset[str]:
-    """Return the ids of the least-pruned trusted nodes in service; empty if all have the same history, so that no
-    retry is needed."""
+    """Return the ids of the least-pruned trusted nodes, on which a call is retried if another node lacks old data. The
+    result is empty if all nodes are known to keep the same history, because a retry could not help."""
     begins: dict[str, int] = {}
     objects: dict[str, int] = {}
     members = {node.id for node in nodes if (lane, node.id) in facts.running.servers}
@@ -339,13 +355,15 @@ def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) ->
     lost = (lost & members) - third_parties
     trusted = {name: first for name, first in begins.items() if name not in third_parties}
     longest = _least_pruned({name: objects[name] for name in _least_pruned(trusted)})
-    # Only a third party with less history than the best trusted node needs retries, so more counts as equal.
+    # Find out whether any node keeps less history than the least-pruned trusted node, and so needs retries there. A
+    # third party that claims to keep more is treated as equal to that trusted node.
     first = min(trusted.values(), default=0)
     level = _least_pruned({name: max(each, first) for name, each in begins.items()})
     first_object = min((objects[name] for name in longest), default=0)
     if len(_least_pruned({name: max(objects[name], first_object) for name in level})) < len(begins):
         return frozenset(lost | longest)
-    # The lane keeps its members, because a node without a probe result may have less history than they do.
+    # All probed nodes keep the same history, but a serving node has no probe result and may keep less. So the
+    # least-pruned nodes stay in the lane for retries.
     if has_unread:
         lost |= longest & members
     return frozenset(lost)

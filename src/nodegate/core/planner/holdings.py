@@ -38,8 +38,8 @@ _NEVER = 2**63
 """Placeholder for the first height of an index that the node does not have. It sorts last."""
 
 _PRESUMED = 2
-"""The height at which a trusted node's data is assumed to begin while its history probes fail. It ranks the node
-just behind the archive nodes, which alone are sure to have as much."""
+"""The height at which a trusted node's data is assumed to begin while the probes for its oldest block fail. Archive
+nodes begin at 0 or 1, so the node ranks behind them, but not behind any pruned node."""
 
 _STATE_STARTS = {True: 0, None: _UNKNOWN, False: _NEVER}
 
@@ -75,8 +75,8 @@ def is_meant_to_serve(node: Node) -> bool:
 
 
 def is_up(routing: Routing, pool: str, node_id: str) -> bool:
-    """Whether the node has a server in its pool's main lane, and that server is up. A node that has been down since
-    HAProxy's start has no server."""
+    """Whether the node has a server in its pool's backend for ordinary reads, and that server is up. A node that has
+    been down since HAProxy's start has no server."""
     server = routing.servers.get((backend_name(pool), node_id))
     return server is not None and server.is_up
 
@@ -113,8 +113,9 @@ def _reading_from_lane(node: Node, head: int | None, facts: ReconcileFacts) -> R
 
 
 def _after_pruning(reading: Reading, missed: int) -> Reading:
-    """Estimate the history that an absent node will keep once it has caught up on the blocks that it missed. Its
-    last reading alone would soon make it seem to have more than other nodes with the same settings."""
+    """Estimate where the history of a node that is out of service will begin once it has caught up: a pruning node
+    drops as many old blocks as it has missed. By its last probe alone, the node would seem to keep older blocks than
+    serving nodes with the same settings."""
 
     def moved(start: int) -> int | None:
         if start == _UNKNOWN:
@@ -194,8 +195,8 @@ def _presumed(reading: Reading) -> Reading:
 
 
 def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str]) -> Mapping[str, int]:
-    """Return how much history each node lacks, with unconfirmed claims cut back to the best confirmed one. Otherwise
-    a third party would get all clients' historical reads by claiming to lack least.
+    """Correct each node's claim of how much history it lacks. A third party is believed to keep only as much as a
+    trusted node or several owners do. Otherwise it could attract all historical reads by claiming to be an archive.
 
     - `lacking`: by node id, how much the node claims to lack, such as its pruning height.
     - `declared`: the nodes that the operator has declared to be archives, whose claims stand.
@@ -234,8 +235,9 @@ def with_holdings(wanted: Routing, pools: PoolHoldings) -> Routing:
 def with_volunteer_archives(
     eligible: Mapping[str, frozenset[str]], pools: PoolHoldings, wanted: Routing
 ) -> dict[str, frozenset[str]]:
-    """Return the lanes' eligible nodes, with a pool's history lane given to third parties while they have older
-    blocks than all trusted nodes that are up."""
+    """Return the ids of the nodes that may serve each lane, changed for pools in which third parties keep older blocks
+    than every trusted node that is up. There, these third parties take over the lane for retries of calls for old
+    data."""
     lanes = dict(eligible)
     for pool, holdings in pools.items():
         serving = {
@@ -250,11 +252,13 @@ def with_volunteer_archives(
 
 
 def with_unequal_starts(heights: Heights, readings: Collection[Reading]) -> Heights:
-    """Add to a pool's heights where its nodes' blocks and indexes begin, if the nodes differ in that. The indexes'
-    range goes into the field `receipts`, which these pools do not otherwise use."""
+    """Return `heights` with the earliest and the latest height at which the pool's nodes' blocks begin, if the nodes
+    differ in that. The same pair for the nodes' indexes goes into the field `receipts`, which is otherwise unused for
+    the kinds that call this function."""
     indexes = [first for first in map(first_indexed, readings) if first < _UNKNOWN]
     blocks = [first for first in map(first_block, readings) if first < _UNKNOWN]
-    # Since its history was probed, a node may have pruned as many blocks as it has gained.
+    # Nodes keep pruning after a probe has found their oldest block. So also estimate each node's oldest block now: its
+    # height minus the number of blocks that it keeps.
     if _retention(blocks).old:
         blocks += [(each.height or 0) - each.kept_blocks for each in readings if each.kept_blocks is not None]
     return replace(heights, blocks=_retention(blocks), receipts=_retention(indexes))
@@ -284,8 +288,9 @@ def first_indexed(reading: Reading) -> int:
 
 
 def _first_state_entry(reading: Reading) -> int:
-    """Return a sort key for how complete a node's indexes of current state are; 0 is complete. If no probe has
-    tested them, only a node that has indexed the whole chain is known to have all entries."""
+    """Return a sort key for how complete a node's indexes of current state, such as objects by owner, are; 0 means
+    complete. If no probe has tested the indexes, they count as complete only if the node has indexed the whole
+    chain."""
     if reading.has_state_index is None and first_indexed(reading) <= PRUNING_TOLERANCE_HEIGHTS:
         return _PRESUMED if reading.history_failed else 0
     return _STATE_STARTS[reading.has_state_index]
@@ -308,8 +313,8 @@ def _ranks(starts: Mapping[str, int], trust: Trust, head: int) -> dict[str, int]
 
 
 def _rank_bounds(ordered_starts: Iterable[int], head: int) -> list[int]:
-    """Group the heights at which nodes' data begins into ranks, and return each rank's highest height. The last
-    possible rank has no bound."""
+    """Group nodes whose history begins at about the same height, and return the upper bound of each group's heights, in
+    ascending order. The number of groups is limited: all heights above the last bound form one group."""
     limits: list[int] = []
     for start in ordered_starts:
         if not limits or start > limits[-1]:
@@ -318,8 +323,8 @@ def _rank_bounds(ordered_starts: Iterable[int], head: int) -> list[int]:
 
 
 def _latest_equal(start: int, head: int) -> int:
-    """Return the highest first block with which a node still counts as keeping as much as one that begins at
-    `start`."""
+    """Return `start`, the height of a node's oldest block, plus a tolerance. Another node whose oldest block is no
+    higher than the result counts as keeping as much history."""
     # An archive node gets no tolerance: only another archive node equals it.
     if start <= 1:
         return 1

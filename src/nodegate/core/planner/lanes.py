@@ -1,5 +1,6 @@
-"""Lanes (bulkheads): each has its own backend with copies of the pool's servers. Decisions for the main backend are
-mirrored to the others, so that health, intents and safety checks count each node once."""
+"""Plans the servers of lanes (bulkheads), each of which is an HAProxy backend. Nodes are decided on in the pool's lane
+for ordinary reads, called its main lane. The other lanes get copies of these servers, so that health, intents and
+safety checks count each node once."""
 
 from __future__ import annotations
 
@@ -25,7 +26,8 @@ from nodegate.core.planner.plan import Key, retired, server_attributes
 
 
 def main_lane(running: Routing, memo: CallMemo) -> Routing:
-    """Return the routing without the servers of any lane but each pool's main one."""
+    """Return the routing with only each pool's backend for ordinary reads, without the copies of its servers in the
+    other lanes."""
     main, others = memo.call(_split_main_lanes, running.servers)
     if not others:
         return running
@@ -33,7 +35,8 @@ def main_lane(running: Routing, memo: CallMemo) -> Routing:
 
 
 def _split_main_lanes(servers: Mapping[Key, Server]) -> tuple[Mapping[Key, Server], Mapping[Key, Server]]:
-    """Split the servers into two mappings: the main lanes' servers, and the other lanes'."""
+    """Split HAProxy's servers into two mappings: those in each pool's backend for ordinary reads, and their copies in
+    the other lanes."""
     lanes = set(filter(_is_other_lane, {backend for backend, _ in servers}))
     if not lanes:
         return servers, {}
@@ -47,7 +50,8 @@ MAXCONN_POW = "maxconn_pow"
 """The node option that limits the node's concurrent proof-of-work requests."""
 
 SOLE_BACKUP_WEIGHT = 100
-"""The weight of a backup node, instead of 0, in a lane that no node of a better tier can serve."""
+"""The HAProxy weight of a backup node in a lane that no node of a better tier can serve, such as the pool's only
+archive. It replaces the weight 0 that the node has while it waits behind other backups."""
 
 
 def with_lanes(
@@ -57,8 +61,8 @@ def with_lanes(
     eligible: Mapping[str, Set[str]],
     with_trusted_backends: Set[str] = frozenset(),
 ) -> Plan:
-    """Add the changes that mirror the planned main lanes to the other lanes. If only backup-tier nodes support a
-    lane, they serve it.
+    """Extend a plan, which so far covers each pool's backend for ordinary reads, with the changes that copy these
+    servers to the pool's other lanes. If only backup-tier nodes support a lane, they serve it.
 
     - `eligible`: the ids of the nodes allowed in a lane, by backend. Lanes that are not listed take any node.
     - `with_trusted_backends`: the pools whose lanes each have a second backend with only the trusted nodes.
@@ -93,8 +97,8 @@ def with_lanes(
 
 
 def _with_transaction_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
-    """Give the nodes that take only transactions their declared weights, for copying to other lanes. In the main
-    lane, their weight is 0."""
+    """Restore the configured weights of the nodes that take only transactions, before their servers are copied to other
+    lanes. In the backend for ordinary reads, from which they are copied, their weight is 0."""
     servers = {
         key: replace(server, weight=node.weight)
         for node in facts.index.providers
@@ -127,8 +131,9 @@ def websocket_port(node: Node, facts: ReconcileFacts) -> int | None:
 
 
 def _node_limits(facts: ReconcileFacts, lanes: Lanes) -> dict[Key, int | None]:
-    """Return the nodes' own concurrency limits, by server. The limit of a node's server in the main lane applies to
-    all lanes; any other applies only to its own lane."""
+    """Return the concurrency limits that are configured for nodes, by (backend, node id). A node's `maxconn` is listed
+    under its pool's backend for ordinary reads, but applies in every lane. Its `maxconn_pow` is listed under the
+    proof-of-work lane, and applies only there."""
     limits: dict[Key, int | None] = {}
     for node in facts.inventory.nodes:
         if lanes.get(node.pool):
@@ -147,7 +152,8 @@ def _mirrored(
     ports: Mapping[Key, int],
     eligible: Mapping[str, Set[str]],
 ) -> dict[Key, Server]:
-    """Return the desired servers of the other lanes, as copies of the main lanes' planned servers (`outcome`)."""
+    """Copy the planned servers of each pool's backend for ordinary reads (`outcome`) to the pool's other lanes, and
+    return the copies. Each lane gets only its eligible nodes, and has its own concurrency limit."""
     want: dict[Key, Server] = {}
     backends = {
         backend_name(pool): [
@@ -167,7 +173,8 @@ def _mirrored(
             if server.backup and not server.weight and backend in backup_only:
                 server = replace(server, weight=SOLE_BACKUP_WEIGHT)
             if backend.endswith(f":{ISSUER_LANE}"):
-                # With weight 0, the server gets only the requests whose token its node has issued.
+                # Requests in this lane must go to the node that issued their token (JWT). Weight 0 keeps HAProxy's load
+                # balancing from sending them anywhere else.
                 server = replace(server, weight=0)
             key = (backend, main[1])
             bounds = [each for each in (lane_limit, limits.get(main), limits.get(key)) if each is not None]

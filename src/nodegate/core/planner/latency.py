@@ -34,8 +34,8 @@ CALL_ROUND_TRIPS = 3
 large response needs a second one, and the relay may ask for the node's head before it accepts a response."""
 
 HANDSHAKE_ROUND_TRIPS = 3
-"""Network round trips of the TCP and TLS handshakes. They are part of a call's measured time only if HAProxy
-rewrites the node's requests."""
+"""Network round trips of the TCP and TLS handshakes. They are added to the latency allowed for a call if HAProxy
+rewrites the node's requests, as for a provider, because only then does the measured time include them."""
 
 RECOVERED_SHARE = 0.67
 """Hysteresis: a slow node has recovered once its probes take less than this share of the latency limit."""
@@ -48,12 +48,12 @@ PEER_SHARE = 0.25
 """Maximum share of the other nodes' clients whose calls may be slow too. Above it, no single node is blamed."""
 
 CONFIRM_AFTER = Seconds(3.0)
-"""Seconds for which a node must stay slow before it loses its clients, or its peers overloaded before it gets them
-back."""
+"""Seconds for which a node must stay slow before it is deprioritised. The same delay applies before a slow node is
+restored because the other nodes are overloaded."""
 
 MIN_HOLD = Seconds(30.0)
-"""Minimum seconds that a slow node stays deprioritised while its peers have capacity, or that a restored node keeps
-its clients."""
+"""Minimum seconds between deprioritising a slow node and restoring it, or the reverse, to prevent flapping. A node is
+restored sooner only if the other nodes are overloaded."""
 MAX_HOLD = Seconds(960.0)
 """Upper limit, in seconds, on the backoff before a slow node gets its clients back. A node that is slow again within
 this time has relapsed, which doubles its backoff."""
@@ -159,7 +159,7 @@ def _update_tier(
     best = {name: state.fastest for name, state in states.items() if state.fastest is not None}
     if not best:
         return {}
-    # The usual latency is the median, so that probes can show at most half of the nodes as slow.
+    # Each node is compared with the median probe latency of its tier, so at most half of the nodes can count as slow.
     usual = median_low(best.values())
     trust = facts.trust_of(nodes[0].pool)
     # Each owner counts once, so that one owner's many fast nodes cannot make all others look slow.
@@ -210,7 +210,12 @@ def _without_pending(states: Mapping[str, Slowness]) -> dict[str, Slowness]:
 
 
 def _probe_limit(state: Slowness, usual: float, share: float = 1.0) -> float:
-    """The latency above which a node's probe is slow. `share` scales the part that distance does not explain."""
+    """Return the latency, in seconds, above which a node's probe counts as slow.
+
+    - `usual`: the median probe latency of the node's tier.
+    - `share`: a factor that lowers the limit to test for recovery. It does not lower the allowance for network round
+      trips.
+    """
     at_distance = PROBE_ROUND_TRIPS * state.round_trip + share * usual
     return max(share * SLOW_FACTOR * usual, at_distance) + share * SLOW_MARGIN
 
@@ -282,8 +287,9 @@ def is_metered(node: Node) -> bool:
 
 
 def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:
-    """True if a probe found `peer` without a block that `node` already had. On a fast chain, some peer always is, so
-    an ordinary delay does not count."""
+    """True if a probe found `peer` without a block that `node` already had, so that clients moved to `peer` would see
+    older blocks. A lag within the ordinary propagation delay is ignored, because on a fast chain some peer always has
+    one."""
     theirs = facts.health.nodes[peer.id]
     own = facts.health.nodes[node.id]
     if theirs.height is None or own.height is None or theirs.height >= own.height:

@@ -21,8 +21,8 @@ def nodes_for_lane(nodes: Sequence[Node], config: LaneConfig) -> Sequence[Node]:
 
 
 def method_entries(nodes: Iterable[Node], lanes: Lanes, outcome: Routing) -> dict[str, str]:
-    """Return the entries of HAProxy's map that list the servers for a method. A method gets one only if several
-    nodes of its lane do not serve it: a retry is enough to avoid a single node."""
+    """Return the HAProxy map entries that list, for a method, the servers whose providers offer it. A method gets an
+    entry only if at least two nodes of its lane do not offer it; with just one, a retry on another node is enough."""
     entries = {}
     for pool, members in by_pool(nodes).items():
         if sum(node.provider is not None and bool(node.provider.methods) for node in members) <= 1:

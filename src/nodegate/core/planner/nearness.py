@@ -1,7 +1,7 @@
 """The preference for near nodes (`prefer_near`): distant nodes are deprioritised while the near ones have capacity.
 
-The near nodes share the weight of their whole tier. The next nearest join them if they are full or unfit, or if a cap on
-their shares leaves some of that weight over.
+The near nodes share the weight of their whole tier. The next nearest nodes join them if the near ones are full,
+unhealthy or throttled, or may not take that many clients: the shares of third parties and metered nodes are capped.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ PROBES = 15
 not used, because it would end at a proxy or CDN."""
 
 NEAR_EXCESS = 0.25
-"""A node becomes near if its latency exceeds the nearest node's by at most this share, plus `NEAR_MARGIN`. It stays
-near up to about twice that excess."""
+"""Latency tolerance of the setting `prefer_near`: a node counts as near if its latency is at most 25% above the nearest
+node's, plus a few milliseconds. To prevent flapping, it stays near up to about twice that tolerance."""
 NEAR_MARGIN = Seconds(0.005)
 """Seconds of extra latency, on top of the relative tolerance, up to which two nodes count as equally near."""
 
 MAX_TOTAL_WEIGHT = 20_000
-"""Maximum sum of the near nodes' weights. It keeps HAProxy's hash ring as small as that of the largest ordinary
-pool; see `WEIGHT_DIVISORS`."""
+"""Maximum sum of the HAProxy weights of a tier's near nodes, which `prefer_near` scales up. HAProxy's hash ring grows
+with the weights, and this limit keeps it no larger than in the largest pool without that setting."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,8 +46,8 @@ class Nearness:
     distant: frozenset[str] = frozenset()
     """The ids of the nodes that are deprioritised only because of their distance."""
     unfit_at: Mapping[str, Instant] = field(default_factory=dict)
-    """By node id, when a near node was last unable to take clients. Its replacements stay for `MIN_HOLD` seconds, in
-    case it fails again."""
+    """By node id, when a near node was last unable to take clients. The more distant nodes that replace it keep serving
+    for a while after that time, in case it fails again."""
     spillover: Spillover = field(default_factory=Spillover)
 
 
@@ -165,13 +165,14 @@ def _needed(
     """Choose the nearest nodes that together can take the whole tier's clients; empty if not even all candidates
     can.
 
-    The near nodes are joined by the next nearest, until the caps on their shares allow for the whole weight. One
-    must be trusted if any voter is, because only a trusted node takes the calls that a client's own node cannot
-    serve.
+    Third parties and metered nodes may take only a limited multiple of their weight, so the next nearest nodes are
+    added until the tier's weight is covered. If the tier has a healthy trusted node, the result must have one too: only
+    trusted nodes take the calls that a client's sticky node cannot serve.
 
     - `candidates`: the nodes that can take more clients, nearest first.
     - `within`: the ids of the nodes that count as near.
-    - `voters`: the tier's healthy nodes that have a vote, whose weight is to be covered.
+    - `voters`: the tier's healthy nodes with a vote (normally all but those on probation), whose weight is
+      to be covered.
     """
     missing_weight: float = sum(node.weight for node in voters)
     lacks_trusted = any(trust.is_trusted(node.id) for node in voters)
@@ -189,9 +190,10 @@ def _factors(
     near: Sequence[Node], voters: Sequence[Node], fit: set[str], facts: ReconcileFacts
 ) -> dict[str, float]:
     """Return a weight multiplier for each near node, so that the near nodes share their tier's clients as evenly as
-    the caps on their shares allow.
+    possible. Third parties and metered nodes get only a limited multiple of their configured share.
 
-    - `voters`: the tier's healthy nodes that have a vote, whose weight is shared out.
+    - `voters`: the tier's healthy nodes with a vote (normally all but those on probation), whose weight is
+      shared out.
     - `fit`: the ids of the nodes that can take other nodes' clients.
     """
     pool = near[0].pool
@@ -205,7 +207,8 @@ def _factors(
         to_share -= factor * node.weight
         declared -= node.weight
     factors = {node.id: min(factor, _max_factor(node)) for node in near}
-    # The weights are as large as possible, because each distant node keeps a weight of 1.
+    # Scale the near nodes' weights up as far as the limits allow. Each distant node keeps a weight of 1, so this
+    # minimises the distant nodes' share of the clients.
     divisor = weight_divisor(len(facts.index.pools[pool])) if pool in facts.affine else 1
     weights = [node.weight * factors[node.id] / divisor for node in near]
     scale = min(MAX_WEIGHT / max(weights), MAX_TOTAL_WEIGHT / sum(weights))

@@ -1,4 +1,4 @@
-"""Routing by height: the nodes that may get a request for a new block, and how far each has got."""
+"""Collects the block height of each serving node, so that a request for a new block can go to a node that has it."""
 
 from __future__ import annotations
 

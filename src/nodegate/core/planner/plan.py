@@ -31,9 +31,9 @@ MAX_WEIGHT = 256
 """The highest server weight that HAProxy accepts."""
 
 WEIGHT_DIVISORS = {1000: 50, 100: 10}
-"""The divisor of all weights in a pool with sticky sessions, by the number of nodes that the pool exceeds. HAProxy
-keeps 16 hash ring points per unit of weight, which costs 75 KB and 2 to 4 ms per node and lane; a large pool gets an
-even ring with fewer points."""
+"""Maps a pool size to the divisor for the weights in larger pools with sticky sessions: above 100 nodes, weights are
+divided by 10. HAProxy keeps 16 hash ring points per unit of weight, which costs 75 KB and 2 to 4 ms per node and lane;
+a large pool gets an even ring with fewer points."""
 
 Key = tuple[str, str]
 """Identifies an HAProxy server: its backend's name and its own."""
@@ -60,7 +60,8 @@ class Endpoint:
 
 
 def pool_of(backend: str) -> str:
-    """Return the name of a backend's pool, followed by `:LANE` for any lane but the main one."""
+    """Strip the prefix from a backend's name. The result is `POOL` for a pool's backend for ordinary reads, and
+    `POOL:LANE` for its other lanes."""
     return backend.removeprefix(BACKEND_PREFIX)
 
 
@@ -87,7 +88,8 @@ class _Pool:
     divisor: int
     hosts: Hosts
     inputs: tuple[object, ...]
-    """The pool's values that affect its servers, as one tuple. When it changes, all servers are planned again."""
+    """The pool-wide settings that affect HAProxy's servers, as one tuple to compare with the previous reconciliation's.
+    If it differs, all of the pool's servers are planned again."""
 
 
 _routing_attributes = attrgetter(
@@ -96,8 +98,8 @@ _routing_attributes = attrgetter(
 """Returns the fields of a node's health that affect its HAProxy server. Other fields change with every probe."""
 
 Settled = Mapping[Key, tuple[object, ...]]
-"""For each server, the planner's inputs when the server last needed no change. While they stay equal, the planner
-skips the server. This saves time and never changes a plan."""
+"""For each HAProxy server that needed no change, the values from which it was planned, such as its node's settings and
+health. While they stay equal, the planner skips the server. This saves time and never changes a plan."""
 
 
 def desired_routing(
@@ -106,8 +108,8 @@ def desired_routing(
     rewritten: Set[str] = frozenset(),
     settled_before: Settled | None = None,
 ) -> tuple[Routing, Settled]:
-    """Return the desired routing of the main lanes before safety checks, and the servers that need no change. The
-    lower of the policy's and the node's concurrency limit applies.
+    """Return the desired routing of each pool's backend for ordinary reads, before safety checks, and the servers that
+    need no change. The lower of the policy's and the node's concurrency limit applies.
 
     - `rewritten`: the ids of the nodes whose requests HAProxy rewrites.
     - `settled_before`: the previous call's second result, which lets this call skip unchanged servers.
@@ -178,8 +180,10 @@ def _policy_maxconn(topology: Topology, pool: str) -> int | None:
 def _of_renamed_pools(
     present: Mapping[Key, Server], strays: Sequence[Key], nodes: Mapping[Key, Node]
 ) -> dict[Key, Server]:
-    """Return the servers of pools that have no nodes left, moved to their nodes' new pools. Only servers with an
-    unchanged endpoint qualify: the state of a different endpoint proves nothing.
+    """Carry servers over a pool's renaming, so that they keep their state until their nodes have been probed again.
+
+    Returns copies of the servers of pools that have no nodes left, keyed by their nodes' new backends. A node whose
+    address, port or TLS setting has changed is left out, because its old state proves nothing.
 
     - `present`: the servers that HAProxy runs.
     - `strays`: the keys of the running servers that have no node.
@@ -241,7 +245,8 @@ def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool
     tls = target.tls and not rewritten
     weight = _weight(node, health, pool)
     host = pool.hosts.of(node, current)
-    # A node that takes only transactions has a weight only in the lanes of its methods.
+    # A node that takes only transactions gets weight 0 in this backend, which serves reads. Its weight is restored in
+    # the lanes of its methods.
     if node.transactions_only:
         weight = 0
     backup = _is_backup(health.standing, current)
@@ -275,8 +280,8 @@ def _maxconn(node: Node, pool: _Pool) -> int | None:
 
 
 def _is_backup(standing: Standing, current: Server | None) -> bool:
-    # A node that replaces a better tier serves with or without the backup flag, and changing the flag would
-    # interrupt its service.
+    # A node that serves in place of a failed tier keeps its current HAProxy backup flag. It gets requests either way,
+    # and changing the flag would interrupt its service.
     if standing is Standing.REPLACES:
         return current is None or current.backup
     return standing in {Standing.STANDBY, Standing.WAITS}

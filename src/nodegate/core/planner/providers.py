@@ -1,4 +1,5 @@
-"""Request rewriting: which nodes need it, and their map entries (see `haproxy.config.providers.rewriting`)."""
+"""Finds the nodes that need their own path, headers or key in each request, as providers do, and builds the map entries
+with which HAProxy rewrites these requests (see `haproxy.config.providers.rewriting`)."""
 
 from __future__ import annotations
 
@@ -101,14 +102,17 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
     entries: dict[str, dict[str, str]] = {}
     for node in facts.inventory.nodes if servers else ():
         main = outcome.servers.get((backend_name(node.pool), node.id))
-        # Until a restarted daemon has probed the node, only HAProxy's map shows whether its URL needs a final slash.
+        # A probe decides whether the final slash of a node's URL is sent. Until there is a probe result, as after a
+        # restart of the daemon, the node keeps the map entries that HAProxy already has.
         awaits_probe = node.id in known and has_final_slash(node.url) and facts.reading_of(node.id) is None
         if main is not None and main.rewritten and not awaits_probe:
-            # A node with an unusable key keeps its old entries. Its probes report the reason.
+            # If the node's provider key is missing or cannot be sent, the node keeps its old map entries. Its probes
+            # report the error.
             with suppress(Malformed):
                 upstream = upstream_of(node)
                 traffic = topology.traffic.get(node.pool, Traffic())
-                # REST pools get no policy name in their entries, because an HTML page may be a valid response there.
+                # With a policy's name in a node's map entries, HAProxy may take an HTML response as a sign that the
+                # provider has closed the endpoint. REST pools get no name, because HTML may be valid there.
                 policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
                 secrets = key_forms(node) if _may_echo_key(node, topology) else ()
                 entries[node.id] = {

@@ -22,9 +22,9 @@ from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, T
 from nodegate.core.facts import ReconcileFacts
 
 SHORT_COOLDOWN_SECONDS = 5.0
-"""Longest provider cooldown, in seconds, that HAProxy handles alone: draining and restoring the node would take as
-long. With a backup tier every cooldown drains the node, because HAProxy uses no backup while it has a primary
-server."""
+"""A node whose provider throttles it is drained only if the cooldown lasts longer than this many seconds. HAProxy
+handles shorter ones alone, because draining and restoring would take as long. With a backup tier every cooldown drains
+the node, because HAProxy uses no backup while it has a primary server."""
 
 RATE_SUFFIX = "/rate"
 """Key suffix in `ProviderState.limits`: `<node id>/rate` is this gateway's share of the provider's requests per second."""

@@ -1,6 +1,6 @@
 """Deprioritised nodes (`reserve`): they still serve, but a sticky client that has to move should not land on them.
 
-A node behind the pool would show the client older blocks than it has seen, and one whose last probe failed may not
+A node behind the pool would give the client older blocks than it has seen, and one whose last probe failed may not
 respond at all. Such nodes get the minimum weight while better ones serve: few clients hash to them, yet they take over
 immediately if all others fail. See docs/decisions/sticky-sessions.md.
 
@@ -69,7 +69,8 @@ def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
         healths = facts.healthy(nodes)
         trust = facts.trust_of(pool)
         voters = [each.node_id for each in healths if trust.has_vote(each.node_id)]
-        # One trusted node outvotes any number of third parties, but cannot carry their load.
+        # If the data of most of the tier's voting nodes is in doubt, deprioritise none. One trusted node can outvote
+        # any number of third parties, but cannot carry their load.
         if 2 * sum(name in outvoted for name in voters) > len(voters):
             continue
         if trust.confirms(
@@ -119,8 +120,8 @@ def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) 
         if health.height == view.height or (behind := seconds_behind(health, view)) <= 0:
             continue
         if (observation := facts.observations.get(health.node_id)) and observation.reading:
-            # The probe's duration is no lag: it reads the height first, and its other calls to a distant node take
-            # several block times.
+            # Subtract the probe's duration from the lag. A probe reads the node's height first, and its remaining calls
+            # to a distant node may take several block times, during which the pool moves on.
             behind -= observation.duration
         has_weight = _has_weight(health.node_id, view.pool, facts)
         if behind > _tolerance(view.step, has_weight=has_weight):

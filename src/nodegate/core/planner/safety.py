@@ -42,14 +42,15 @@ UNREADABLE_RECORD = "unreadable record"
 """Name of the safety rule that keeps a server whose node's registry record cannot be read."""
 
 WRONG_CHAIN = "chain"
-"""The health rule that panic mode never overrides: data from another network is worse than no response."""
+"""Name of the health check that fails for a node on the wrong chain. The panic threshold never keeps such a node in
+service: data from another network is worse than no response."""
 
 _FALSE_CLAIMS = WRONG_DATA_RULES | {"ahead"}
 
 _PROBE_FAILURES = frozenset(str(kind) for kind in FailureKind)
 _LAG_BUCKET_BITS = 3
-"""Width, in bits, of the buckets in which nodes' lags are compared. Each bucket spans a factor of 8, so that the
-choice between similarly lagging nodes does not flap."""
+"""When unhealthy nodes must keep serving, those with the least lag are chosen. Lags are compared on a logarithmic scale
+with steps of this many bits (a factor of 8), so that the choice between similar nodes does not flap."""
 
 
 def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
@@ -188,7 +189,8 @@ def _kept_despite_health(
             continue
         health = after.health.get(key[1])
         if health and (health.standing in on_standby or health.rests_until):
-            # A node on standby or in a cooldown carries no share of the pool's requests, so it is not counted.
+            # A node on standby or in a cooldown carries no share of the pool's requests, so it does not count towards
+            # the panic threshold.
             continue
         if health and _is_discredited(node, health):
             continue
@@ -224,7 +226,7 @@ def _responsible_group(primaries: _Tally, backups: _Tally, after: _Outcome) -> _
 
     def least(tally: _Tally) -> tuple[int, int]:
         found = (_badness(after.running[key], after.health[key[1]])[:2] for key in tally.out)
-        # The default ranks an empty group behind any node.
+        # If the group has no unhealthy server that could keep serving, return a rank that is worse than any node's.
         return min(found, default=(3, 0))
 
     if primaries.responding or backups.responding or least(primaries) <= least(backups):
@@ -243,7 +245,8 @@ def _may_be_kept(health: NodeHealth | None) -> bool:
 
 
 def _may_be_on_another_chain(server: Server, health: NodeHealth | None, pool: PoolView | None) -> bool:
-    """True if a disabled server's node has not responded since a restart: it may have been disabled for its chain."""
+    """True if a server is disabled and its node's chain is unknown, because the node has not responded since the daemon
+    started. It may have been disabled for being on the wrong chain, so safety checks must not enable it."""
     if server.state is ServerState.READY or health is None or pool is None or pool.chain is None:
         return False
     return health.chain is None and not _PROBE_FAILURES.isdisjoint(health.rules)
@@ -254,7 +257,8 @@ def _choose_kept(
 ) -> dict[Key, _Objection]:
     """Choose as many of a pool's least unhealthy servers as the safety rules require to keep serving.
 
-    While one is being restored no other is disabled: HAProxy must first show that it has applied the change.
+    If a chosen server has yet to be enabled, the candidates that still serve are kept too, until HAProxy has enabled
+    it.
     """
     lacking = tally.total - may_be_out(tally.total, settings.panic_threshold) - tally.stay
     # A node that returns wrong data serves only if no other one responds.

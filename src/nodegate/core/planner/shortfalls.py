@@ -45,8 +45,8 @@ def _by_holdings(
     """Return the data that a pool cannot serve, for a pool whose calls are retried on nodes with more history."""
     counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
     up = [node for node in counted if is_up(routing, pool, node)]
-    # A node that claims more than is confirmed shares the best rank, so clients can rely only on the shortest
-    # history within that rank.
+    # Find the nodes that rank best for each type of data. They may include a third party whose claim to keep even more
+    # is unconfirmed, so the shortest history among them is reported as the pool's.
     best = {data: _best(data, readings, counted) for data in Data}
     blocks = max(map(first_block, best[Data.BLOCKS]), default=0)
     starts = {
@@ -68,7 +68,7 @@ def _by_holdings(
 
 
 def _best(data: Data, readings: Mapping[str, Reading], holdings: Mapping[str, Holdings]) -> list[Reading]:
-    """Return the probe readings of the nodes that keep the most of one type of data."""
+    """Return the probe results of the nodes that keep the most of one type of data, such as blocks or index entries."""
     if not holdings:
         return list(readings.values())
     rank = min(own.rank(data) for own in holdings.values())
@@ -98,6 +98,6 @@ def _by_lanes(
 
 
 def _describe_missing(starts: Mapping[str, int], head: int) -> Iterator[str]:
-    """Describe each type of pruned data, as in "blocks before 1,000". A start beyond the head means unknown, and is
-    skipped."""
+    """Yield a phrase such as "blocks before 1,000" for each type of data that has been pruned. `starts` has each type's
+    first available height; a value beyond the head stands for an unknown height, and is skipped."""
     return (f"{data} before {start:,}" for data, start in starts.items() if 1 < start <= head)

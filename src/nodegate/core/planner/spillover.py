@@ -25,11 +25,13 @@ class Spillover:
     steps: int = 0
     """How often the number of serving nodes has been doubled by adding distant ones."""
     hold: Seconds = MIN_HOLD
-    """Seconds for which the last added nodes must be unnecessary before they stop serving."""
+    """Seconds for which the load must stay low before the distant nodes that were added last are deprioritised
+    again."""
     full_since: Instant | None = None
     """Since when a lane of the serving nodes has been full; None if none is."""
     calm_since: Instant | None = None
-    """Since when the last added nodes have been unnecessary; None while they are needed."""
+    """Since when the load has been low enough to do without the distant nodes that were added last; None while they are
+    needed."""
     undone_at: Instant | None = None
     """When distant nodes last stopped helping. If they are soon needed again, they stay twice as long."""
 
@@ -55,8 +57,8 @@ def update_spillover(
     if before.steps:
         undone = Spillover(steps=before.steps - 1, hold=before.hold, undone_at=now)
         staying = [*near, *distant[: undone.helpers(len(near))]]
-        # The future load is estimated from the weights. The distant nodes' own load says little, because a call
-        # occupies them for much longer.
+        # Estimate from the weights how much the remaining nodes' load would grow without the distant nodes that were
+        # added last. Their requests in flight would overstate it, because a call to a distant node takes much longer.
         growth = sum(node.weight for node in serving) / sum(node.weight for node in staying)
         if growth * load_of(staying, servers) <= MAX_LOAD_TO_TAKE:
             since = before.calm_since or now

@@ -45,8 +45,8 @@ def assign_roles(
 def plan_changes(
     facts: ReconcileFacts, topology: Topology, settled: Settled | None = None
 ) -> tuple[Plan, Settled]:
-    """Plan the changes that give HAProxy the topology's configuration and the right servers. Health, intents and
-    safety checks count each node once, in the main lane; the other lanes mirror it.
+    """Plan the changes that give HAProxy the topology's configuration and the right servers. Health, intents and safety
+    checks count each node once, in its pool's backend for ordinary reads; the other lanes get copies of these servers.
 
     The second result records the servers that need no change. Pass it to the next call as `settled`, to save time.
     """

@@ -13,8 +13,8 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import Key, weight_divisor
 
 MAX_SHARE_FACTOR = 2
-"""The highest multiple of its normal share of the clients that a third party may get: for being near or, while on
-probation, in a lane that few nodes serve."""
+"""A third party may get at most this multiple of its normal share of the clients. The cap applies when `prefer_near`
+favours the node, and when the node is on probation in a lane that few nodes serve."""
 
 
 def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
@@ -34,7 +34,8 @@ def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
             for name, server in servers.items()
             if server and server.state is ServerState.READY and server.weight and not server.backup
         }
-        # The cap uses declared weights instead of current ones, so that a degraded node can still shed its clients.
+        # The weight allowed to nodes on probation is computed from the other nodes' configured weights. With their
+        # current weights it would shrink when one of them is degraded, and that node could not shed its clients.
         voters = (node for node in nodes if node.id in serving and trust.has_vote(node.id))
         others = sum(node.weight * facts.health.nodes[node.id].near_factor for node in voters)
         if not others or share == 1:
@@ -67,8 +68,9 @@ def _scaled(weights: Mapping[str, int], budget: int, trust: Trust) -> dict[str, 
 def within_share(members: frozenset[str], nodes: Sequence[Node], facts: ReconcileFacts) -> frozenset[str]:
     """Return a lane's members, without the third parties on probation if these would get too many clients.
 
-    HAProxy sends clients whose own node is not in the lane to a trusted member. Without one, all members share these
-    clients, so a lane with few of the pool's nodes is left to the members with a vote.
+    If a client's sticky node is not in the lane, HAProxy picks a trusted member, or else any member. So nodes on
+    probation are removed from a lane that has under half of the pool's weight and no healthy trusted member, provided
+    that another healthy member remains.
     """
     trust = facts.trust_of(nodes[0].pool)
     weights = {

@@ -49,7 +49,8 @@ class Overflow:
 
 
 def update_overflow(before: Mapping[str, Overflow], facts: ReconcileFacts) -> dict[str, Overflow]:
-    """Update the overflow state of pools with `tier_max_wait`, and of all pools while any provider refuses requests."""
+    """Decide for each pool how many backup tiers help to carry its load. Backups help after requests have queued for
+    the pool's `tier_max_wait`, or at once if providers throttle the nodes that serve."""
     settings = facts.settings
     refusing = facts.granted.refusing
     tiers = {
@@ -161,13 +162,17 @@ class _Tiers:
 
     @property
     def first_is_backup(self) -> bool:
-        """True if the best tier's servers still have HAProxy's backup flag, because a better tier has left the pool."""
+        """True if the pool's most preferred tier serves through servers with HAProxy's backup flag. That happens to
+        tier 2 when all nodes of tier 1 are removed."""
         return self.first in self.backups and not self.primaries
 
 
 def with_tiers(facts: ReconcileFacts, overflow: Mapping[str, Overflow]) -> ReconcileFacts:
-    """Give each node its failover role (`Standing`), in pools that have or had several tiers. A healthy node on
-    standby, or serving in place of others, also gets a reason. `overflow` is by pool."""
+    """Mark each node as serving, on standby, replacing a better tier or replaced by a worse one, in pools that have or
+    had several tiers. Healthy nodes whose role needs explaining also get a reason for the operator.
+
+    - `overflow`: by pool, how many backup tiers help to carry the load.
+    """
     inventory = facts.inventory
     running = facts.main
     settings = facts.settings
@@ -216,7 +221,8 @@ def _with_standings(members: Sequence[_Member], settings: PoolSettings, helping:
     primaries = frozenset(tier for server, tier in responding if not server.backup)
     backups = frozenset(tier for server, tier in responding if server.backup)
     first = min(member.tier for member in members)
-    # HAProxy uses backups only if it has nothing else, and then the best ones.
+    # Find the highest tier that gets requests now. HAProxy uses backup servers only if no other server works, and then
+    # only those of the most preferred backup tier.
     present = max(primaries, default=min(backups, default=first))
     needed = _worst_to_serve(members, present, settings.tier_min_healthy)
     each = sorted({member.tier for member in members})
@@ -276,8 +282,8 @@ def _standing(member: _Member, tiers: _Tiers) -> Standing:
 
 
 def _is_replaced(member: _Member, tiers: _Tiers) -> bool:
-    """True if a worse tier serves in place of this node, and would lose its traffic too early if the node's server
-    were enabled."""
+    """True if the node must stay out of service while a backup tier serves in its place: the node is down, or has
+    recovered too recently. Enabling its server would take the traffic from the backups too early."""
     if member.is_down and not member.is_backup and tiers.backups and not tiers.primaries:
         return True
     out = member.server is not None and member.server.state is ServerState.MAINT

@@ -74,7 +74,8 @@ class Hosts:
     pools: Set[str] = frozenset()
     """The pools whose nodes get their own host name instead of the client's Host header."""
     running: Mapping[tuple[str, str], Server] = field(default_factory=dict)
-    """The running servers of all lanes. A name is free only when no lane uses it any more."""
+    """The running servers of all lanes. A server's name, which is its Host header, can go to another node only when no
+    lane uses it any more."""
     rewritten: Set[str] = frozenset()
     """The ids of the nodes whose requests HAProxy rewrites. Their Host header carries the node id."""
     _taken: dict[str, set[str]] | None = None
@@ -98,7 +99,8 @@ class Hosts:
         return name
 
     def kept(self, node: Node, current: Server) -> Server:
-        """The running server of a node with unknown health, renamed if its pool's Host setting has changed."""
+        """Return the running server of a node whose health is unknown, normally unchanged. If its pool has switched
+        between sending the client's Host header and the node's own, the server's Host header is updated."""
         if (current.host is not None) == (node.pool in self.pools):
             return current
         return replace(current, host=self.of(node, None))

@@ -10,8 +10,8 @@ from nodegate.common.model.validators import VALIDATORS_FEATURE
 
 
 def validator_nodes(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> list[Node]:
-    """Return the nodes of a pool that get validator registrations and build blocks: the operator's own, and those
-    that declare the validators feature. In a pool without own nodes, the first tier's providers take their place.
+    """Return the nodes of a pool that get validator registrations and build blocks: the operator's own, and those whose
+    option `features` lists `validators`. In a pool without own nodes, the first tier's providers take their place.
 
     A node of unknown ownership may be the operator's, and excluding it would cost proposals. It may also be a
     provider's, so as a backup it learns nothing about the validators until it is needed.

@@ -169,8 +169,8 @@ def _error_table(policy: Policy) -> Iterable[RawFinding]:
 
 
 def _is_number(rule: ArgRule | None) -> bool:
-    """True if an argument's rule admits only numbers. A rule of type `any` with a min or max counts, although block
-    tags pass it too."""
+    """True if the policy constrains an argument to numbers: by its type, or by a min or max on the type `any`. The
+    latter counts although it also admits block tags such as `latest`."""
     if rule is None:
         return False
     bounded = rule.min is not None or rule.max is not None
@@ -399,7 +399,8 @@ def _shadows(policy: Policy) -> Iterable[RawFinding]:
             if method.path is not None:
                 yield _warning(("methods", name, "path"), f"paths have no effect in the form {policy.form}")
         return
-    # A method that `without_pow` names is selected by the request body, so its path cannot be shadowed.
+    # Skip the methods for IOTA blocks without proof of work. The guard selects them by the request's body instead of
+    # its path, so no earlier path can shadow them.
     by_body = {method.without_pow for method in policy.methods.values()}
     rules = [
         (name, method, parse_path(method.path or "/"))

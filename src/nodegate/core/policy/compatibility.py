@@ -11,7 +11,8 @@ from nodegate.core.policy.patterns import parse_path
 from nodegate.core.policy.values import Method, Policy
 
 _NOT_INHERITED = frozenset({"path", "restricted", "part_of", UNSET})
-"""The keys of an operator's method table that are not copied to the methods split from that method (`part_of`)."""
+"""When a release splits a new method off a shipped one (`part_of`), the operator's settings for the old method are
+copied to the new one, except for these keys."""
 
 
 def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
@@ -43,7 +44,8 @@ def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str,
 
 
 def _without_failover(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Drop shipped retries and broadcasts that would contradict the operator's keys."""
+    """Return a shipped method's settings without the retries and broadcasts that contradict the operator's overrides.
+    For example, `idempotent = false` removes the shipped `retry_statuses`."""
     if overrides.get("idempotent") is False:
         method = merge(method, {UNSET: ["retry_statuses"]})
     if overrides.get("feature_only") is True:

@@ -195,9 +195,12 @@ def control_of(policy: Policy, name: str) -> str | None:
 
 
 def reserved_methods(policy: Policy) -> tuple[str, ...]:
-    """Return the node control methods that only an API key which lists them may call. They cause no warning because
-    all of the policy's keys list their methods, so the same must be required of stored keys, which the policy does
-    not know."""
+    """Return the allowed methods that control a node, such as `admin_addPeer`, which the guard must refuse unless the
+    caller's API key lists them by name.
+
+    The result is empty unless all API keys in the policy list their methods. Validation then does not warn about these
+    methods, so a key created later with `nodegate keys` must not get them by default.
+    """
     if not _keys_name_methods(policy):
         return ()
     names = [name for name, method in policy.methods.items() if not method.deny and control_of(policy, name)]

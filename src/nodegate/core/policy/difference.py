@@ -116,7 +116,7 @@ def _method(before: Policy, after: Policy, name: str) -> Iterable[Entry]:
         if effect := control_of(after, name):
             text = f"controls the node: it {effect}; {text}"
         yield Effect.OPENS, f"open, was closed ({text})"
-    # The settings of a closed method are irrelevant.
+    # Compare a method's settings only if both policies allow the method.
     if was_open and now_open:
         yield from _open_method(before, after, old, new)
 

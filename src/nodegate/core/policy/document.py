@@ -28,8 +28,8 @@ class Layered(Document):
     base: Document
 
     def fault(self, key: Sequence[str | int], message: str) -> Fault:
-        """Return an error for a key, located in the operator's file or the shipped one, whichever has more of the
-        key's path."""
+        """Return an error that points to a key's file and line. It names the operator's file, unless the shipped one
+        defines a longer prefix of the key, such as `methods.eth_call.cost` against only `methods`."""
         if len(self.base.known_prefix(key)) > len(self.known_prefix(key)):
             return self.base.fault(key, message)
         return Fault(
@@ -107,8 +107,8 @@ def removals(before: Document | None, after: Document | None) -> list[str]:
 
 
 def _unset(table: Mapping[str, Any]) -> list[Any]:
-    """Return the key names in a table's `unset` list. A method, argument or key that happens to be named `unset` is
-    a table, not a list."""
+    """Return the names in a table's `unset` list: the shipped keys that the operator removes. If `unset` is not a list,
+    as for a method that happens to have this name, return none."""
     names = table.get(UNSET)
     return names if isinstance(names, list) else []
 

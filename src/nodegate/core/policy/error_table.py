@@ -67,8 +67,8 @@ Code = Annotated[StrictInt, Field(ge=-(2**53), le=2**53)]
 
 
 class ErrorSample(Section):
-    """An example of an error, as a node has returned it. The policy is refused unless the error table gives the
-    example the class of its entry."""
+    """An example of an error, as a node has returned it, which tests one entry of the error table. The policy is
+    refused if the table classifies the example differently than that entry says."""
 
     code: Code | None = None
     """The error's `code`."""
@@ -104,7 +104,8 @@ class ErrorRule(Section):
     """The error may quote text that the client controls, like a revert reason. Such entries are checked before all
     others. Only for the class `client`."""
     catch_all: bool = False
-    """Check the entry after all others, and still list the errors that it matches as unmatched."""
+    """Makes the entry a fallback that is checked after all others. Errors that match only a fallback are still reported
+    to the operator as missing from the error table."""
     sample: ErrorSample | None = None
     source: str = Field("", max_length=300)
     """Where the entry's sample error comes from."""

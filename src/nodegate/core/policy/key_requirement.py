@@ -13,8 +13,8 @@ MAX_NAMED_POOLS = 20
 
 
 def with_key_required(policy: Policy) -> Policy:
-    """Return the policy with an API key required, so that a dry run acts as a pool under `gateway.key_required`
-    does."""
+    """Return a copy of the policy that requires an API key. Dry runs use it to imitate the setting
+    `gateway.key_required`, which is not part of the policy."""
     return policy.model_copy(update={"client": policy.client.model_copy(update={"key_required": True})})
 
 

@@ -1,6 +1,6 @@
 """Explains the rule that refused a request: its limit, the policy key to change, and a remedy. Pure.
 
-Besides the guard's rules, the gateway has its own (`GATEWAY_RULES`).
+It covers the guard's validation rules, and those enforced outside the guard, such as rate limits and timeouts.
 """
 
 from __future__ import annotations
@@ -137,7 +137,7 @@ CLOSED_METHOD_RULES = frozenset({"method-denied", "method-unknown"})
 CLIENT_RULES = frozenset(
     {"banned", "budget-10s", "budget-1m", "concurrent", "network-denied", "network-not-allowed", "rate"}
 )
-"""Rules that do not apply to exempt clients."""
+"""The refusals that an operator can lift for one client by adding its address to the policy's `client.trusted`."""
 
 
 def remedy(policy: Policy, rule: str, *, method: str | None, client: str) -> Mapping[str, Any] | None:
@@ -157,7 +157,7 @@ def remedy(policy: Policy, rule: str, *, method: str | None, client: str) -> Map
         try:
             network = ip_network(limit_key_of(client))
         except ValueError:
-            # The client is an API key instead of an address, and has a rate limit of its own.
+            # The client is an API key, not an address, so adding it to the exempt networks is no remedy.
             return None
         return {"client": {"trusted": [*policy.client.trusted, str(network)]}}
     return None

@@ -172,8 +172,8 @@ MALFORMED_RULES = (
     "body-utf8", "json-syntax", "json-trailing", "json-string", "json-number", "json-shape", "path-form",
     "content-encoding",
 )  # fmt: skip
-"""The bannable refusals that a faulty device causes too. They do not count while most of the client's requests are valid,
-because its address may be that of thousands of other devices."""
+"""Refusals of malformed input, which may come from a faulty device as well as an attacker. They count towards a ban,
+except while most of the client's requests are valid: thousands of other devices may share its address."""
 
 
 def bannable_rules(policy: Policy) -> tuple[str, ...]:

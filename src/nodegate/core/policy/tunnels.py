@@ -22,7 +22,8 @@ def tunnel_keys(policy: Policy) -> list[tuple[str, ...]]:
 
 
 def tunnel_notes(policies: Iterable[Policy]) -> tuple[str, ...]:
-    """Return a warning for `nodegate status` for each kind whose WebSocket calls bypass the guard. A route's own
-    `websocket` is left out: it exists for protocols without calls, such as MQTT."""
+    """Return a warning for `nodegate status` for each kind whose WebSocket calls bypass the guard. WebSockets that are
+    allowed only on single REST routes cause no warning: that setting exists for protocols without calls, such as
+    MQTT."""
     kinds = sorted({each.kind for each in policies if each.has_tunnel})
     return tuple(f"{kind}: head.websocket: {UNCHECKED}; {ADVICE}" for kind in kinds)

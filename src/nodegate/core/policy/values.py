@@ -188,8 +188,8 @@ class ArgRule(ItemRule):
     single: bool = False
     """Accept a single item in place of a list of one."""
     encoding: Literal["base64", "hex"] | None = None
-    """How JSON-RPC writes the argument, if it consists of bytes. With `head.url_calls`, a value from the URL is
-    converted to this."""
+    """The encoding of a binary argument in JSON-RPC. If a client gives the argument in a URL (`head.url_calls`), the
+    gateway converts it to this encoding."""
     hint: Annotated[str, Field(max_length=200), _matching(_PRINTABLE, "printable ASCII")] | None = None
     """Text to append to the error message when the argument is refused."""
 
@@ -231,13 +231,13 @@ def _parse_price(value: Any) -> Any:
 
 
 class Partial(Section):
-    """How to recognise a result from which a node has omitted parts without an error, anywhere in its text. The
-    relay reads the whole response, and asks [nodes that have more](concepts/missing-data.md). Strings are written as
-    in the method's `not_found`, which it looks for too. JSON-RPC over HTTP only."""
+    """How to recognise a result from which a node has silently omitted parts, such as pruned events. The relay searches
+    the whole response for the strings given here and in the method's `not_found`, and retries on [nodes with more
+    history](concepts/missing-data.md). Strings are written as in `not_found`. JSON-RPC over HTTP only."""
 
     options: tuple[ArgPath, ...] = ()
-    """Arguments that request parts which a node may omit. The result is checked only if one of them is `true`, or if
-    this list is empty."""
+    """Boolean arguments with which a client requests parts of the result that a node may have pruned. The relay looks
+    for missing parts only if one of them is `true`, or if this list is empty."""
     texts: tuple[Text, ...] = ()
     """Strings in a result which show that the node has pruned a part of it."""
     index_texts: tuple[Text, ...] = ()
@@ -254,11 +254,11 @@ class Partial(Section):
     """String that marks a result as a list's last page. A descending list may end early because the node has pruned
     older items."""
     current: bool = False
-    """The result changes with new blocks, so a node with more history must first have the newest block that the
-    client has seen."""
+    """Set it if the result changes with new blocks. An incomplete result is then retried on a node with more history
+    only once that node has the newest block that the client has seen."""
     dated: bool = False
-    """Each item of the result has the method's `height` field once it is in a block, so an item without that field
-    may have been pruned."""
+    """Set it if each item of the result states its block, in the field that the method's `height` names. An item
+    without that field is then taken as a sign that the node may have pruned it."""
 
 
 class Fill(Section):
@@ -267,13 +267,15 @@ class Fill(Section):
     [fetches](concepts/failover.md#transactions)."""
 
     method: MethodName
-    """The method that returns the transaction. Its arguments are the id and the client's options."""
+    """The method with which the relay fetches the missing parts of a resent transaction's result. Its arguments are the
+    transaction's id and the client's options."""
     id: FieldName
     """Field of the result that holds the transaction's id."""
     options: ArgPath
     """Argument that holds the client's options, which select the fields of the result."""
     fields: Mapping[FieldName, FieldName] = Field(min_length=1)
-    """For each of the client's options, the field of the result that the option requests."""
+    """Maps each option that a client can set to the field that it adds to the result, such as
+    `{ showObjectChanges = "objectChanges" }`."""
 
 
 Quorum = Annotated[int, Field(ge=1, le=5)]
@@ -306,34 +308,35 @@ class Method(Section):
     """Maximum number of concurrent calls per node. Setting it gives the method a lane of its own. If unset, the
     limit of its class applies."""
     sticky: bool = True
-    """With `false`, calls ignore [sticky sessions](concepts/failover.md) and go to the least busy node. It
-    applies once all methods of the lane have it, so set `concurrency` too."""
+    """With `false`, calls ignore [sticky sessions](concepts/failover.md) and go to the least busy node. This works only
+    if all methods of the lane set `false`, so also set `concurrency`, which gives the method its own lane."""
     idempotent: bool = False
     """The call is safe to repeat, so it may be [retried on another node](concepts/failover.md)."""
     resend: bool = False
     """The call submits a signed transaction, which is [sent to another node](concepts/failover.md#transactions) if the
     first one dies or fails. It has an effect only with `batch = false`. JSON-RPC only."""
     transaction_hash: Literal["ethereum", "bitcoin", "cometbft"] | None = None
-    """How to compute the hash of the transaction in a `resend` method's first argument. The client gets it as the result
-    if the next node already has the transaction. If unset, it gets the node's error."""
+    """How to compute the hash of the signed transaction in the first argument. If the gateway resends the transaction
+    (`resend`) and the next node already has it, the client gets this hash as the result. If unset, the client gets the
+    node's error."""
     transaction_result: Mapping[FieldName, int | str] = Field(default_factory=dict)
     """The fields of the result that the client gets if a node already has a resent transaction, for results that are
     objects. The value `"{hash}"` stands for the hash."""
     transaction_lookup: MethodName | None = None
-    """The method that finds a transaction by its hash. If a resent transaction gets an error of the class
-    `maybe-known`, it shows whether the node has the transaction. For a read, it finds the transaction that `since`
-    names."""
+    """The method that finds a transaction by its hash, such as `eth_getTransactionByHash`. The relay calls it to learn
+    whether a node has a transaction: one that was resent and got an ambiguous error (class `maybe-known`), or the one
+    with which a read's data begins (`since`)."""
     fill: Fill | None = None
     null_is_missing: Literal["always", "known-block"] | None = None
-    """A `null` result means that the node lacks the data, so the call is retried: `always`, or only for a `known-block`,
-    which is given by number and is not beyond the pool's head. JSON-RPC only."""
+    """When to take a `null` result as missing data, and retry the call on another node: `always`, or with `known-block`
+    only if the call names a block number that is not beyond the pool's head. JSON-RPC only."""
     nonce: bool = False
-    """The result is an account's nonce in hex. At `pending`, a client whose node is behind gets the greater of two
-    nonces: its own node's, and that of a node with [the client's newest
-    block](concepts/consistency.md#read-your-writes)."""
+    """The result is an account's nonce in hex. If a client asks for the `pending` nonce and its sticky node is behind,
+    a node with [the newest block that the client has seen](concepts/consistency.md#read-your-writes) is asked too, and
+    the greater nonce is returned."""
     small: bool = False
     """The result has at most about 100 bytes. A batch of such calls fits into HAProxy's buffer, so the relay need not
-    [hold it back](concepts/failover.md#sizes)."""
+    [buffer the response](concepts/failover.md#sizes) to allow a retry."""
     nodes: int = Field(1, ge=1, le=9)
     """Minimum number of nodes to which the call is broadcast; the first good response is returned. Use it for
     transactions, so that one stuck node does not delay them. EVM JSON-RPC and REST only."""
@@ -354,14 +357,16 @@ class Method(Section):
     """Seconds for which an expired response is still served while it is refreshed (stale-while-revalidate)."""
     height: HeightFields | None = None
     """Field of the response that holds the node's height, such as `result` for `eth_blockNumber`. `PARENT.NAME` is a
-    field within another, and commas separate alternatives. A response from below the pool's head is not cached, and one from above it expires all older entries."""
+    field within another, and commas separate alternatives. A response from below the pool's head is not cached, and one
+    from above it expires all older cache entries."""
     hash: HeightFields | None = None
-    """Field of the response that holds the hash of the block at `height`, written like `height`. It reveals a reorg
-    that keeps the height. Without `height`, it shows that the node may be ahead, so that lookups are retried there.
-    `evm` needs none, because its fields `blockHash` and `hash` are known."""
+    """Field of the response that holds a block's hash, in the notation of `height`. Together with `height`, it lets the
+    gateway detect a reorg at the same height. Alone, as for `getbestblockhash`, it tells the gateway that the node may
+    be ahead, so that a "not found" from another node is retried there. `evm` needs none, because its fields `blockHash`
+    and `hash` are known."""
     block: ArgPath | None = None
     """Argument that names a block. Only calls for the `latest` block, or without this argument, are then served from
-    the response cache. For REST, it is the number of the path segment, whose latest block is `head`."""
+    the response cache. For REST, give the number of the path segment instead; there, `head` means the latest block."""
     state: ArgPath | None = None
     """Argument that names the block whose state is read. Calls for old state go to the [archive
     nodes](reference/node-kinds.md) that have it. JSON-RPC only."""
@@ -373,14 +378,16 @@ class Method(Section):
     """Number of slots in an epoch. Set it if the path segment in `blocks` names an epoch instead of a block. REST
     only."""
     receipts: ArgPath | None = None
-    """Argument that names the transaction or block whose receipts, logs or transactions are read. Calls are routed
-    as with `blocks`."""
+    """Argument that names the transaction or block whose receipts, logs or transactions are read. Calls for old or very
+    new blocks go to nodes that have this data, as with `blocks`."""
     search_height: Text | None = None
-    """Name of the block height in an event query, such as `tx.height`, if the argument in `blocks` or `receipts` is
-    such a query. The call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have."""
+    """For a method that searches by an event query, the query's name for the block height, such as `tx.height`. The
+    call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have. `blocks` or
+    `receipts` must name the argument with the query."""
     variant: MethodName | None = None
-    """The method whose cost, limits and routing apply instead if the call also satisfies its `args`. Clients cannot call
-    that one by its own name, and it is never sent in a batch. JSON-RPC only."""
+    """Another method of the policy that describes a special case of this one, such as a search by hash. A call that
+    also satisfies the variant's `args` gets the variant's cost, limits and routing, and is never sent in a batch.
+    Clients cannot call the variant by its own name. JSON-RPC only."""
     persist: ArgPath | Literal[False] = False
     """Argument that names the block, the last block of a range, or the transaction; for REST, the number of the path
     segment, counted from 0. Once that is finalized, the result is stored in the [persistent
@@ -426,35 +433,39 @@ class Method(Section):
     [retried on a node that is ahead](concepts/failover.md#lookups). Instead of `true`, name the arguments (for REST, the
     path segment) that hold ids which a write creates: the node that took the write is then tried too."""
     not_found: tuple[Text, ...] = ()
-    """For a `lookup`, strings that also mean "not found" when they occur in the response, such as `'"notExists"'`. One `*`
-    may stand for the rest of a JSON string."""
+    """Strings in a response that mean "not found", such as `'"notExists"'`. With `lookup`, the call is then retried as
+    after a `null`. One `*` may stand for the rest of a JSON string."""
     compare_heads: bool = False
-    """After a "not found", ask the nodes for their heads, and retry on the highest. Set it if other responses show this
-    method's ids without a height, so that the gateway cannot know which node is ahead."""
+    """After a "not found", ask the nodes for their heads, and retry on the highest. Set it if clients can learn of a
+    new block or transaction without the gateway seeing its height, as through Bitcoin's ZeroMQ, so that the gateway
+    cannot know which node is ahead."""
     history: bool = False
-    """Accept a "not found" only from a node that [has the old data](concepts/missing-data.md), and retry the call
-    there. While that node is down, the call fails."""
+    """The call may read data that some nodes have pruned. A "not found" from such a node is retried on one that [has
+    the old data](concepts/missing-data.md). While that node is down, the call fails."""
     since: tuple[ArgPath, ...] = ()
-    """With `history`: arguments (for REST, the path segment) that name the height or the transaction with which the
-    call's data begins. An empty result is accepted from any node that has this height or transaction."""
+    """Arguments (for REST, the path segment) that name the height or the transaction with which the requested data
+    begins. An empty result from a node that has this height or transaction is accepted, without the retry on a less
+    pruned node that `history` would cause."""
     live: bool = False
-    """With `history`: the call reads current objects, which every node has, so any node's "not found" is accepted."""
+    """The call reads current objects, which no node prunes. Any node's "not found" is then accepted, without the retry
+    on a less pruned node that `history` would cause."""
     state_index: bool = False
     """The result comes from the [indexes of current state](concepts/missing-data.md#indexes-of-current-state), so it
     is accepted only from a node whose indexes are complete. JSON-RPC only."""
     partial: Partial | None = None
     oldest_first: tuple[FieldName, ...] = ()
-    """With `history`: a request whose body has one of these words goes to the least-pruned nodes first. Use it for
-    the names of lists in a query language. REST only."""
+    """Words that mark a request as a query for old data, such as `events` in GraphQL. A request whose body has one goes
+    to the least-pruned nodes first. It needs `history`. REST only."""
     retry_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = ()
     """HTTP statuses, such as `[400, 404]`, after which an idempotent call is retried on other nodes. Those below 500
     do not count against the first node, which may simply lack the data."""
     feature: Feature | None = None
-    """Send the call to nodes that offer this feature, as `nodegate nodes show` lists it, and to nodes whose features
-    are unknown. If no node qualifies, all get it. The node option `features` adds to what a node reports."""
+    """An optional capability that the method needs, such as `trace`, as `nodegate nodes show` lists it. The call goes
+    to nodes that offer it, or whose capabilities are unknown. If no node qualifies, any may get it. The node option
+    `features` adds to what a node reports."""
     feature_only: bool = False
-    """Send the call only to nodes that are known to offer `feature`, and fail with `no-node` if there is none. It
-    has no effect in pools of more than 1,000 nodes."""
+    """Send the call only to nodes that are known to offer the capability named in `feature`, and fail with `no-node` if
+    there is none. It has no effect in pools of more than 1,000 nodes."""
 
     registrations: bool = False
     """The gateway stores the method's [validator registrations](reference/validator-registrations.md) and sends them
@@ -471,7 +482,8 @@ class Method(Section):
 
     @property
     def history_lanes(self) -> tuple[str, ...]:
-        """The lanes for the kinds of old data that the method reads."""
+        """The names of the lanes that take this method's calls for old state, blocks or receipts to the least-pruned
+        nodes."""
         arguments = {ARCHIVE_LANE: self.state, BLOCKS_LANE: self.blocks, RECEIPTS_LANE: self.receipts}
         return tuple(lane for lane, argument in arguments.items() if argument is not None)
 
@@ -650,13 +662,14 @@ class MonotonicRules(Section):
     ask: tuple[HeadRequest, ...] = Field(min_length=1, max_length=4)
     """How the gateway asks a node for its head: a method without arguments or, for REST, a path. Several are tried in turn."""
     height: HeightFields | None = None
-    """Field of the response that holds the height, written like a method's `height`. Set either this or `header`."""
+    """Field that holds the height in a node's response to the request for its head (`ask`), written like a method's
+    `height`. Set either this or `header`."""
     header: Token | None = None
-    """For gRPC: the header with the node's height, which every response has. Methods then need no `height`, and the
-    request in `ask` is sent with an empty message."""
+    """For gRPC: the header in which a node states its height in every response. Methods then need no `height` field,
+    and the request for a node's head (`ask`) is sent with an empty message."""
     hash: HeightFields | None = None
-    """Field of the response that holds the head's hash, like a method's `hash`. Without it, a kind file's
-    blocks are told apart by height alone."""
+    """Field that holds the block hash in a node's response to the request for its head (`ask`), written like a method's
+    `hash`. Without it, the blocks of a kind that is defined in a file are told apart by height alone."""
 
     @model_validator(mode="after")
     def _has_one_source(self) -> Self:
@@ -677,8 +690,9 @@ class BlockRequest(Section):
     hash: ArgPath | Literal[""] = ""
     """Path of the block's hash in the result; empty if the result is the hash."""
     height: HeightFields | None = None
-    """Field of the response that holds the height. Set it if `"{height:hex}"` may also be the tag `latest`: the call then
-    keeps reads monotonic, in place of [`[monotonic]`](#monotonic)."""
+    """Field of the response that holds the block's height. Set it if the method also accepts `latest` in place of
+    `"{height:hex}"`. The gateway then uses this call to ask nodes for their heads, which keeps reads monotonic without
+    a [`[monotonic]`](#monotonic) table."""
 
 
 class HeaderRequest(Section):
@@ -694,9 +708,9 @@ class HeaderRequest(Section):
 
 
 class TypeEntries(Section):
-    """Describes metadata that nodes look up in their indexes by an object's type, such as IOTA's display. Once a
-    node with the longest index has found no entry for a type, the same result (`partial.index_texts`) is accepted
-    from other nodes too."""
+    """Describes metadata that nodes look up in their indexes by an object's type, such as IOTA's display. A result
+    without the metadata (`partial.index_texts`) is normally retried on a node with the longest index. Once that node
+    has found none for a type either, such results for this type are accepted from any node."""
 
     field: FieldName
     """Field of an object that holds its type's metadata. All its values are `null` if the node has found none."""
@@ -705,7 +719,8 @@ class TypeEntries(Section):
     type: FieldName
     """Field of an object that holds its type."""
     option: FieldName
-    """The call's option, beside those in `partial.options`, that makes a node return each object's type."""
+    """The request option that makes a node return each object's type, such as `showType`. It belongs to the same
+    argument as the options in `partial.options`."""
     never: tuple[Text, ...] = ()
     """Prefixes of the object types that never have metadata in the index."""
 
@@ -729,8 +744,9 @@ class ChainRules(Section):
     id_methods: tuple[MethodName, ...] = ()
     """Methods whose result is the numeric chain id. The head cache does not store a result with another chain's id."""
     subject_fields: Mapping[MethodName, FieldName] = Field(default_factory=dict)
-    """By method, the field of the result that must repeat the first argument, if that begins with `0x`. The head cache
-    does not store a result about another block or transaction."""
+    """By method, the field of the result that must equal the call's first argument, such as a receipt's
+    `transactionHash`. If it differs, the result is about another block or transaction, and the head cache does not
+    store it. Only arguments that begin with `0x` are compared."""
 
     @property
     def is_decimal(self) -> bool:
@@ -885,8 +901,8 @@ class Policy(Section):
 
     @property
     def hash_lookups(self) -> tuple[str, ...]:
-        """The methods whose lookups by hash may go to any node first, although some nodes are pruned. The kind `evm`
-        has none, because its nodes may omit pruned data without a sign."""
+        """The methods whose lookups by hash start at any node, and are retried on a least-pruned node after a "not
+        found". The kind `evm` has none, because its nodes may silently omit pruned data."""
         if not self.describes_blocks:
             return ()
         return tuple(
@@ -904,13 +920,15 @@ class Policy(Section):
         return name in names or self.method(name).part_of in names
 
     def budget_of(self, key: str | None) -> Rate:
-        """A client's budget in units; the limits of the API key named `key` override the shared ones."""
+        """Return a client's rate limit in compute units. The limits of the API key named `key` override the policy's
+        defaults."""
         own = self.keys.get(key or "") or self.budget
         return Rate(per_10s=own.per_10s or self.budget.per_10s, per_1m=own.per_1m or self.budget.per_1m)
 
     def lane(self, name: str, method: Method) -> str:
-        """A method's lane (bulkhead): its own if it has a concurrency, else its class's. Each feature has one lane per
-        class, and all methods that need a token share one."""
+        """Return the name of a method's lane, which is normally its class, such as `read`. A required node capability
+        is appended, as in `heavy.trace`. A method with its own concurrency limit has its own lane. All methods that
+        need a token (JWT) share one lane, and all subscriptions another."""
         if method.token:
             return ISSUER_LANE
         if method.subscription:
@@ -923,8 +941,9 @@ class Policy(Section):
         return lane
 
     def old_lane(self, name: str, method: Method) -> str | None:
-        """Return the separate lane for a method's calls for old data if it requires a node feature, otherwise None.
-        The pool's usual lane for old data does not fit, because its nodes may lack the feature."""
+        """Return the lane for calls that need both old data and an optional capability, such as traces of old blocks;
+        None if the method has no such calls. The pool's usual lane for old data does not fit, because its nodes may
+        lack the capability."""
         if method.feature is None or not method.history_lanes:
             return None
         return f"{self.lane(name, method)}.{method.history_lanes[0]}"

@@ -62,7 +62,8 @@ class _Counter:
         self.long.add(now, amount)
 
     def exceeded_rule(self, now: float, amount: float, bounds: Rate, rules: tuple[str, str]) -> str | None:
-        """The rule that adding `amount` would break, if any."""
+        """Return the name of the rate limit that adding `amount` would exceed, or None. `rules` has the names of the
+        10-second and the one-minute limit."""
         for window, bound, rule in (
             (self.short, bounds.per_10s, rules[0]),
             (self.long, bounds.per_1m, rules[1]),

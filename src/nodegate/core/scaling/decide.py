@@ -1,4 +1,5 @@
-"""Scaling rules (`_RULES`): the first one that applies decides the pool's next action."""
+"""Decides a pool's next autoscaling action. A list of checks is tried in order, and the first that returns a decision
+wins."""
 
 from __future__ import annotations
 
@@ -26,7 +27,8 @@ MIN_BACKOFF = Seconds(1.0)
 """Lowest base, in seconds, of the backoff after a failed scaling action. It applies even with `cooldown = 0`, so
 that a command that fails immediately is not run in a tight loop."""
 MAX_UTILISATION = 0.8
-"""Maximum load of the remaining nodes after scaling down, as a share. The margin prevents flapping."""
+"""A pool scales down only if its remaining nodes would carry at most this share of the configured `load_per_node`. The
+margin prevents flapping."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +59,8 @@ class _Situation:
 
 
 def decide(facts: ScalingFacts, ledger: Ledger) -> ScalingDecision:
-    """Decide the pool's next scaling action. `ledger` must be up to date (see `settle`)."""
+    """Decide the pool's next scaling action. The caller must first update the stored autoscaling state (`ledger`) with
+    `settle`."""
     situation = _situation(facts, ledger)
     for rule in _RULES:
         if (decision := rule(situation)) is not None:
@@ -130,7 +133,8 @@ def _broken(own: ManagedNode, member: Member | None, facts: ScalingFacts) -> boo
 
 
 def _cannot_decide(situation: _Situation) -> ScalingDecision | None:
-    """Do nothing if data is missing or another gateway is in charge."""
+    """Return a decision to do nothing if too little is known about the pool, or another gateway scales it. Otherwise
+    return None, so that the next check decides."""
     if situation.facts.blind:
         return situation.decision(Action.NOTHING, situation.facts.blind)
     if other := situation.facts.in_charge:
@@ -147,7 +151,8 @@ def _backoff(situation: _Situation) -> ScalingDecision | None:
 
 
 def _pending_command(situation: _Situation) -> ScalingDecision | None:
-    """Retry a failed or interrupted start under the same id, so that no node is leaked. Pending stops come next."""
+    """Return a decision to run a start or stop command that is still due, starts first; None if none is. A failed or
+    interrupted start is retried under the same node id, so that no node is leaked."""
     own = sorted(situation.ledger.own.values(), key=lambda own: own.phase is not Phase.STARTING)
     for each in own:
         if each.phase is Phase.STARTING:
@@ -235,7 +240,8 @@ _RULES: tuple[Callable[[_Situation], ScalingDecision | None], ...] = (
 
 
 def with_surplus_noted(facts: ScalingFacts, ledger: Ledger) -> Ledger:
-    """Record in the ledger since when the pool has had a node too many, or that it has none."""
+    """Return the autoscaling state with the time since which the pool has had more nodes than it needs. The time is
+    cleared when the pool has no node to spare."""
     has_surplus = bool(_stoppable(_situation(facts, ledger)))
     if has_surplus and ledger.surplus_since is None:
         return replace(ledger, surplus_since=facts.now)

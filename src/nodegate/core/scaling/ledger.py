@@ -34,10 +34,11 @@ def is_own(pool: str, node_id: str) -> bool:
 
 
 def settle(ledger: Ledger, facts: ScalingFacts) -> Ledger:
-    """Update the ledger after a successful registry read.
+    """Update the lifecycle phases of the nodes that autoscaling has started, after a successful registry read.
 
-    Unknown managed nodes (started by another gateway) are adopted. The stop command becomes due when a draining node's
-    record is gone, or when any record has been missing for `replace_after`. A node whose intent is reset to serve stays.
+    Nodes that another gateway has started are adopted. A node's stop command becomes due when it has left the registry
+    after draining, or has been missing from it for `replace_after` seconds. A node whose intent is reset to serve
+    stays.
     """
     now = facts.now
     timeout = Seconds(facts.rules.replace_after)
@@ -55,7 +56,8 @@ def settle(ledger: Ledger, facts: ScalingFacts) -> Ledger:
 
 
 def _is_drained(member: Member) -> bool:
-    """True if the node no longer serves, and only its record remains."""
+    """True if the node is being removed and HAProxy has no server for it any more, although it is still in the
+    registry."""
     return member.intent is Intent.REMOVE and not member.routed
 
 
@@ -65,7 +67,8 @@ def _settled(own: ManagedNode, member: Member | None, now: Instant, timeout: Sec
     if phase is not own.phase:
         settled = replace(own, phase=phase, at=now)
     if member is None:
-        # A node without a URL has yet to register itself, so its record does not count as missing.
+        # Track how long a running node has been missing from the registry. A node without a URL is not missing: it has
+        # yet to register itself.
         waits = phase is Phase.RUNNING and bool(own.url)
         if not waits:
             return replace(settled, missing_since=None)
@@ -86,7 +89,8 @@ def _phase(own: ManagedNode, member: Member | None, now: Instant, timeout: Secon
         return Phase.RUNNING
     if own.phase is Phase.GONE:
         return own.phase
-    # A node that registers itself keeps its record for as long as it runs.
+    # A drained node is normally stopped once it has left the registry. One that registers itself stays there for as
+    # long as it runs, so it is stopped after a timeout.
     if own.phase is Phase.DRAINING and _is_drained(member) and now - own.at >= RECORD_TIMEOUT:
         return Phase.GONE
     return Phase.DRAINING
@@ -98,7 +102,7 @@ def write_ledgers(ledgers: Mapping[str, Ledger]) -> str:
 
 
 def read_ledgers(text: str, *, file: str) -> dict[str, Ledger]:
-    """Parse the output of `write_ledgers`. Raises BadDocument for anything else."""
+    """Parse the stored JSON into each pool's autoscaling state. Raises BadDocument if it is invalid."""
     try:
         document: Any = json.loads(text)
         if not isinstance(document, dict) or document.get("format") != _FORMAT:

@@ -1,4 +1,4 @@
-"""Scaling's data types: inputs, stored state and decisions."""
+"""Autoscaling's data types: a pool's current nodes and load, the state stored on disk, and decisions."""
 
 from __future__ import annotations
 

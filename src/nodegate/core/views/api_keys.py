@@ -1,4 +1,4 @@
-"""Documents about API keys."""
+"""The admin API's JSON documents about API keys."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class _View(BaseModel):
 
 
 class Quota(NamedTuple):
-    """One quota of a key, and how much of it the whole cluster has served."""
+    """One daily or monthly quota of an API key, and how much of it has been used on all gateways together."""
 
     measure: Literal["calls", "units"]
     period: Literal["day", "month"]
@@ -61,7 +61,7 @@ class KeyRow(KeySettings):
 
     @property
     def quotas(self) -> tuple[Quota, ...]:
-        """The quotas that the key has."""
+        """The API key's daily and monthly quotas with their usage, without those that are not set."""
         totals = CallTotals(self.calls_today, self.calls_this_month, self.units_today, self.units_this_month)
         return quotas_of(self, totals)
 

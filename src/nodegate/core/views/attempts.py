@@ -50,8 +50,10 @@ class Attempt(View):
 def earlier_attempts(line: AccessLine) -> Attempts:
     """Return (node, reason) for each attempt that came before the one that a log line records.
 
-    A line also lists its own attempt if HAProxy rejected the response but could not retry. That entry is left out,
-    unless the node was behind: such a node may really have been tried twice."""
+    If HAProxy rejected a response but could not retry, the line lists its final attempt among the discarded ones too.
+    That duplicate is left out, unless the reason is that the node was behind: such a node may really have been tried
+    twice.
+    """
     tried = line.discarded
     if tried and tried[-1][1] in {RetryReason.BEHIND, RetryReason.OLDER}:
         return tried
@@ -94,8 +96,8 @@ def superseded(lines: Sequence[AccessLine]) -> set[int]:
 
 
 def _before_node(line: AccessLine) -> Attempts:
-    """Return a log line's discarded attempts, without the last one if it went to the node that the line itself
-    names."""
+    """Return the (node, reason) pairs of a log line's discarded attempts. The last pair is left out if it names the
+    node of the line's final attempt, because both may be the same attempt."""
     tried = line.discarded
     return tried[:-1] if tried and tried[-1][0] == line.node else tried
 
@@ -107,7 +109,8 @@ def _may_be_attempt(earlier: AccessLine, line: AccessLine, tried: Attempts) -> b
     if line.at - earlier.at - (earlier.total_ms or 0) / 1000 > MAX_PAUSE:
         return False
     is_failure = tried[0][1] in {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID}
-    # If HAProxy's retry count covers the attempt, it probably has no log line, so only a clear failure matches.
+    # HAProxy's own retries have no log lines. If it retried often enough to account for this attempt, the earlier line
+    # probably belongs to another call, so match it only if both the line and the attempt show a failure.
     if len(tried) <= (line.retries or 0):
         return is_failure and _has_failed(earlier)
     return is_failure or earlier.verdict == "served"

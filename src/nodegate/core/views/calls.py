@@ -52,7 +52,8 @@ def unmatched_errors_document(errors: UnmatchedErrors, node_ids: Collection[str]
 def failed_attempts(traffic: Mapping[tuple[str, str], ServerTraffic], *, limit: int = 3) -> FailedAttempts:
     """Sum HAProxy's error counters for each node over all lanes, and name the nodes with the most.
 
-    The guard's counts would lack refused connections, because HAProxy runs no rule for those."""
+    The guard's error counters are not used, because the guard never sees a connection that a node refuses.
+    """
     counts = Counter[str]()
     for (_, node_id), counters in traffic.items():
         if counters.errors:

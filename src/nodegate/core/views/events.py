@@ -36,7 +36,7 @@ class EventsDocument(View):
 
 
 class AlertRow(View):
-    """An alert: one rule's state for one subject."""
+    """An alert: the state of one alerting rule for one subject, such as a node or a pool."""
 
     rule: str
     subject: str
@@ -120,7 +120,8 @@ class TestRow(View):
 
 
 class TestsDocument(View):
-    """The results of sending a test alert directly through each channel, bypassing the outbox."""
+    """The results of sending a test alert directly through each channel, bypassing the queue of pending
+    notifications."""
 
     __test__ = False
 

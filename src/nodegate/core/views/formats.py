@@ -1,4 +1,5 @@
-"""Formatting of times, durations, amounts and counts. Every command imports this, so it does not load the model."""
+"""Formatting of times, durations, amounts and counts. Every command imports this module, so it avoids importing
+`common.model`, which would slow their start."""
 
 from __future__ import annotations
 
@@ -94,7 +95,7 @@ RETRY_CAUSES = {
     "older": "a possibly stale response",
     "elsewhere": "a status in retry_statuses",
 }
-"""A short phrase for each value of `RetryReason`, worded to follow "after"."""
+"""For each reason to retry a call, a phrase that completes a text such as "4 retries after …"."""
 
 
 def retry_cause(reason: str) -> str:

@@ -1,4 +1,4 @@
-"""Notes on the consistency guarantees that are off."""
+"""Warnings for `nodegate status` about consistency guarantees, such as monotonic reads, that are not in effect."""
 
 from __future__ import annotations
 

@@ -97,7 +97,8 @@ _CONVERTED = re.compile(
 
 
 def _column(rows: Sequence[UsageRow], name: str) -> Iterator[object]:
-    """The cells of a column. Each distinct value is converted once, since a bill repeats its names many times."""
+    """Return the CSV cells of one column of a usage report. Each distinct value is formatted only once, because the
+    names of keys and methods repeat in many rows."""
     values = list(map(attrgetter(name), rows))
     cells = {value: _cell(value) for value in set(values)}
     return map(cells.__getitem__, values)

@@ -81,7 +81,7 @@ class UsageView(CallsView):
 
 
 class NodeRow(View):
-    """One node: its record, health and traffic."""
+    """One node: its settings from the registry, its health and its traffic."""
 
     id: str
     url: str
@@ -247,8 +247,8 @@ class RescuesView(View):
 
 
 class FailedAttempts(View):
-    """Attempts that failed at nodes, retried or not, from HAProxy's counters. Unlike the counts by method and of
-    successful retries, they include refused connections."""
+    """The number of attempts that failed at nodes, whether retried or not. It comes from HAProxy's counters, so it
+    includes refused connections, which the statistics by method and of successful retries lack."""
 
     total: int
     nodes: Mapping[str, int] = Field(description="the nodes with the most, in that order")
@@ -269,7 +269,8 @@ class ValidatorRegistrations(View):
 
 
 class SuspensionView(View):
-    """The false result for which an owner is suspended. The responses are excerpts of the compared fields."""
+    """The evidence for a volunteer's suspension: a request, the false response of the volunteer's node, and a response
+    that contradicts it. Both responses are excerpts of the compared fields."""
 
     at: str
     node: str = Field(description="the node that returned it")
@@ -378,7 +379,7 @@ class HaproxyView(View):
 
 
 class PoolRow(View):
-    """One pool: its node counts by status, and its quorum."""
+    """One pool: its node counts by status, and the chain and height on which its nodes agree."""
 
     name: str
     kinds: tuple[str, ...]

@@ -271,7 +271,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
 
 _EMPTY_ROW = dict.fromkeys(NodeRow.model_fields)
 _RECORD_FIELDS = _EMPTY_ROW.keys() & {each.name for each in fields(Node)} - {"address", "provider"}
-"""The fields of `NodeRow` that are copied unchanged from the `Node`."""
+"""The names of the node settings that are copied unchanged into the admin API's row for a node."""
 
 
 def gets_requests(servers: Collection[Server], status: Status) -> bool:

@@ -8,6 +8,6 @@ from nodegate.core.views.models import View
 
 
 class RolledBack(View):
-    """The result of returning to the registry's older state."""
+    """The result of accepting the older state to which a registry has fallen back, as after a restore from a backup."""
 
     reverted: tuple[str, ...] = Field(description="what was changed back, such as `node eu-1`")

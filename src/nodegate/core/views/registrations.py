@@ -1,4 +1,4 @@
-"""Registrations of the portal as documents of the admin API."""
+"""The admin API's documents about the nodes that volunteers have submitted on the registration page."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def page_elsewhere(cluster: GatewaysDocument) -> str:
 
 
 class RegistrationBanRow(View):
-    """A ban on registering."""
+    """A ban that keeps an e-mail address, a domain or a network from registering nodes."""
 
     subject: str = Field(description="e-mail address, @domain, or network")
     reason: str
@@ -83,7 +83,7 @@ class RegistrationBansDocument(View):
 
 
 class RegistrationsEnded(View):
-    """The registrations that a ban ended, by id."""
+    """The ids of the volunteers' node registrations that were ended by a new ban."""
 
     ban: RegistrationBanRow
     ended: tuple[str, ...]

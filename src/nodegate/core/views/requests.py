@@ -17,7 +17,7 @@ from nodegate.core.access_line import AccessLine
 from nodegate.core.views.models import View
 
 KEY_PREFIX = "key:"
-"""The prefix of an API key's account; all other accounts are addresses."""
+"""The prefix that marks a client as an API key, as in `key:NAME`. All other clients are identified by IP address."""
 
 
 class RequestRow(View):
@@ -46,7 +46,8 @@ class RequestsDocument(View):
 
 
 class RecentUse(View):
-    """One client's activity in the end of the access log: the last minute, or less under heavy traffic."""
+    """One client's activity according to the newest lines of the access log. They cover the last minute, or less under
+    heavy traffic."""
 
     requests: int
     refused: int = Field(description="refused by any rule")
@@ -64,7 +65,8 @@ Account = tuple[str, str]
 
 
 def account_of(line: AccessLine) -> str:
-    """The account that a request is charged to."""
+    """Return the client against whose rate limits a request counts: `key:NAME` for an API key, otherwise the normalised
+    IP address."""
     if line.key is not None:
         return f"{KEY_PREFIX}{line.key}"
     return normalise_client(line.client)

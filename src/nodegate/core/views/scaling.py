@@ -21,7 +21,7 @@ class OwnNode(View):
 
 
 class NextRequest(View):
-    """The scaling command that would run now if there were nothing to wait for."""
+    """A preview of the next command that autoscaling would run to start or stop a node, and what it still waits for."""
 
     after: str | None = Field(description="what must happen before the call; null: nothing")
     command: tuple[str, ...]

@@ -205,7 +205,8 @@ class SeriesRow(View):
 
 
 class HistoryDocument(View):
-    """The in-memory history: up to the last hour since the daemon started."""
+    """Time series of the gateway's and the nodes' metrics for up to the last hour. They are kept in memory, so they
+    begin no earlier than the daemon's start."""
 
     since: str = Field(description="start of the covered period")
     names: tuple[str, ...] = Field(description="all available gateway-wide series")

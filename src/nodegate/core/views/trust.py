@@ -44,8 +44,10 @@ def _is_third_party_by_labels(node: Node) -> bool:
 
 
 def _is_third_party_by_address(node: Node) -> bool:
-    """Return whether only its pinned address makes a node count as a third party.
+    """Return whether a node counts as a third party only because its settings pin its IP address, with no ownership or
+    label that says so.
 
-    Nodes from the registration page have pinned addresses too, but they also have their owner's label."""
+    Nodes from the registration page have pinned addresses too, but they also have their owner's label.
+    """
     is_implied = node.ownership is None and not node.has_third_party_labels
     return node.is_third_party and is_implied and node.intent is not Intent.REMOVE

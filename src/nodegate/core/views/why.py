@@ -167,7 +167,8 @@ def explain(
     values = {
         "asked": describe_request(line),
         "outcome": _outcome(line),
-        # The limit is left out if it would only repeat the reason.
+        # The description of the limit is left out if it equals the error message that the client got, which is shown
+        # anyway.
         "limit": None if limit == line.reason else limit,
         "attempts": attempts_of(line, _outcome(line)),
         "times": _times(line),
@@ -218,7 +219,7 @@ def _batch_outcomes(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
 
 
 def _trace_outcomes(lines: Iterable[AccessLine]) -> tuple[str, ...]:
-    """The id and outcome of the newest requests among `lines`, which are oldest first."""
+    """Describe the newest requests of a distributed trace, each by its id and outcome. `lines` are oldest first."""
     by_id: defaultdict[str, list[AccessLine]] = defaultdict(list)
     for line in reversed(list(lines)):
         by_id[line.id].append(line)
@@ -279,7 +280,8 @@ def _times(line: AccessLine) -> tuple[Stretch, ...]:
 def _advice(line: AccessLine, remedy: str | None) -> list[str]:
     advice_lines = [remedy] if remedy is not None else []
     code = (line.termination or "") + "--"
-    # Only requests under a policy have a kind.
+    # A log line without a node kind comes from a pool without a policy, where other settings control the timeouts. The
+    # suggestions to the operator must name those settings.
     advice = _ADVICE if line.kind is not None else {**_ADVICE, **_WITHOUT_POLICY}
     matches = [text for when, text in advice.items() if when in {code[:2], f"{code[0]}?"}]
     advice_lines += [text.replace("pools.NAME", f"pools.{line.pool or 'NAME'}") for text in matches]
@@ -304,7 +306,8 @@ MAX_OTHER_OUTCOMES = 10
 """Distinct outcomes shown for the calls of a WebSocket, and requests shown for a trace."""
 
 OUTAGE_MARGIN = Seconds(30.0)
-"""How long after a request the probes may take to find that its node is down."""
+"""Seconds after a request's end within which a node that is found to be down still counts as a probable cause of the
+request's retries. Probes need time to notice an outage."""
 
 SLOW_MS = 1000
 """Milliseconds from which a phase of a request counts as slow, so that its explanation includes advice."""
