@@ -1,7 +1,7 @@
 """The text format of a request's discarded attempts, which passes between HAProxy and the relay. Pure.
 
-Each `Attempt` is a word `SERVER=REASON`, possibly after `#FOUND`. The words of an `Advice` may follow the last one:
-`>SERVER ^LANE HEAD ~HASH !DATA,DATA`."""
+Each attempt is a word `SERVER=REASON`, such as `a=behind`. A word `#FOUND` before it scores how much its response had
+found. Hints for the next attempt may follow the last one (see `Advice`): `>SERVER ^LANE HEAD ~HASH !DATA,DATA`."""
 
 from __future__ import annotations
 
@@ -34,12 +34,13 @@ class Advice(NamedTuple):
     lane: str = ""
     """The lane to use instead of the request's own."""
     head: int = 0
-    """The height at which a retried log range should end instead of `latest`; 0 for none. The node had reached this
-    block after its log index was checked."""
+    """The height at which a retried call for logs should end instead of `latest`; 0 for none. It is set if the node
+    imported a block during the last attempt, so that the retry does not race with yet another block."""
     head_hash: str = ""
     """The beginning of the hash of the block at height `head`."""
     need: tuple[str, ...] = ()
-    """The kinds of old data (`holdings.Data`) that the responses so far may lack. The relay's executor sets it."""
+    """The kinds of old data (`holdings.Data`) that the responses so far may lack, and that the next node should
+    therefore keep."""
 
 
 class Responder(NamedTuple):

@@ -44,9 +44,9 @@ class Outcome(StrEnum):
     """The first two letters of a decision, which tell HAProxy where to send the request."""
 
     ALLOWED = "ok"
-    """The request is allowed, and goes to the pool's main lane."""
+    """The request is allowed, and goes to the pool's default lane, `read`."""
     OTHER_LANE = "ol"
-    """The request is allowed, and goes to another lane than the main one."""
+    """The request is allowed, and goes to another lane than the default one, `read`."""
     FAN_OUT = "os"
     """The request is allowed, but goes to the relay. The decision's `Route` says why."""
     EXTRA_RULES = "oa"
@@ -122,7 +122,7 @@ class DecisionField(Enum):
     RULES = Span(34, 1)
     """Which of HAProxy's optional rules the request needs, as a letter of `Rules`."""
     OTHER_LANE = Span(35, 1)
-    """1 if the request uses another lane than the main one, `read`."""
+    """1 if the request uses another lane than the default one, `read`."""
     NEWEST_BLOCK = Span(36, 16)
     """The newest block that the request needs, if some nodes may lack it; otherwise 0. See also `ANY_BLOCK`,
     `PENDING_BLOCK` and `REQUIRED_BLOCK`."""
@@ -178,11 +178,11 @@ class Rules(StrEnum):
     """Which of HAProxy's optional rules an allowed request needs."""
 
     BY_OUTCOME = "0"
-    """The outcome decides: `Outcome.EXTRA_RULES` needs all optional rules but the method's rate limits, and other
-    outcomes need none."""
+    """The decision's first two letters determine which optional rules HAProxy runs: all but the method's rate limits
+    for `Outcome.EXTRA_RULES`, and none for other outcomes."""
     NONE = "n"
-    """The request needs no optional rules if it goes to the relay. Used only with `Route.FINALIZED` and
-    `Route.HELD`."""
+    """HAProxy may skip its optional rules when it hands the request to the relay. Used only for reads that go there for
+    the persistent cache or for buffering (`Route.FINALIZED` and `Route.HELD`)."""
     RATE_LIMITS = "1"
     """The request needs all optional rules, because its method has its own rate limits."""
     KEY = "k"
@@ -243,9 +243,11 @@ class Part(StrEnum):
     """Present if the request is *plain*: it needs no optional rules except those for the head cache and
     Accept-Encoding. The value is `POLICY/METHOD`."""
     MAIN = auto()
-    """Present if the request needs no extra rules (`PLAIN`), and uses the pool's main lane."""
+    """Present if the request uses the default lane, `read`, and needs no optional rules except those for the head cache
+    and Accept-Encoding."""
     CACHED = auto()
-    """Present if the request needs no extra rules (`PLAIN`), and is cacheable."""
+    """Present if the request is cacheable, and needs no optional rules except those for the head cache and
+    Accept-Encoding."""
     READY = auto()
     """Present if the request needs no optional rules at all, not even those for the head cache or Accept-Encoding."""
     ONLY_KEYED = auto()
@@ -256,7 +258,8 @@ class Part(StrEnum):
     """The session name `key:NAME`, if several addresses with this API key share one sticky session: see
     `keys/sessions.zig`."""
     UNCROWDED_KEY = auto()
-    """The API key's session name, like `KEY_SESSION`, but also present while only one address uses the key."""
+    """The sticky session name `key:NAME` of the API key, even while only one address uses the key. Absent if so many
+    addresses use it that they cannot share a node."""
     ENCODING = auto()
     """Present if the client may accept br or zstd, which the guard cannot inflate."""
     SPLITTABLE = auto()
@@ -336,8 +339,8 @@ class CallSummary(Struct, frozen=True, kw_only=True):
     class_: str = "-"
     lane: str = "-"
     calls: str = ""
-    """What an API key is billed for: `METHOD CALLS UNITS` for each method of a mixed batch, or `-` for nothing. Empty
-    for other requests."""
+    """The breakdown by which an API key is billed for a batch of different methods: `METHOD CALLS UNITS` for each. The
+    value `-` means that nothing is billed. It is empty for all other requests."""
     traceparent: str = ""
     """The request's `traceparent` header, if it is valid. The log field `trace` is its trace id."""
     trust: TrustNeed | None = None
@@ -452,7 +455,7 @@ class Decision(Struct, frozen=True, kw_only=True):
         return replace(self, allowed=replace(self.allowed, newest_block=newest))
 
     def in_lane(self, lane: str) -> Self:
-        """Route the request to `lane`, which is not the pool's main lane."""
+        """Route the request to `lane`, which is not the pool's default lane, `read`."""
         allowed = self.allowed and replace(self.allowed, other_lane=True)
         return replace(self, allowed=allowed, call=replace(self.call, lane=lane))
 

@@ -25,14 +25,18 @@ CONNECTION = "x-nodegate-connection"
 """The id of the WebSocket connection that the call came through; empty for plain HTTP."""
 
 CHARGED = "x-nodegate-charged"
-"""The billing receipt for an API key (`guard/keys/usage.zig`). In a request: the start of the original request's
-receipt, or empty if that was not charged. In a response to the relay: the receipt for the call."""
+"""Carries a billing receipt: the guard's token for calls that have reserved an API key's quota, and are billed once
+served (`guard/keys/usage.zig`).
+
+In a request, it has the start of the original request's receipt, so that the key is not charged twice; it is empty if
+the original was not charged. In a response to the relay, it has the receipt that the relay has to bill."""
 
 CLIENT_NETWORK = "x-nodegate-client-network"
 """The client id (`nodegate.common.model.clients`): the client's network, unless it has a valid API key."""
 
 ACCOUNT = "x-nodegate-account"
-"""In the response to a gRPC call from the relay: the client id that its streams count for; absent if trusted."""
+"""In HAProxy's response to a gRPC call from the relay: the id of the client against whose limit on open streams the
+call counts. It is absent for clients that are exempt from limits."""
 
 POOL = "x-nodegate-pool"
 """The pool that the request is for."""
@@ -64,11 +68,13 @@ FLOOR = "x-nodegate-floor"
 """To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
 
 LOG_INDEX = "x-nodegate-log-index"
-"""To the relay's main process: a block, and the servers that have to be checked for its logs."""
+"""To the relay's main process: asks whether some servers have indexed the logs of a block. The value is
+`BLOCK SERVER...`."""
 
 REFERRAL = "x-nodegate-referral"
-"""Marks a request whose body is a routing message of `contract.referrals`. It also marks a client's request that the
-relay sends again while it makes a routing decision."""
+"""Marks a request in which HAProxy asks the relay for a routing decision, or the relay asks HAProxy for the nodes'
+state (see `contract.referrals`). It also marks a client's request that the relay sends again while it makes a routing
+decision."""
 
 GRADES = "x-nodegate-grades"
 """Response header of a request that the relay has sent again to compare results: one digit per lookup, from 0 (missing)
@@ -129,7 +135,8 @@ RATED = "x-nodegate-rated"
 """Not empty if the request has already been counted for its method's rate limits."""
 
 HEIGHTS = "x-nodegate-heights"
-"""The heights of the pool's nodes, as known to the guard."""
+"""The pool's head, its finalized height, and how far back its nodes keep state, blocks and receipts: numbers from the
+guard, separated by `|`."""
 
 SIZED = "x-nodegate-sized"
 """To the relay: the policy sets `head.sized_responses`, so responses must not be chunked, and must end with a
@@ -143,8 +150,9 @@ CACHED_CALLS = "x-nodegate-cached-calls"
 batch accordingly."""
 
 FILL = "x-nodegate-fill"
-"""The head cache's lookup state for a request that passes through the relay so that its large response can be stored
-(`caching.cache`)."""
+"""Marks a miss of the head cache that HAProxy fetches through the relay, because the response is expected to exceed
+HAProxy's buffer. The value is the guard's state from the cache lookup, which the relay sends back unchanged (see
+`caching.cache`)."""
 
 POOLED = "x-nodegate-pooled"
 """From the relay: an old HAProxy worker may refuse this request, because the relay then sends it again on a new
@@ -160,7 +168,8 @@ POLICY_VERSION = "x-nodegate-policy-version"
 """The version of the policy that admitted a WebSocket or an event stream. To another gateway: its checksum."""
 
 HOME_KEY = "x-nodegate-home-key"
-"""In a request forwarded to a home gateway: the key of client and pool for which the receiver is the home."""
+"""In a request forwarded to a home gateway: the client's network and the pool, which form the key under which that
+gateway is assigned to the client."""
 
 JUDGES_HOMES = "x-nodegate-judges-homes"
 """In a health check of another gateway: the sender decides for itself whether that gateway is dead or cut off from the
@@ -179,15 +188,16 @@ HISTORY_RETRY = "x-nodegate-history-retry"
 """From the relay: send this call to the least-pruned nodes, because another node lacked the data."""
 
 PRUNED = "x-nodegate-pruned"
-"""Response header of a gRPC call whose node lacks old data that another node has. Its value is as for `HEIGHTS`."""
+"""Response header of a gRPC call whose node lacks old data that another node has. Its value says how far back the
+pool's nodes keep data, in the format of the header `HEIGHTS`."""
 
 SUBSCRIPTION_LIMIT = "x-nodegate-subscription-limit"
 """How many subscriptions and filters the client may have."""
 
 HITS = "x-nodegate-hits"
 """From the relay: the decision on calls that it has served from the persistent cache, in base64, so that HAProxy can
-charge them. It comes with their response, or in a separate report. HAProxy's response to a report has this header if it
-admits the calls."""
+charge them. The relay adds it to the calls' response, or sends it in a separate, empty request. HAProxy's response to
+that request has this header if the calls are within the client's limits."""
 
 UNFINALIZED = "x-nodegate-unfinalized"
 """From the relay: `HASH=HEIGHT` for each requested hash that is not final yet."""

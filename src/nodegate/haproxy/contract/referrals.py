@@ -16,8 +16,8 @@ from msgspec import Struct
 T = TypeVar("T", bound=Struct)
 
 RECORD_PATH = "/nodegate/record"
-"""The URL path at which HAProxy's frontend `reads` responds to a `RecordQuery`. The request needs the header
-`REFERRAL`."""
+"""The URL path at which HAProxy's frontend `reads` gives the relay the current state of a pool's nodes. The request
+needs the header `REFERRAL`."""
 
 NOT_FOUND = "|".join(
     (
@@ -28,8 +28,8 @@ NOT_FOUND = "|".join(
         "(9{99}){27}",  # IRI returns only nines for an unknown transaction
     )
 )
-"""A regular expression for results that mean "not found", in methods that read prunable history. For errors, the
-policy's error table decides."""
+"""A regular expression for results that mean "not found", in methods that read prunable history. Error responses are
+classified by the policy instead."""
 
 _BINARY_FIELDS = frozenset({"body", "text", "lookups"})
 
@@ -93,8 +93,8 @@ class RecordText(Struct, frozen=True, kw_only=True):
     servers: str = ""
     """A line `ID SERVER FLAGS` for each node that the other fields or the query name. See `Flag`."""
     stamp: str = ""
-    """The guard's timestamp of this snapshot. The relay returns it in `RecordQuery.learn` as the start time of a
-    probe."""
+    """The guard's clock when it described the nodes. The relay sends it back with the result of its next probe, so that
+    the guard knows the earliest time at which the node can have responded."""
     lane_size: int = 0
     home_id: int = 0
     has_third_parties: bool = False
@@ -115,8 +115,8 @@ class RecordText(Struct, frozen=True, kw_only=True):
 
 
 class Flag(StrEnum):
-    """A property of a server, as a letter in `RecordText.servers`. The last five are given only in referrals that may
-    need another node."""
+    """A property of a server, as a letter in `RecordText.servers`. HAProxy sends the last five, which describe lane
+    membership, only if the relay may have to choose a node for a retry."""
 
     UP = "u"
     """The server is up in the request's lane."""
@@ -125,9 +125,9 @@ class Flag(StrEnum):
     BALANCED = "b"
     """Load balancing may choose the server in the request's lane."""
     IN_POOL = "m"
-    """The server takes requests in the pool's main lane."""
+    """The server takes requests in the pool's default lane, `read`."""
     BACKUP = "s"
-    """The server is a backup in the pool's main lane."""
+    """The server is a backup in the pool's default lane, `read`."""
     LEAST_PRUNED = "p"
     IN_HISTORY = "h"
     """The server takes requests in the lane of the least-pruned nodes."""
@@ -164,12 +164,13 @@ class Referral(RecordText, frozen=True, kw_only=True):
     affinity: str = ""
     """What load balancing hashes, if the client sticks to one node."""
     ticket: str = ""
-    """The guard's note of what the client had seen when the attempt began (`Var.FLOOR`)."""
+    """The guard's state for monotonic reads (`Var.FLOOR`): chiefly the newest block that the client had seen when the
+    attempt began."""
     lookups: bytes = b""
     transaction: str = ""
     logs_method: str = ""
-    """The name of the policy's method for logs. It is set only if the nodes' log indexes have to be checked for this
-    request."""
+    """The name of the method for logs, such as `eth_getLogs`. It is set only if the relay has to check that the node
+    has indexed the requested logs."""
     heights: str = ""
     required: bool = False
     history_lane: str = ""
@@ -217,11 +218,11 @@ class Referral(RecordText, frozen=True, kw_only=True):
     """True if the response is acceptable though incomplete, such as a pending transaction. Only a better response may
     replace it."""
     may_be_old: bool = False
-    """True if the response lacks an item that may have been pruned, since no client has recently sent it through this
-    gateway."""
+    """True if the node has not found an item that may be old enough to have been pruned. Any item may be, unless a
+    client has recently submitted it through this gateway."""
     lacks_old_item: bool = False
-    """True if the response lacks a possibly pruned item, and the lookup was sent outside the lane of the least-pruned
-    nodes."""
+    """True if the node has not found a possibly old item, in a lookup that HAProxy had diverted from the least-pruned
+    nodes to the whole pool. A least-pruned node has to confirm the "not found"."""
     needs_heads: bool = False
     """True if the relay should ask the nodes for their heads, and retry a "not found" at the highest (`compare_heads`
     in the policy)."""
@@ -249,8 +250,9 @@ class RecordQuery(Struct, frozen=True, kw_only=True):
     """The servers that the snapshot must include even in a large pool, separated by spaces."""
     logs_method: str = ""
     release: bool = False
-    """Asks the guard to relax the client's floor (the newest block that the client has seen) by one step: see
-    `Floor.release` in `guard/chain/floors.zig`."""
+    """Asks the guard to relax monotonic reads by one step, because no node has the newest block that the client has
+    seen. The guard first ignores that block's hash, then accepts the highest available block, then any (`Floor.release`
+    in `guard/chain/floors.zig`)."""
     unreachable: str = ""
     """The name of a server that has not responded to the relay's probe."""
     learn: str = ""
@@ -258,13 +260,14 @@ class RecordQuery(Struct, frozen=True, kw_only=True):
     `ID|SERVER|STAMP|EVIDENCE|FIELD`."""
     text: bytes = b""
     listing: str = ""
-    """Asks only for the servers of the decision's lane, best first: `all`, or `balanced` for backups only if there is
-    no other."""
+    """If set, HAProxy returns only the names of the servers in the request's lane, best first. `all` includes the
+    backups. `balanced` includes them only if no primary is up."""
     seed: int = 0
     """The offset by which equally ranked servers are rotated in a listing."""
     tagged: str = ""
-    """Reports, as `TAG CLIENT`, that a client is about to get `block` for a tag such as `finalized`. The guard returns
-    only the highest block that the client has got for the tag. With `release`, it accepts a lower one."""
+    """`TAG CLIENT`, if a client is about to get the height in `block` for a tag such as `finalized`. The guard
+    remembers and returns the highest block that this client has got for the tag, so that the relay can keep it from
+    going backwards. If `release` is set, a lower block replaces the remembered one."""
     digest: int = 0
     """A digest of the hash of the block that `tagged` reports."""
 
@@ -275,8 +278,8 @@ class Instruction(Struct, frozen=True, kw_only=True):
 
     action: Action = Action.PROCEED
     ticket: str = ""
-    """The new note of what the client has seen (`Var.FLOOR`). "-" allows an older response, but the guard still records
-    which block it shows."""
+    """The request's new state for monotonic reads (`Var.FLOOR`), against which the guard checks the next response. "-"
+    lets that response be older than what the client has seen, though its block still counts as seen."""
     tried: str = ""
     ahead: str = ""
     """The server for the next attempt."""
@@ -287,7 +290,8 @@ class Instruction(Struct, frozen=True, kw_only=True):
     waited: int = 0
     """Total milliseconds for which the request has waited for lagging nodes so far."""
     log_check: str = ""
-    """`late` or `complete`, if the nodes' log indexes were checked."""
+    """`late` if the relay has found a trusted node that has a block, but has not indexed all of its logs; `complete` if
+    it has checked and found none. Empty if it has not checked."""
     refusal: str = ""
     """The message of the error that the client gets, unless a further attempt follows."""
     server_id: int = 0

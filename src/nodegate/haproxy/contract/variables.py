@@ -86,8 +86,9 @@ class Var(StrEnum):
     ONLY_KEYED = "txn.only_keyed"
     """The key of the method's counters, if the request needs only the rules for API keys."""
     CHARGED = "txn.charged"
-    """The result of charging the API key: a receipt, `charged` if the original request has the receipt, or the name of
-    the quota rule that refuses the request."""
+    """The result of reserving the request's calls in its API key's quota. Normally it is a token `charged:...` by which
+    the calls are billed once served. The bare word `charged` means that there is nothing to bill, as for a retry. Any
+    other value names the quota rule that refuses the request."""
     TUNNEL = "txn.tunnel"
     """The API key's name and the connection, for a WebSocket that is tunnelled directly to a node."""
 
@@ -108,7 +109,7 @@ class Var(StrEnum):
 
     # Forwarding to home gateways (`cluster`).
     HOME_KEY = "txn.home_key"
-    """The key of client and pool under which their home gateway is looked up or assigned."""
+    """The client's network and the pool, as the key under which the client's home gateway is looked up or assigned."""
     HOME = "txn.home"
     """The number of the client's home gateway; 0 if there is none."""
     HOME_SERVER = "txn.home_server"
@@ -174,8 +175,9 @@ class Var(StrEnum):
     REFERRED = "txn.referred"
     """Set on a copy of a client's request that the relay sends while it makes a routing decision for the original."""
     IN_DOUBT = "txn.in_doubt"
-    """Marks a response that `nodegate_finish` still has to handle. The value is the server's name if HAProxy has not
-    inspected the response, or `=` if a check or the relay's instruction is pending."""
+    """Set if Lua still has to check or replace the response in the `http-response` phase. The value is the server's
+    name if the response came too late for the `tcp-response` checks. It is `=` if a check is unfinished, or the relay's
+    decision has yet to be carried out."""
     ENDED = "txn.ended"
     """Set if a Lua action has ended the request, so no further rule may call Lua."""
     STEERED_TO = "txn.steered_to"
@@ -183,7 +185,8 @@ class Var(StrEnum):
     ADVICE = "txn.advice"
     """Hints for the relay's next attempt at the request (`contract.attempts`)."""
     RESENT_TO = "txn.resent_to"
-    """The id of the node whose response has replaced the first one."""
+    """The id of the node from which the relay has fetched a response to replace the first node's, for the access
+    log."""
     UNAVAILABLE = "txn.unavailable"
     """The error response if no node suits the request."""
 
@@ -227,16 +230,17 @@ class Var(StrEnum):
 
     # Response caching (`caching.cache`).
     CACHE = "txn.cache"
-    """The cached response, or state that the cache needs later (`guard/cache/`)."""
+    """The result of the head cache lookup. After a hit it is the cached response; otherwise it is the guard's state for
+    the later cache rules, such as the one that stores the node's response (`guard/cache/`)."""
     DECIDED = "txn.decided"
     """Set if the relay has sent the request back with a decision, so that HAProxy does not hand it to the relay
     again."""
     HITS = "txn.hits"
-    """The decision on hits of the persistent cache, if the relay's request only reports them for charging
-    (`relay.finalized`)."""
+    """The guard's decision on calls that the relay has served from the persistent cache. It is set on the empty request
+    with which the relay has HAProxy charge and log those calls (see `relay.finalized`)."""
     FILL = "txn.fill"
-    """The head cache's lookup state, if the request has returned from the relay so that the original can cache its
-    large response."""
+    """Set on a miss of the head cache that returns from the relay, through which HAProxy fetches large responses. The
+    value is the guard's state from the original request's cache lookup."""
     RESPONDER = "txn.responder"
     """The id and name of the server whose response the relay has fetched for this request."""
     STORED = "txn.stored"
@@ -247,7 +251,7 @@ class Var(StrEnum):
 
     # The exchange of newest blocks between gateways (`cluster.tips`).
     NEW_TIP = "txn.new_tip"
-    """The newest block that a node has shown to this gateway, if it has changed and must be published to the
+    """The newest block that a node has returned to this gateway, if it has changed and must be published to the
     cluster."""
     PEER_TIP = "txn.peer_tip"
     """The pool's name, and the newest block that another gateway has published for the pool."""
@@ -264,7 +268,8 @@ class Var(StrEnum):
     BALANCED = "txn.balanced"
     """Set if the request must not follow the client's last transaction to that node (`WRITTEN_TO`)."""
     WRITING_KEY = "txn.writing_key"
-    """The session name of the API key that sends a transaction (`Part.UNCROWDED_KEY`), for read-your-writes."""
+    """The sticky session name `key:NAME` of the API key that sends a transaction. The receiving node is remembered
+    under it, so that the key's reads from other addresses go there too."""
     WRITTEN_TO = "txn.written_to"
     """The server that has just taken a transaction from the client."""
     SERVING = "txn.serving"
@@ -274,20 +279,22 @@ class Var(StrEnum):
     READS_LOGS = "txn.reads_logs"
     """Set if the request reads logs, which nodes may index later than their block."""
     INDEXED = "txn.indexed"
-    """The result of the relay's check of the nodes' log indexes, kept for verifying the response."""
+    """Which nodes had indexed the requested logs before the attempt, as the relay has found. HAProxy returns it to the
+    relay with the response, to verify that no logs are missing."""
     UNINDEXED = "txn.unindexed"
     """The servers that may not have indexed the logs that the request reads."""
 
     HISTORY_LANE = "txn.history_lane"
-    """The least-pruned nodes' lane that the guard chose for a lookup by hash, if HAProxy tries other nodes first
-    (`pruned`)."""
+    """The original lane of a lookup by hash that HAProxy has diverted from the least-pruned nodes to the whole pool. A
+    "not found" is retried at that lane's nodes (see `retries/pruned.py`)."""
 
     # Monotonic reads (`monotonic`).
     FLOOR = "txn.floor"
     """The guard's note of the newest block that the client had seen when the request arrived (`Ticket` in
     `guard/routing/monotonic.zig`)."""
     FORMER_FLOOR = "txn.former_floor"
-    """The value of `FLOOR` before a retry. It is restored with the discarded response if HAProxy has no retry left."""
+    """A copy of the monotonic-read state (`FLOOR`) from before a retry. If HAProxy turns out to have no retry left, the
+    discarded response is checked again with this copy."""
 
     # Hedging and response times (`hedging`).
     RESPONSE_MS = "txn.response_ms"
@@ -382,7 +389,8 @@ class Var(StrEnum):
     """The request's methods, each with its number of calls, for counting a provider's usage."""
 
     GRPC = "txn.grpc"
-    """Set if a gRPC call goes to the relay or, when it returns from there, to the least-pruned nodes' lane."""
+    """Selects a gRPC call's backend. On a client's call, it is set if the call goes to the relay. On a call that
+    returns from the relay, it is set if the call goes to the least-pruned nodes."""
     GRPC_WEB = "txn.grpc_web"
     """The content type of a gRPC-Web request."""
 

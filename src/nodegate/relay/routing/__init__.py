@@ -1,8 +1,8 @@
 """Makes the routing decisions that HAProxy cannot make alone: which node gets a request, or what replaces its response.
 
 HAProxy describes the request in a *referral*, and the relay responds with an *instruction*. The *record* is the guard's
-snapshot of the nodes and the client. The *executor* is the relay's retry loop. A client's *own node* is the one that
-sticky sessions give it. `floors` defines *floor*, *open read* and *ticket*.
+snapshot of the nodes and the client. The *executor* is the relay's retry loop. A client's *sticky node* (`own` or
+`home` in the code) is the one that sticky sessions give it. `floors` defines *floor*, *open read* and *ticket*.
 
 - `decide`: from a referral to an instruction. Start reading here.
 - `selection`: the node for an attempt. It waits by the policies `blocks`, `floors`, `history` and `logs`.

@@ -21,7 +21,7 @@ def no_block(height: int | None) -> str:
 
 
 def lane_nodes(ctx: RoutingContext, *, takes_any: bool = False) -> list[Node]:
-    """List the lane's nodes that may serve the request, the client's own first.
+    """List the lane's nodes that may serve the request, the client's sticky node first.
 
     Backups and deprioritised nodes are included only if `takes_any` is set or no other node is left. Nodes that have
     returned an error are left out while others remain, or the request would not wait for the others."""
@@ -46,8 +46,8 @@ async def await_block(ctx: RoutingContext) -> None:
     suggested = ctx.next_server
     ctx.next_server = ""
     await ctx.find_own_node()
-    # There is nothing to wait for in an empty lane, where HAProxy's own error says more. If the lane has only other
-    # clients' third parties, load balancing chooses, and the response is checked afterwards.
+    # Do not wait if the lane is empty: HAProxy's own error says more. Nor if it has only third parties that are not
+    # this client's sticky node: load balancing then chooses, and the response is checked afterwards.
     if not ctx.record.text.lane_size or (ctx.record.text.has_third_parties and not lane_nodes(ctx)):
         return
     for look, delay in enumerate(ctx.delays(SHORT_WAIT)):

@@ -1,4 +1,5 @@
-"""The state of one routing decision, with helpers that refresh the guard's view of the nodes, wait, and probe nodes."""
+"""The state of one routing decision, with helpers that fetch the nodes' current state from the guard, wait, and probe
+nodes."""
 
 from __future__ import annotations
 
@@ -48,11 +49,12 @@ PROBE_INTERVAL = 0.1
 PROBE_TIMEOUT = 1.0
 
 MAX_READ_ATTEMPTS = 3
-"""Attempts at one of the relay's own reads from a node. The only node with a client's block may fail some of its calls,
-so one failure must not mark it as unreachable."""
+"""Attempts at one of the relay's own reads from a node. One failure must not mark the node as unreachable, because it
+may be the only one with a block that a client has seen."""
 
 MAX_REMEMBERED = 4096
-"""Maximum entries in the cache of recent probes, and in each pool's cache of log index checks."""
+"""Maximum entries in the cache of recent probes, and in each pool's cache of which nodes have indexed a block's
+logs."""
 
 _CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
 
@@ -111,7 +113,8 @@ class Recent:
     probes: OrderedDict[tuple[str, str], tuple[int | None, float]] = field(default_factory=OrderedDict)
     """The block that a node was last asked for, and when; by pool and server."""
     log_checks: dict[str, dict[tuple[str, ...], LogCheck]] = field(default_factory=dict)
-    """The latest log index check, by pool and by the tuple of checked servers."""
+    """The latest result of asking servers whether they have indexed a block's logs, by pool and by the tuple of those
+    servers."""
     heads: dict[str, HeadsRound] = field(default_factory=dict)
 
 
@@ -131,11 +134,13 @@ class RoutingContext:
         """The nodes that HAProxy listed when it requested the decision, by server name, best first."""
         self.attempts = list(parse_attempts(referral.tried))
         self.ticket = referral.ticket
-        """The guard's note of what the client had seen when the attempt began. The response is checked against it."""
+        """The guard's state for monotonic reads: chiefly the newest block that the client had seen when the attempt
+        began. The guard rejects a response from a node that lacked that block."""
         self.next_server = "" if referral.ahead == "?" else referral.ahead
         """The server chosen for the next attempt; "" leaves the choice to load balancing."""
         self.indexed = referral.indexed
-        """The result of the log index check before the attempt: a `logs.Check` as JSON, or ""."""
+        """Which nodes had indexed the requested logs before the attempt, as a `logs.Check` in JSON; "" if that was not
+        checked."""
         self.unindexed = set(referral.unindexed.split())
         """The servers that may not have indexed the requested logs yet."""
         self.log_check = ""
@@ -157,8 +162,8 @@ class RoutingContext:
 
     @cached_property
     def rules(self) -> ResultRules:
-        """The policy's rules for the results of the request's method. A batch gets only the `history` flag of its
-        heaviest method."""
+        """The policy's rules for finding missing data in the results of the request's method. For a batch, they say
+        only whether its heaviest method reads prunable history."""
         rules = self.gateway.result_rules(self.referral.pool, self.decision.call.method) or ResultRules()
         return ResultRules(history=rules.history) if self.decision.is_batch else rules
 
@@ -166,8 +171,9 @@ class RoutingContext:
     def holdings(self) -> Mapping[str, Holdings]:
         """How much old data each node keeps, by server name.
 
-        A lookup by hash that was sent outside the least-pruned nodes' lane distinguishes only members of that lane from
-        other nodes. The key "" then stands for members that are down."""
+        After a "not found" for a hash that may have been pruned, there are only two ranks: 0 for the least-pruned
+        nodes, and 1 for the others. An extra entry "" with rank 0 stands for least-pruned nodes that are down, so that
+        a pruned node never seems to have the longest history."""
         if not self.referral.lacks_old_item:
             return self.gateway.members(self.referral.pool).holdings
         ranks = {node.server: int(not node.has(Flag.LEAST_PRUNED)) for node in self.members.values()}
@@ -175,7 +181,8 @@ class RoutingContext:
 
     @cached_property
     def query(self) -> Query:
-        """The request in the form that detects missing data in its responses."""
+        """The call's method and arguments, combined with how much history each node keeps, for working out whether a
+        response may lack data."""
         referral = self.referral
         segments = referral.target.partition("?")[0].split("/")[1:]
         params = segments if referral.form == "rest" else json_field(referral.body or b"", "params")
@@ -228,7 +235,7 @@ class RoutingContext:
         return bool(reasons) and reasons[-1] not in _CATCHING_UP
 
     def may_detour_to(self, node: Node) -> bool:
-        """True if the request may be diverted from the client's own node to `node`.
+        """True if the request may be diverted from the client's sticky node to `node`.
 
         Third parties are normally excluded, because they could invent a result where correct nodes fail. But in a lane
         without trusted nodes, an unexpected error fails over to them, as a lost connection does."""
@@ -281,7 +288,8 @@ class RoutingContext:
         if not self.referral.required or server == self.next_server:
             return True
         if self.own and server == self.own.server and self.own.height >= (self.required_block or 0):
-            # The relay has probed this node itself. The guard may not track its height.
+            # The relay's own probe has found the client's sticky node high enough. That suffices even if the guard does
+            # not track this node's height.
             return True
         node = self.record.nodes.get(server) or self.members.get(server)
         return node is not None and node.has(Flag.HAS_BLOCK)
@@ -295,7 +303,8 @@ class RoutingContext:
     def can_serve(self, server: str) -> bool:
         return self.has_block(server) and self.offers_method(server)
 
-    # Reading the guard's snapshot of the nodes, and waiting. Whatever reads it raises OSError if HAProxy is down.
+    # Methods that fetch the nodes' state from the guard, or wait for it to change. Fetching raises OSError if HAProxy
+    # is down.
 
     def keep_in_record(self, servers: Iterable[str]) -> None:
         """Have the guard include `servers` in all later snapshots. For a large pool it otherwise lists only a few
@@ -305,8 +314,8 @@ class RoutingContext:
     async def refresh(self, *, release: bool = False) -> Record:
         """Fetch a new snapshot of the nodes from the guard. Raises OSError.
 
-        With `release`, the guard first relaxes the client's floor (the newest block that the client has seen) by one
-        step."""
+        Set `release` if no node has the newest block that the client has seen. The guard then relaxes that requirement
+        by one step, such as by ignoring the block's hash."""
         return await self._read(replace(self._query(), release=release))
 
     async def any_node_has(self, block: int) -> bool:
@@ -337,7 +346,8 @@ class RoutingContext:
     def _count_waiting(self) -> None:
         """Add the time that this decision has taken to the request's total wait.
 
-        Only decisions that wait call this, or the many parts of a split request would use up `MAX_WAIT`."""
+        Only decisions that wait for a node count. Otherwise the quick decisions for the many parts of a split request
+        would add up to the limit on waiting."""
         self.waited_ms = round(1000 * (MAX_WAIT - self._deadline + self.gateway.now()))
 
     def _query(self) -> RecordQuery:

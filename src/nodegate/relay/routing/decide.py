@@ -1,5 +1,5 @@
-"""The entry point for routing decisions: runs the policy for the cause of HAProxy's referral, and returns the
-instruction for HAProxy."""
+"""The entry point for routing decisions: picks a handler by the reason for which HAProxy asks, such as a node's error
+or a stale response, and returns what HAProxy is to do."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ TRANSACTION_TIMEOUT = 10.0
 
 
 async def decide(ctx: RoutingContext) -> Instruction:
-    """Decide what HAProxy is to do with a request or response that it has referred. Raises OSError if HAProxy does not
-    respond."""
+    """Decide what HAProxy is to do with a request or response that it has asked the relay about. Raises OSError if
+    HAProxy does not respond."""
     _note_refused_connection(ctx)
     policy = _POLICIES[ctx.referral.cause]
     try:
@@ -91,13 +91,14 @@ async def _after_lookup(ctx: RoutingContext) -> Instruction | None:
     """Handle a response that has not found the requested item, by trying several ways to search other nodes in turn.
     Return None to accept the response."""
     referral = ctx.referral
-    # A retry would drop the parts that this result has, so the relay's executor merges the responses instead. Newly
-    # sent transactions are the exception: only the guard knows which node has taken them.
+    # Accept a partial result, such as 8 of 10 transactions, if the relay's retry loop will fetch the rest and merge it.
+    # A plain retry would lose the 8. Newly submitted transactions are still searched for here, because only the guard
+    # knows which node has taken them.
     if referral.may_be_old and history.is_left_to_executor(ctx) and not is_error(ctx.text):
         return None
     is_first_miss = not ctx.discarded_as(RetryReason.BEHIND)
-    # The guard accepts a retried lookup's result as new enough. That is safe only if the first node had the newest
-    # block that the client has seen.
+    # If the node lacks the newest block that the client has seen, treat its "not found" as a stale response. An
+    # ordinary retry of the lookup would be unsafe, because the guard accepts that retry's result as new enough.
     lacks_floor = any(node.server == referral.server and not node.has_floor for node in ctx.record.by_floor)
     has_asked_highest = referral.needs_heads and not is_first_miss and heads.covers_pool(ctx)
     is_open = referral.lacks_old_item or not (has_asked_highest and referral.may_be_old)
@@ -118,7 +119,8 @@ async def _ask_highest(ctx: RoutingContext) -> Instruction | None:
     if not server:
         return None
     can_serve = server == ctx.referral.server or ctx.members[server].has(Flag.LEAST_PRUNED)
-    # A node that cannot serve the call may be higher still, so the chosen server has to catch up with it first.
+    # A node that has failed the call as pruned may be ahead of the chosen server, and the item may be in its newest
+    # block. So wait until the chosen server has reached that height.
     if can_serve and history.unable_servers(ctx):
         return await history.ask_after_catching_up(ctx, server)
     return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(server)))
@@ -140,26 +142,28 @@ async def _after_range(ctx: RoutingContext) -> Instruction | None:
 async def _after_older(ctx: RoutingContext) -> Instruction:
     """Handle a response that may be older than a block that the client has seen: recheck, retry or refuse it."""
     referral = ctx.referral
-    # Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
+    # First ask the nodes that served the client before for their heads, and have HAProxy check the response again.
+    # Usually they turn out not to be ahead of the responding node, so no retry is needed.
     if not referral.is_rechecked and await floors.close_reads(ctx, referral.server):
         return Instruction(action=Action.RECHECK)
     if not faults.may_retry(ctx, RetryReason.OLDER):
         return steps.refuse(floors.no_floor(ctx))
     if not ctx.responder.is_trusted and not faults.has_discarded_response(ctx.attempts):
-        # No response was discarded before, so load balancing has chosen this third party as the client's own node.
+        # No response was discarded before, so load balancing has chosen this third party as the client's sticky node.
         ctx.own = OwnNode(ctx.responder.id, 0, referral.server)
     if lookups.has_found_more(ctx):
         return await lookups.settle_branches(ctx)
     if ctx.unindexed and floors.best_node(ctx) is None:
-        # The nodes that the log index check has excluded may have the client's newest block, so the retry checks them
-        # again.
+        # The only nodes with the newest block that the client has seen may be those that were excluded for not having
+        # indexed its logs. So retry without naming a node, which checks their logs again.
         return await steps.take(ctx, Step(RetryReason.OLDER, refusal=floors.no_floor(ctx)))
     node = await floors.await_floor(ctx, HURRIED_WAIT if referral.is_hurried else MAX_WAIT)
     if node is None:
         return Instruction(action=Action.DEFER) if referral.is_hurried else steps.refuse(floors.no_floor(ctx))
     if nonces.is_pending_nonce(ctx):
         return await nonces.take_greater(ctx, node.server)
-    # A node that has not found more than the first one is not asked for the item again.
+    # If this response was already a retry after a "not found", and has found no more, record its node as lacking the
+    # item rather than as stale. That keeps the search from returning to it.
     is_search = bool(ctx.discarded_as(RetryReason.BEHIND)) and node.server != referral.server
     reason = RetryReason.BEHIND if is_search else RetryReason.OLDER
     return await steps.take(ctx, Step(reason, Advice(node.server), floors.no_floor(ctx)))

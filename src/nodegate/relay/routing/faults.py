@@ -16,7 +16,7 @@ from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.record import Node
 
 MAX_NODES = {
-    # This limit is lower, because the call itself may be crashing the nodes.
+    # Internal errors get the fewest nodes, because the call itself may be crashing them.
     RetryReason.INTERNAL: 2,
     RetryReason.MISSING: 3,
     RetryReason.PRUNED: 3,
@@ -79,8 +79,8 @@ def candidates(
 def is_worth_waiting(ctx: RoutingContext, fault: RetryReason) -> bool:
     """True if a retry is allowed after `fault`, and another node could take it once that node has the requested blocks
     and logs."""
-    # Missing data may come from a lagging backend of a provider. The later check for stale responses repeats the
-    # request at the same node instead.
+    # Do not wait for another node after an error such as "header not found", which may come from one lagging backend of
+    # a provider. The later check for stale responses repeats the request at the same node instead.
     if fault is RetryReason.MISSING:
         return False
     return may_retry(ctx, fault) and bool(_others(ctx, may_return=fault not in BLAMELESS))
@@ -122,8 +122,8 @@ def node_after(ctx: RoutingContext, fault: RetryReason) -> Node | None:
         lacking = [ctx.referral.server, *ctx.discarded_as(fault)]
         useless = frozenset().union(*(ctx.holdings_of(server).features for server in lacking))
         nodes.sort(key=lambda node: ctx.holdings_of(node.server).features <= useless)
-    # With no untried node left, return to one that was only behind: its "not found" is better than an error. If it is
-    # still behind, its response is discarded too. So one more attempt must be allowed after that one.
+    # With no untried node left, return to one that was only behind: its "not found" is better than an error. That
+    # response may be discarded as stale, so return only if the limit on retries of stale responses is not yet reached.
     if not nodes and fault not in BLAMELESS and may_retry(ctx, RetryReason.OLDER):
         nodes = candidates(ctx, may_return=True)
     return nodes[0] if nodes else None

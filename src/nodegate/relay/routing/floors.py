@@ -1,9 +1,9 @@
 """Policy: a client's request waits briefly for a node that has everything that the client has seen.
 
 For example, a wallet has seen block 100 in a notification, and asks for its balance. The guard last saw nodes A and B
-at block 99, so it cannot choose. The relay asks the wallet's own node A for block 100, then B too. Neither has it yet.
-At the next look B has it, and gets the call. If no node gets the block within five seconds, the wallet gets an error
-instead of an old balance.
+at block 99, so it cannot choose. The relay asks the wallet's sticky node A for block 100, then B too. Neither has it
+yet. At the next poll B has it, and gets the call. If no node gets the block within five seconds, the wallet gets an
+error instead of an old balance.
 
 - The *floor* is the newest block that the client has seen: here, block 100.
 - An *open read* is a response that named no block, such as that balance. B may have had block 101 by then. So before
@@ -29,12 +29,12 @@ CLOSE_ROUNDS = 2
 reveals a reorg, or a newer block that changes the choice of node."""
 
 RELEASE_STEPS = 3
-"""Number of steps in which the guard gives up the client's floor (the newest block that the client has seen) if no node
-has it. See `Floor.release` in floors.zig."""
+"""Number of steps in which the guard relaxes monotonic reads if no node has the newest block that the client has seen:
+it ignores that block's hash, then accepts the highest available block, then any. See `Floor.release` in floors.zig."""
 
 _PATIENT_LOOKS = 2
-"""Number of initial polls that ask nodes only for the client's floor (the newest block that the client has seen). Later
-polls also ask for heads, and may give up a floor that no node has."""
+"""Number of initial polls that ask nodes only for the newest block that the client has seen. Later polls also ask for
+their heads, and may settle for an older block if no node has that one."""
 
 
 def no_floor(ctx: RoutingContext) -> str:
@@ -43,8 +43,8 @@ def no_floor(ctx: RoutingContext) -> str:
 
 
 def usable_nodes(ctx: RoutingContext) -> list[Node]:
-    """List the reachable nodes that may serve the request: the client's own, and those to which it may be diverted. A
-    pinned request can use only its pinned node."""
+    """List the reachable nodes that may serve the request: the client's sticky node, and those to which it may be
+    diverted. A pinned request can use only its pinned node."""
     pinned = ctx.referral.pinned
     return [
         node
@@ -56,7 +56,7 @@ def usable_nodes(ctx: RoutingContext) -> list[Node]:
 
 
 def home_of(ctx: RoutingContext) -> Node | None:
-    """The client's own node, if it is usable and has not failed the request."""
+    """The client's sticky node, if it is usable and has not failed the request."""
     homes = (node for node in usable_nodes(ctx) if _is_home(ctx, node))
     return next((node for node in homes if not ctx.has_failed(node.server)), None)
 
@@ -70,9 +70,9 @@ def has_working_node(ctx: RoutingContext) -> bool:
 
 
 def best_node(ctx: RoutingContext) -> Node | None:
-    """Choose a node that has the client's floor (the newest block that the client has seen); None if none has it.
+    """Choose a node that has the newest block that the client has seen; None if none has it.
 
-    The client's own node comes first, then one that it has just read from, then one that is neither a backup nor
+    The client's sticky node comes first, then one that it has just read from, then one that is neither a backup nor
     deprioritised. A node that has failed the request comes last."""
     if (home := home_of(ctx)) and home.has_floor:
         return home
@@ -85,8 +85,8 @@ def best_node(ctx: RoutingContext) -> Node | None:
 
 
 async def close_reads(ctx: RoutingContext, chosen: str = "") -> bool:
-    """Ask the nodes that the client has read from at an unknown height for their heads, to bound what the client has
-    seen. Return True if any node was asked.
+    """Ask the nodes that have recently served the client for their heads. A response such as a balance names no block,
+    so only its node's head limits how new a block the client may have seen. Return True if any node was asked.
 
     The server `chosen` for the request is skipped, because it cannot be behind its own earlier responses."""
     servers = [node.server for node in ctx.record.by_floor if node.is_open and node.server != chosen]
@@ -97,8 +97,8 @@ async def close_reads(ctx: RoutingContext, chosen: str = "") -> bool:
 
 
 async def with_floor(ctx: RoutingContext, servers: Sequence[str]) -> list[str]:
-    """Return the `servers` that have the client's floor (the newest block that the client has seen). If none is known
-    to have it, probe a few first."""
+    """Return the `servers` that have the newest block that the client has seen. If none is known to have it, probe a
+    few first."""
     if not ctx.ticket:
         return list(servers)
 
@@ -118,9 +118,10 @@ async def with_floor(ctx: RoutingContext, servers: Sequence[str]) -> list[str]:
 
 
 async def renew_ticket(ctx: RoutingContext, server: str) -> bool:
-    """Prepare an attempt at `server` by updating the ticket, the guard's note of what the client has seen. Return True
-    if the server has caught up with the client."""
-    # Monotonic reads do not apply to the request, or the guard knows no heights for the pool.
+    """Prepare an attempt at `server` by refreshing `ctx.ticket`, the monotonic-read state against which the guard will
+    check the response. Return True if the server has the newest block that the client has seen."""
+    # Any server will do if there are no nodes to compare: monotonic reads do not apply to the request, or the guard
+    # knows no heights for the pool.
     if not usable_nodes(ctx):
         return True
     await close_reads(ctx, server)
@@ -129,11 +130,12 @@ async def renew_ticket(ctx: RoutingContext, server: str) -> bool:
 
 
 async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | None:
-    """Wait up to `seconds` for a node that has the client's floor (the newest block that the client has seen), and
-    update `ctx.ticket`. Return None if no node catches up.
+    """Wait up to `seconds` for a node that has the newest block that the client has seen, and return it; None if no
+    node catches up. Also refresh the request's monotonic-read state, `ctx.ticket`.
 
-    After `SHORT_WAIT`, even a node that has failed the request will do. The wait then goes on only while the guard
-    insists on the floor, and no longer relaxes it: waiting must not turn an error into an older result."""
+    Early in the wait, the guard may settle for an older block if no node has that one. After two seconds it no longer
+    does, because a longer wait must not turn an error into an older result. From then on, even a node that has failed
+    the request will do, and the wait continues only while `Record.is_held` is true."""
     short_end = ctx.gateway.now() + SHORT_WAIT
     node = None
     for look, delay in enumerate(ctx.delays(seconds)):
@@ -141,7 +143,8 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
         await ctx.pause(delay)
         is_overdue = ctx.gateway.now() >= short_end
         needs_home = not is_overdue and _needs_home(ctx)
-        # If the client's newest block was orphaned, only a higher head shows that a node has passed it.
+        # Later polls alternate between asking for the newest block that the client has seen and for the head. If that
+        # block was orphaned, no node will return it, and only a higher head proves that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
         if look == _PATIENT_LOOKS and node is None and _may_have_left_third_party(ctx):
             ctx.invited = ctx.invited or await ctx.balanced_server()
@@ -165,14 +168,14 @@ def _is_home(ctx: RoutingContext, node: Node) -> bool:
 
 
 def _needs_home(ctx: RoutingContext) -> bool:
-    """True if the request should wait for the client's own node, because other nodes may lack the client's recent write
-    (read-your-writes)."""
+    """True if the request should wait for the client's sticky node, because other nodes may lack the client's recent
+    write (read-your-writes)."""
     return ctx.record.is_writing and home_of(ctx) is not None
 
 
 def _may_have_left_third_party(ctx: RoutingContext) -> bool:
     """True if the client may have been moved from a third party to a trusted node. Sending a transaction does that,
-    even if the trusted node lacks blocks that the third party has shown."""
+    even if the trusted node lacks blocks that the third party has already returned to the client."""
     if not ctx.record.text.has_third_parties or not ctx.referral.affinity or ctx.referral.pinned:
         return False
     home = home_of(ctx)
@@ -188,8 +191,8 @@ def _is_final(ctx: RoutingContext, node: Node, *, needs_home: bool) -> bool:
 def _servers_to_ask(ctx: RoutingContext, look: int, *, only_preferred: bool) -> list[str]:
     """Choose the servers to probe in poll number `look`, among those not known to have caught up with the client.
 
-    None are needed if the client's own node has caught up. With `only_preferred`, only that node is probed, or if the
-    client has none, only nodes that are neither backups nor deprioritised."""
+    None are needed if the client's sticky node has caught up. With `only_preferred`, only that node is probed, or if
+    the client has none, only nodes that are neither backups nor deprioritised."""
     home = home_of(ctx)
     if home and look == 0 and _is_futile_to_ask(ctx, home):
         return []
@@ -200,9 +203,11 @@ def _servers_to_ask(ctx: RoutingContext, look: int, *, only_preferred: bool) -> 
 
 
 def _is_futile_to_ask(ctx: RoutingContext, home: Node) -> bool:
-    """True if the client's own node is distant and probably still behind, while another node can serve at once.
+    """True if probing the client's sticky node `home` is not worth the round trip: it is distant and probably still
+    behind, while another node can serve at once.
 
-    The own node is probed again after the client's next pause, or the few trusted nodes would collect all clients."""
+    This holds only while the client's requests follow each other closely. After a pause the sticky node is probed
+    again, or all clients would end up at the few trusted nodes."""
     if ctx.record.is_writing or home.server not in ctx.distant:
         return False
     other = best_node(ctx)
@@ -210,14 +215,14 @@ def _is_futile_to_ask(ctx: RoutingContext, home: Node) -> bool:
 
 
 def _holders(ctx: RoutingContext) -> list[Node]:
-    """The nodes that have the client's floor (the newest block that the client has seen), and are not known to be
-    dead."""
+    """The nodes that have the newest block that the client has seen, and are not known to be dead."""
     return [node for node in ctx.record.by_floor if node.has_floor and node.is_reachable]
 
 
 def _absent_holders(ctx: RoutingContext) -> list[str]:
-    """The servers that have the client's floor (the newest block that the client has seen) but are down in the lane, if
-    only a few nodes have it. The guard insists on that block until a probe shows that they are dead."""
+    """List the servers that have the newest block that the client has seen, but that HAProxy has marked as down. They
+    need a probe, because the guard requires that block until it knows that they are dead. The list is empty if more
+    nodes have the block than one poll may probe."""
     holders = _holders(ctx)
     return [node.server for node in holders if not node.is_up] if len(holders) <= MAX_ASKS else []
 
@@ -233,8 +238,8 @@ async def _probe_all(ctx: RoutingContext, servers: Sequence[str], height: int | 
 
 async def _best_after_closing(ctx: RoutingContext) -> Node | None:
     node = best_node(ctx)
-    # If the client has no node yet and all have caught up, load balancing may choose any. So every node that the client
-    # has read from must be asked for its head.
+    # The chosen node is normally not asked for its head, because it cannot be behind its own earlier responses. But if
+    # the client has no sticky node and all nodes have caught up, load balancing may pick another, so none is skipped.
     is_balanced = home_of(ctx) is None and all_have_floor(ctx)
     for _ in range(CLOSE_ROUNDS):
         if not await close_reads(ctx, node.server if node and not is_balanced else ""):
@@ -244,10 +249,10 @@ async def _best_after_closing(ctx: RoutingContext) -> Node | None:
 
 
 async def _best_after_release(ctx: RoutingContext) -> Node | None:
-    """Relax the client's floor (the newest block that the client has seen) step by step until a node satisfies it, and
-    return that node. Return None if the floor must stay."""
-    # All of the client's calls share the floor. It must not be lowered just because the trusted node that has it lacks
-    # the index for this one call.
+    """Find a node although none has the newest block that the client has seen, by having the guard relax that
+    requirement step by step. Return None if the guard still insists on the block, or no node qualifies."""
+    # Keep requiring the newest block that the client has seen if a trusted node has it, and merely lacks the index for
+    # this call. Relaxing the requirement would allow stale results for all of the client's other calls.
     if any(node.is_up and node.is_trusted and ctx.lacks_state(node.server) for node in _holders(ctx)):
         return None
     for _ in range(RELEASE_STEPS):

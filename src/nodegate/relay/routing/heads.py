@@ -1,7 +1,8 @@
 """Policy: retry a "not found" at the node with the highest head. See `compare_heads` in the policy.
 
-A page of events or a list of coins names no height, so the guard cannot know that its node is ahead. And on a chain
-with several blocks a second, the probes' heights are too old to tell.
+A client may have the item's id from a response that names no height, such as a page of events. The guard then cannot
+know that the node which sent it is ahead. And on a chain with several blocks a second, the probes' heights are too old
+to tell.
 
 For example, Bitcoin node A announces a block over ZeroMQ, and the client asks for it at node B, which returns "Block
 not found". The relay asks all nodes for their heads. A is one block higher than the others, so it gets the call."""

@@ -1,9 +1,9 @@
 """Policy: an empty, short or "not found" result from a pruned node is checked at a node that keeps more history.
 
-For example, a client asks for a transaction of last year by its hash. Its own node A keeps only one week, and responds
-with "not found". The call then goes to node B, which keeps everything. If B lacks it too, the client gets "not found".
-If B is down, it gets an error. A is asked first because a hash does not show its age, and A knows best what its client
-has just sent.
+For example, a client asks for a transaction of last year by its hash. Its sticky node A keeps only one week, and
+responds with "not found". The call then goes to node B, which keeps everything. If B lacks it too, the client gets "not
+found". If B is down, it gets an error. A is asked first because a hash does not show its age, and A knows best what its
+client has just sent.
 
 `common/model/holdings.py` has the rule, and `requests/results/gaps.py` finds what a response may lack."""
 
@@ -36,11 +36,11 @@ NOT_CAUGHT_UP = "the nodes with the oldest data have not caught up with block {}
 TOO_LARGE = "the response from a node with longer history is too large, request less data at once"
 
 MAX_NAMED = 16
-"""Maximum number of nodes with more history whose server state the relay requests from HAProxy."""
+"""Maximum number of candidates for a retry at a node with more history. The relay asks HAProxy which of them are up."""
 
 _LATE_LOOK = 5
-"""The number of the poll, about 0.4 seconds into a wait, at which the relay checks whether a lagging node can already
-serve a full page."""
+"""The number of the poll, about 0.4 seconds into the wait for a lagging archive node, at which the relay tries a
+paginated call there. If the page is already full, newer blocks cannot change it, and the wait ends."""
 
 _LACKING = (RetryReason.BEHIND, RetryReason.PRUNED)
 
@@ -54,7 +54,8 @@ async def review(ctx: RoutingContext) -> Instruction | None:
     if ctx.text.startswith(b'{"trytes"'):
         return None if referral.referred else await iri_transactions.complete(ctx)
     gaps = _gaps(ctx, referral.server, referral.status, ctx.text, is_whole=referral.is_whole)
-    # Only the relay's executor can resend a transaction to fill in the fields that its result lacks.
+    # If a submitted transaction's result lacks fields, pass the request to the relay's retry loop. Only that can resend
+    # the transaction and fill them in.
     if ctx.rules.fill:
         return await steps.hand_over(ctx, RetryReason.BEHIND) if gaps.reason else None
     if not gaps.node_has_data and gaps.need != STATE_INDEX:
@@ -62,7 +63,8 @@ async def review(ctx: RoutingContext) -> Instruction | None:
             return None
         gaps = await _cleared(ctx, gaps)
     if gaps.node_has_data and gaps.kind is ResponseKind.NOT_FOUND and not ctx.rules.compare_heads:
-        # The block is recent. But nothing has shown which node is highest, so the archive node may have it first.
+        # The item is too recent to have been pruned, but the responding node may be lagging. This method does not
+        # compare the nodes' heads, so try a node with more history in case it got the item's block first.
         return await _fetch_more(ctx, gaps._replace(need=ctx.query.need), is_optional=True)
     if gaps.node_has_data:
         return None
@@ -75,8 +77,8 @@ async def review(ctx: RoutingContext) -> Instruction | None:
 
 
 async def find_indexes(ctx: RoutingContext) -> Instruction | None:
-    """Retry a call at a node with indexes, after the trusted nodes have failed it for lack of them. Return None if that
-    cannot help. Raises Unavailable."""
+    """Retry a call that needs a node's optional indexes at a node that has them, after the trusted nodes have rejected
+    it as unsupported. Return None if that cannot help, so that the node's error stands. Raises Unavailable."""
     need = STATE_INDEX if ctx.rules.state_index else Need((Data.INDEXES,))
     has_indexes = INDEXES_FEATURE in ctx.holdings_of(ctx.referral.server).features
     if has_indexes or not (ctx.rules.history or ctx.rules.state_index):
@@ -139,8 +141,8 @@ def _gaps(ctx: RoutingContext, server: str, status: int, text: bytes, *, is_whol
 
 
 async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
-    """Check a response's suspected gaps by further reads from its node and an archive node, and return the gaps that
-    remain."""
+    """Test the suspicion that a response lacks pruned data, by further reads from the responding node and an archive
+    node. Return what the response may still lack."""
     referral = ctx.referral
     node = partial(_read, ctx, referral.server)
 
@@ -177,8 +179,8 @@ def has_gaps(ctx: RoutingContext) -> bool:
 
 
 async def select_first(ctx: RoutingContext) -> bool:
-    """Route the first attempt at a page that may begin before the oldest data of the client's own node. Return True if
-    `ctx.next_server` was set to a node with more history. Raises Unavailable."""
+    """Send a paginated call straight to a node with more history, if the client's sticky node may have pruned the start
+    of the page. Return True if `ctx.next_server` was set to such a node. Raises Unavailable."""
     if not ctx.query.begins_early:
         return False
     home = floors.home_of(ctx)
@@ -237,15 +239,16 @@ async def find_old_item(ctx: RoutingContext) -> Instruction | None:
     nodes = faults.candidates(ctx)
     if not nodes or not faults.may_retry(ctx, RetryReason.BEHIND):
         return steps.refuse(NO_HISTORY)
-    # Without a least-pruned node, another one may still have the item: it may be in a block that has just arrived.
+    # Prefer a least-pruned node. If none is left, prefer one that is ahead, because the item may be in a block that has
+    # just arrived.
     ahead = ctx.referral.alternatives.split()
     best = max(nodes, key=lambda node: (node.has(Flag.LEAST_PRUNED), str(node.id) in ahead))
     return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(best.server), NO_HISTORY))
 
 
 async def await_history(ctx: RoutingContext) -> Instruction | None:
-    """Repeat a lookup at a least-pruned node once it has caught up with the pruned nodes, which may have shown the
-    item's block to the client. Return None if lag cannot explain the "not found"."""
+    """Repeat a lookup at a least-pruned node once it has caught up with the pruned nodes, from which the client may
+    have learned of a new item. Return None if lag cannot explain the "not found"."""
     referral = ctx.referral
     if not referral.lookups:
         return None
@@ -261,7 +264,8 @@ async def await_history(ctx: RoutingContext) -> Instruction | None:
 
 
 def unable_servers(ctx: RoutingContext) -> list[str]:
-    """The servers that lack the data or the index for the call. They may still have shown its block to a client."""
+    """The servers that have failed this call because they lack old data or an index. Their heights still matter,
+    because the client may have learned of the requested item from them."""
     servers = ctx.discarded_as(RetryReason.PRUNED)
     return [*servers, ctx.referral.server] if ctx.referral.fault == RetryReason.PRUNED else servers
 
@@ -328,8 +332,8 @@ async def _choose(ctx: RoutingContext, need: Need, asked: Collection[str]) -> bo
 
 
 async def go_to(ctx: RoutingContext, *servers: str) -> bool:
-    """Set `ctx.next_server` to the first of `servers` that is recent enough for the client, waiting if necessary. No
-    other node could replace a stale response from them.
+    """Set `ctx.next_server` to the first of `servers` that is recent enough for the client, waiting if necessary. Only
+    these servers keep the needed old data, so a stale response could not be retried elsewhere.
 
     Return False if all are down. Raises Unavailable if none catches up."""
     for look, delay in enumerate(ctx.delays(MAX_WAIT)):

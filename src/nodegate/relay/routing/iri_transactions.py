@@ -30,7 +30,7 @@ async def complete(ctx: RoutingContext) -> Instruction | None:
     transactions = await completed(json_object(referral.body or b""), referral.text, picks, fetch, trust)
     if transactions is None:
         return None
-    # The merged response keeps the first node's transactions, so it is not attributed to any other node.
+    # The instruction names no other node as the responder, because the merged response builds on the first node's.
     text = to_bytes(json_object(referral.text) | {"trytes": transactions})
     return Instruction(
         action=Action.RESPOND, status=HTTPStatus.OK, headers="content-type: application/json\n", text=text

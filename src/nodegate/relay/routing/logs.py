@@ -30,29 +30,33 @@ from nodegate.relay.subscriptions.log_index import NodeIndex
 NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon"
 
 MAX_NODES = 16
-"""Maximum number of nodes in one log index check."""
+"""Maximum number of nodes that are asked at once whether they have indexed a block's logs."""
 
 HASH_CHARACTERS = 18
-"""Length of the block hash prefix that is passed to the next attempt, in `Advice.head_hash`."""
+"""Characters of a block's hash that are passed to the retry of a call for logs, so that it can detect a reorg of its
+range's last block."""
 
 MIN_DELAY = 0.1
-"""Minimum seconds between two log index checks of a waiting request. Each check costs the nodes several calls."""
+"""Minimum seconds between two polls of a request that waits for nodes to index a block's logs. Each poll costs the
+nodes several calls."""
 
 PREFERRED_LOOKS = 4
-"""Number of polls (about 0.4 s) after which the log indexes of deprioritised and backup nodes are checked too."""
+"""Number of polls (about 0.4 s) after which a request that waits for a block's logs to be indexed also considers
+deprioritised and backup nodes."""
 
 NODE_TIMEOUT = 2.0
 
 REUSE = 0.1
-"""Seconds for which other requests may reuse a log index check, unless a node was seen indexing late."""
+"""Seconds for which the relay caches which nodes have indexed a block's logs. The cache is not used once a node of the
+pool was seen indexing late."""
 
 REPEATABLE_REUSE = 10.0
-"""Seconds for which a log index check is reused for a range with a fixed last block, if the relay can retry the call.
-An outdated check then costs only one retry."""
+"""Seconds for which the relay caches that all nodes have indexed a block's logs, for calls that give their last block
+by number and that the relay can retry. An outdated entry then costs only one retry."""
 
 FIXED, REORG, NEW = "fixed", "reorg", "new"
-"""Values of `Check.end`, which says what can change a range's last block after the log index check: nothing, a reorg,
-or also a new block."""
+"""What can change the last block of a call for logs while the call runs: nothing for a finalized block, a reorg for
+another block number, or also a new block for `latest`. These are values of `Check.end`."""
 
 States = Mapping[str, NodeIndex]
 
@@ -64,12 +68,14 @@ _USABLE = frozenset({IndexState.INDEXED, IndexState.UNKNOWN})
 
 
 class Check(NamedTuple):
-    """The result of the log index check before an attempt, against which the response is verified."""
+    """Which nodes had indexed a block's logs before a call for logs was sent. It is used afterwards to verify that the
+    response is complete."""
 
     block: str
     """The block that was checked: a hex number, a hash or `LATEST`."""
     end: str
-    """What can change the range's last block (`FIXED`, `REORG` or `NEW`), or the block's hash if the call names one."""
+    """What can change the last block of the requested range: nothing (`FIXED`), a reorg (`REORG`), or also a new block
+    (`NEW`). For a call that names its block by hash, the value is that hash."""
     states: dict[str, NodeIndex]
     """Whether each checked node had indexed the block's logs, by server name."""
 
@@ -78,9 +84,10 @@ class Check(NamedTuple):
 
 
 async def leave_to_balancing(ctx: RoutingContext) -> bool:
-    """True if the node that load balancing last gave the client has the logs, so that no other node need be asked.
+    """True if a call for logs can be left to load balancing, because the client's sticky node has indexed them.
 
-    That spares round trips in a pool with distant nodes. Should another node get the call, the executor repeats it."""
+    Checking only that node spares round trips in a pool with distant nodes. Should another node get the call, the relay
+    retries it."""
     is_unrouted = ctx.ticket.startswith("any") and not ctx.next_server and _is_first_of_executor(ctx)
     if not ctx.referral.logs_method or not is_unrouted or not ctx.distant:
         return False
@@ -106,8 +113,8 @@ async def await_logs(ctx: RoutingContext) -> None:
 
 
 def _last_block(ctx: RoutingContext) -> tuple[str, str] | None:
-    """Return the block whose logs must be indexed for the request, and what can still change it, as in `Check`. Return
-    None if the blocks are too old to need a check."""
+    """Return the newest block whose logs the request reads, and whether a reorg or a new block can still change it (see
+    `Check.end`): for example `("0x64", REORG)`. Return None if the block is so old that all nodes have indexed it."""
     body = ctx.referral.body or b""
     height = ctx.required_block
     is_open = ctx.decision.is_batch and (b'"blockHash"' in body or _OPEN_RANGE.search(body))
@@ -132,9 +139,9 @@ def _block_hash(ctx: RoutingContext) -> str:
 
 
 async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) -> str | None:
-    """Check the nodes' log indexes once, and choose a node if necessary. Return None if the request can be sent, or
-    else the block to check next. `LATEST` is replaced by a height where possible, so that the wait does not chase the
-    head."""
+    """Check once which nodes have indexed the logs of `block`, and route the request to one of them if others have not.
+    Return None if the request can be sent, or else the block to check in the next poll. That is a height instead of
+    `latest` where possible, so that the wait does not chase the head."""
     servers = _servers_to_check(ctx, takes_any=takes_any)
     if not servers or await _stays_with_own_node(ctx, block, end):
         return None
@@ -162,8 +169,9 @@ async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) 
 
 
 async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
-    """Recheck a distant node whose log index check was cut short by a nearer node's response. If it has the logs and
-    has caught up with the client, set `ctx.next_server` to it and return True."""
+    """Ask a distant node again whether it has indexed the requested logs: the first round stopped waiting for it when a
+    nearer node responded. If it has them and has caught up with the client, set `ctx.next_server` to it and return
+    True."""
     slow = (server for server, index in check.states.items() if index.state is IndexState.SLOW)
     distant = [server for server in slow if server in ctx.distant]
     servers = await floors.with_floor(ctx, distant) if distant else []
@@ -174,8 +182,9 @@ async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
 
 
 def _servers_to_check(ctx: RoutingContext, *, takes_any: bool) -> list[str]:
-    """List the servers whose log indexes to check. A backup or deprioritised node may be the only one with the logs or
-    the client's newest block, so they are included if `takes_any` is set or the request was already routed to them."""
+    """List the servers to ask whether they have indexed the requested logs. Backups and deprioritised nodes are
+    included only if `takes_any` is set or the request was already routed to them: they may be the only ones with the
+    logs, or with the newest block that the client has seen."""
     chosen = {ctx.next_server, *ctx.discarded_as(RetryReason.OLDER)}
     preferred = [node.server for node in lane_nodes(ctx)]
     others = (node.server for node in lane_nodes(ctx, takes_any=True) if node.server not in preferred)
@@ -184,8 +193,9 @@ def _servers_to_check(ctx: RoutingContext, *, takes_any: bool) -> list[str]:
 
 
 async def _stays_with_own_node(ctx: RoutingContext, block: str, end: str) -> bool:
-    """True if the request goes to a node that is known in advance, and that has the logs. In a large pool or one with
-    third parties, the few other nodes that would be checked are then spared a check for each call."""
+    """True if the request's node is already known, usually by its sticky session, and has indexed the logs of `block`.
+    No other node is then asked. This applies in large pools and those with third parties, where the same few nodes
+    would otherwise be asked on behalf of every client."""
     server = ctx.own.server if ctx.own else _chosen_server(ctx)
     node = ctx.record.nodes.get(server)
     if node is None or not node.is_up or ctx.next_server not in {"", server}:
@@ -194,8 +204,8 @@ async def _stays_with_own_node(ctx: RoutingContext, block: str, end: str) -> boo
 
 
 async def _has_logs(ctx: RoutingContext, server: str, block: str, end: str) -> bool:
-    """Check one server's log index, and return True if the server may take the call. A positive result is stored for
-    verifying the response."""
+    """Check whether `server` has indexed the logs of `block`, and return True if it may take the call. A positive
+    result is stored in `ctx.indexed`, to verify the response later."""
     block = end if block == LATEST and _is_hash(end) else block
     states = await _check(ctx, block, end, [server])
     if states is None or not (_indexed(ctx, states) or _is_uncheckable(ctx, server, states)):
@@ -205,15 +215,15 @@ async def _has_logs(ctx: RoutingContext, server: str, block: str, end: str) -> b
 
 
 def _is_uncheckable(ctx: RoutingContext, server: str, states: States) -> bool:
-    """True if the server's log index cannot be verified for this block, and nothing suggests that another node would be
-    safer."""
+    """True if the server may take a call for logs although there is no way to tell whether it has indexed them: it has
+    the requested block, and no node of the pool was seen indexing late."""
     has_no_evidence = all(index.state is IndexState.UNKNOWN for index in states.values())
     return has_no_evidence and ctx.has_block(server) and not _has_late_nodes(ctx)
 
 
 def _chosen_server(ctx: RoutingContext) -> str:
-    """In a large pool, the node that the request is about to go to; none for a client that is new, or spread over the
-    nodes."""
+    """The server that the request is about to go to, in a pool too large to check every node's logs: the one already
+    chosen, or else the client's sticky node. Return "" if there is neither, or the pool is small."""
     if not _has_unchecked_nodes(ctx):
         return ""
     home_id = ctx.record.text.home_id if ctx.referral.affinity else 0
@@ -224,7 +234,8 @@ def _chosen_server(ctx: RoutingContext) -> str:
 async def _check(
     ctx: RoutingContext, block: str, end: str, servers: Sequence[str]
 ) -> dict[str, NodeIndex] | None:
-    """Return each server's log index state for a block, reusing a recent check if possible; None if the check fails."""
+    """Return whether each of `servers` has indexed the logs of `block`, from a recent cached result if possible; None
+    if the check fails."""
     checks = ctx.recent.log_checks.setdefault(ctx.referral.pool, {})
     last = checks.get(tuple(servers))
     if last and _is_about(last, block) and not _has_late_nodes(ctx):
@@ -239,17 +250,18 @@ async def _check(
 
 
 def _is_about(check: LogCheck, block: str) -> bool:
-    """True if a cached check covers `block`: it named that block, or it asked for the heads and all nodes were at that
-    height."""
+    """True if a cached result on the nodes' indexed logs applies to `block`: it was for that block, or for `latest`
+    while all nodes were at that height."""
     heights = {hex(index.height) for index in check.states.values()}
     return check.block == block or (check.block == LATEST and heights == {block})
 
 
 def _reuse_seconds(ctx: RoutingContext, block: str, end: str, states: States) -> float:
-    """Seconds for which this request may reuse a cached log index check.
+    """Seconds for which this request may rely on `states`, a cached result of which nodes have indexed the logs of
+    `block`. A retry never may.
 
-    The time is long if all nodes had indexed the numbered block. Only a reorg can change that, and the check of the
-    response then triggers a retry."""
+    The time is long if `block` is a number, all nodes had indexed it, and the relay can retry the call. Only a reorg
+    can then invalidate the result, and the relay detects that when it verifies the response."""
     if ctx.attempts:
         return 0.0
     if not _is_first_of_executor(ctx) or end != REORG or not states:
@@ -272,7 +284,8 @@ def _indexed(ctx: RoutingContext, states: States) -> list[str]:
 
 
 def _is_new(states: States, block_hash: str) -> bool:
-    """True if the block is the head of some nodes. The others may import it before they get the request."""
+    """True if the block with `block_hash` is the head of some nodes, but not of all. The others may import it just
+    before they get the request, and not have indexed its logs yet."""
     return len({index.hash == block_hash.lower() for index in states.values()}) > 1
 
 
@@ -296,7 +309,8 @@ async def find_gap(ctx: RoutingContext) -> Advice | None:
 
 
 async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | None:
-    """The responding node's log index state at the time of the request; None if that cannot be known."""
+    """Return whether the responding node had indexed the requested logs when it got the request. None means that this
+    cannot be known, and makes the caller discard the response."""
     server = ctx.referral.server
     block = check.block
     index = check.states.get(server)
@@ -304,17 +318,19 @@ async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | N
         block = check.end
         if index and index.state is IndexState.INDEXED:
             index = NodeIndex(IndexState.ABSENT)
-    # A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
+    # Ask the node now whether it has indexed the logs, if it was not asked before the attempt (as after a retry) or did
+    # not have the requested block then.
     if index is None or index.state is IndexState.ABSENT:
         if (states := await _states(ctx, block, [server])) is None:
             return None
         index = states.get(server, NodeIndex(IndexState.SLOW))
-        # The node may have finished indexing only after it responded.
+        # The logs are indexed now, but may not have been when the node responded. So discard the response if the relay
+        # can retry.
         if index.state is IndexState.INDEXED and _has_executor(ctx):
             return None
     if index.state is IndexState.SLOW and not _has_late_nodes(ctx):
-        # The node's check had timed out, and a second one may reveal that it indexes late. If the logs are there now,
-        # the node may still have indexed them after it responded.
+        # The node did not say in time whether it had indexed the logs, so ask again: it may turn out to index late.
+        # Even if the logs are there now, it may have indexed them only after it responded.
         states = await _states(ctx, block, [server]) or {}
         if _indexed(ctx, states) and _is_strict(ctx):
             return None
@@ -324,7 +340,8 @@ async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | N
 async def _gap_since(ctx: RoutingContext, check: Check, index: NodeIndex) -> Advice | None:
     server = ctx.referral.server
     if check.end != NEW and not index.hash.startswith(parse_advice(ctx.referral.tried).head_hash):
-        # The range was meant to end at a head that a reorg or a rewind has since removed.
+        # This retry replaced `latest` with a particular block, which a reorg or a rewind has since removed. So retry
+        # again.
         return Advice()
     if index.state is not IndexState.INDEXED:
         is_unchecked = server not in check.states and bool(_indexed(ctx, check.states))
@@ -342,21 +359,23 @@ async def _gap_since(ctx: RoutingContext, check: Check, index: NodeIndex) -> Adv
     if check.end == NEW:
         if gap := await _late_new_block(ctx, index.height):
             return gap
-    # The range's last height had no block at the check, but a reorg may have filled it.
+    # Before the attempt, the node had no block at the range's last height. Ask again, and retry if a reorg has put one
+    # there, because its logs may not have been indexed.
     elif index.height < int(check.block, 16):
         now = (await _states(ctx, check.block, [server]) or {}).get(server)
         if now is None or now.hash != index.hash:
             return Advice()
-    # Fetching the block detects a reorg since the check. It also tells the guard which branch the logs are from, if the
-    # response was too long for the guard to read.
+    # Fetch the block whose logs were found indexed before the attempt: another hash means a reorg, and so a retry. This
+    # also tells the guard which fork the logs are from, if the response was too long for the guard to read.
     body = (await ctx.ask(server, index.height, NODE_TIMEOUT)).body
     is_same_block = not _has_late_nodes(ctx) if body is None else index.hash.lower().encode() in body.lower()
     return None if is_same_block else Advice()
 
 
 def _may_have_lacked_block(ctx: RoutingContext, check: Check, index: NodeIndex | None) -> bool:
-    """True if the node may have lacked the block that the call names by hash, given a check of only the nodes' heads. A
-    node whose check timed out has an unknown head, which may be the highest."""
+    """True if the responding node may have lacked the block whose logs the call requests by hash. `check` covers only
+    each node's head before the attempt, and `index` is this node's entry. The highest node is assumed to have had the
+    block, unless another node timed out and so may have been higher."""
     if index is None or index.state is not IndexState.INDEXED:
         return True
     if index.height >= _newest(check.states) and not _has_slow_node(check.states):
@@ -366,18 +385,20 @@ def _may_have_lacked_block(ctx: RoutingContext, check: Check, index: NodeIndex |
 
 
 async def _late_new_block(ctx: RoutingContext, height: int) -> Advice | None:
-    """Return hints for a retry if the response may have only some logs of a block that the node imported after its
-    check at `height`; otherwise None. Omitting that block entirely is correct, unless the client has seen it."""
+    """Return hints for a retry if the node has imported a block above `height` during the attempt, so that the response
+    may have only some of that block's logs. Return None to accept the response. Omitting the new block entirely is
+    correct, unless the client has seen it."""
     server = ctx.referral.server
     seen = ctx.record.text.seen
     if (newest := _newest_in_response(ctx)) is not None and max(newest, seen) <= height:
         return None
     if (states := await _states(ctx, LATEST, [server])) is None:
-        # The relay's main process has died, perhaps before it could notice that a node indexes late.
+        # Retry to be safe. The relay's main process, which checks the nodes' logs, has died, perhaps before it could
+        # notice that a node indexes late.
         return Advice()
     _, head, head_hash = states.get(server, NodeIndex(IndexState.SLOW))
-    # A new head is suspect even if no node is known to index late: the index may have caught up unnoticed since the
-    # response.
+    # Accept the response if the node's head has not moved. Otherwise retry where possible, even if the new block's logs
+    # are indexed now: they may not have been when the node responded.
     if head == height or not _is_strict(ctx):
         return None
     if head < seen or not _is_hash(head_hash):
@@ -386,7 +407,8 @@ async def _late_new_block(ctx: RoutingContext, height: int) -> Advice | None:
 
 
 def _newest_in_response(ctx: RoutingContext) -> int | None:
-    """The newest block of the response's logs, or 0; None if the text is compressed or only its beginning."""
+    """The highest block number among the response's logs, or 0 if it has no logs. None if the body cannot be read,
+    because it is compressed or the relay has only its beginning."""
     text = ctx.referral.text.strip()
     if not ctx.referral.is_whole or text[:1] + text[-1:] not in {b"{}", b"[]"}:
         return None
@@ -397,10 +419,10 @@ def _newest_in_response(ctx: RoutingContext) -> int | None:
 
 
 async def _states(ctx: RoutingContext, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
-    """Check each server's log index for a block, and note in `ctx.log_check` whether a trusted node is late. Return
-    None if the check fails.
+    """Return whether each of `servers` has indexed the logs of `block`; None if the check fails.
 
-    Third parties are not noted, because a late node makes the checks stricter for all clients."""
+    A trusted node that has the block but not all of its logs is noted in `ctx.log_check`. That makes the checks
+    stricter for all clients, so a third party must not be able to cause it."""
     states = await ctx.gateway.log_states(ctx.referral.pool, block, servers)
     if states is None:
         return None
@@ -421,7 +443,8 @@ def _is_strict(ctx: RoutingContext) -> bool:
     indexing late, that happens only if a retry can follow."""
     if _has_late_nodes(ctx) or _is_first_of_executor(ctx):
         return True
-    # A batch's ranges cannot be made to end at a checked block, so each repeat could meet a newer one.
+    # A single call's retry replaces `latest` with a block whose logs are indexed. A batch's cannot, so each retry could
+    # race with another new block. A batch is therefore retried on suspicion only once.
     return _has_executor(ctx) and not ctx.decision.is_batch and faults.may_retry(ctx, RetryReason.OLDER)
 
 

@@ -47,7 +47,8 @@ async def search(ctx: RoutingContext) -> Instruction | None:
         nodes += [node for node in others if node not in nodes and node.server != referral.server]
         if node := _next_in_lane(ctx, nodes):
             return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(node.server)))
-    # The relay has sent this request for another routing decision, which compares the responses itself.
+    # Stop here if the relay has itself sent this request to get a second node's response. The routing decision for the
+    # original request compares the two.
     if referral.referred:
         return None
     for node in [node for node in nodes if _is_worth_comparing(ctx, node)][:MAX_COMPARED]:
@@ -75,7 +76,7 @@ def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
     """True if the relay should fetch this node's response and compare it with the current one. A plain retry does not
     do in three situations:
 
-    - The current response is usable, and must be kept unless the other is better.
+    - The current response is usable, such as a pending transaction, and must be kept unless the other is better.
     - The node is pruned and outside the lookup's lane, but may have got a new block first.
     - The node has already served the batch, and the retry for one lookup may have lost its results for others."""
     if (
@@ -85,7 +86,8 @@ def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
         or not ctx.can_serve(node.server)
     ):
         return False
-    # A response that was discarded as older may well have had the item.
+    # A node counts as untried if its responses were discarded only as stale, because they may well have contained the
+    # item.
     reasons = [each.reason for each in ctx.attempts if each.server == node.server]
     if set(reasons) - {RetryReason.OLDER}:
         return reasons == [RetryReason.BEHIND] and ctx.decision.is_batch
@@ -106,8 +108,8 @@ def _may_leave_lane(ctx: RoutingContext) -> bool:
 
 
 async def _replace_if_better(ctx: RoutingContext, node: Node) -> Instruction | None:
-    # The guard grades a receipt as merely preconfirmed until it knows that the node has its block, so the node is asked
-    # for its head first.
+    # Ask the node for its head first. Until the guard knows that the node has a transaction receipt's block, it takes
+    # the receipt for a preconfirmation, which might not count as a better result.
     if ctx.referral.is_usable:
         await ctx.ask(node.server)
     advice = Advice(node.server, "" if node.is_up else HEAVY_LANE)
@@ -125,12 +127,14 @@ async def _replace_if_better(ctx: RoutingContext, node: Node) -> Instruction | N
 
 def _is_better(ctx: RoutingContext, response: Response) -> bool:
     """True if `response` has a more complete result than the current response for some lookup, and no more errors or
-    empty lists. In a batch, the relay has already filled in what the node lacks."""
+    empty lists. For a batch, `response` already includes other nodes' results for the calls that its sticky node could
+    not serve."""
     own = ctx.referral.grades
     grades = response.headers.get(GRADES, own)
     if not steps.is_result(response) or not any(map(str.__gt__, grades, own)):
         return False
-    # A pruned node may return an empty list for what it lacks.
+    # Reject the new response if it has more errors or empty lists than the current one: a pruned node returns those for
+    # data that it lacks.
     counts = ((len(sign.findall(text)) for text in (response.start, ctx.text)) for sign in _SIGNS_OF_PRUNING)
     return all(theirs <= ours for theirs, ours in counts)
 
@@ -145,8 +149,8 @@ def has_found_more(ctx: RoutingContext) -> bool:
 
 
 async def settle_branches(ctx: RoutingContext) -> Instruction:
-    """Decide on a result that only a node without the client's newest block has found. That node may be on another
-    fork.
+    """Decide what to do if only one node has found the requested item, and that node lacks the newest block that the
+    client has seen. It may be on another fork.
 
     If its fork is the newer one, the client follows it. If it is the older one, the result is an orphan. While nobody
     can tell, either response may be wrong, so the request waits."""

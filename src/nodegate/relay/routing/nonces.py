@@ -1,6 +1,6 @@
 """Policy: a pending nonce counts the client's own transactions, and is never below that of a block that it has seen.
 
-Only the client's own node is sure to know the former, and only a node with that block the latter. So the greater one
+Only the client's sticky node is sure to know the former, and only a node with that block the latter. So the greater one
 counts.
 
 For example, a wallet sends the transaction with nonce 7 to node A, and gets its receipt in block 100 from node B. A has

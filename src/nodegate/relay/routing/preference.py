@@ -1,10 +1,10 @@
-"""Policy: a call with `prefer_trusted` waits briefly for a trusted node, and returns to its client's own if those fail
-it.
+"""Policy: a call with `prefer_trusted` waits briefly for a trusted node, and returns to the client's sticky node if
+those fail it.
 
-For example, a wallet has read a coin at its own node V, a volunteer's, and asks for a dry run. The relay asks V for its
-head, and waits until the trusted node T has that checkpoint. If that takes too long, T gets the call anyway: V may have
-invented its lead to attract the call. Only if T is still behind and does not know the coin, or if it fails, V gets the
-call.
+For example, a wallet has read a coin at its sticky node V, a volunteer's, and asks for a dry run. The relay asks V for
+its head, and waits until the trusted node T has that checkpoint. If that takes too long, T gets the call anyway: V may
+have invented its lead to attract the call. Only if T is still behind and does not know the coin, or if it fails, V gets
+the call.
 
 `haproxy/config/retries/preference.lua` chooses the node where no wait is needed, and after a lost connection. It also
 replaces a node that has no free slot."""
@@ -22,7 +22,7 @@ from nodegate.relay.routing.context import PROBE_INTERVAL, RoutingContext
 
 CATCH_UP_WAIT = 1.4
 """Seconds to wait for a trusted node to catch up with the client. Any other request waits equally long for a block that
-only a third party has shown."""
+only a third party has returned."""
 
 _NOT_TAKEN = frozenset(
     {RetryReason.INTERNAL, RetryReason.ELSEWHERE, RetryReason.REFUSED, RetryReason.UNSUPPORTED}
@@ -48,15 +48,16 @@ async def select_first(ctx: RoutingContext) -> Instruction | None:
 
 
 async def fall_back(ctx: RoutingContext) -> Instruction | None:
-    """Retry a `prefer_trusted` call at the client's own node after the last trusted node has failed it. Return None to
-    pass the error to the client."""
+    """Retry a `prefer_trusted` call at the client's sticky node after the last trusted node has failed it. Return None
+    to pass the error to the client."""
     referral = ctx.referral
     if referral.fault not in _NOT_TAKEN or not _applies(ctx) or not ctx.responder.is_trusted:
         return None
     if len(ctx.attempts) >= referral.retries or faults.candidates(ctx):
         return None
     own = await ctx.balanced_server()
-    # The client's own node is found by a head request. Some kinds have none, so any untried node is taken.
+    # The relay finds the client's sticky node by requesting the head in the client's name. Some kinds of node have no
+    # such request, so any untried node is taken instead.
     if not own and referral.fault == RetryReason.ELSEWHERE:
         own = next((node.server for node in faults.candidates(ctx, takes_third_party=True)), "")
     if own in {"", referral.server} or ctx.is_tried(own):
@@ -81,7 +82,7 @@ def _trusted(ctx: RoutingContext) -> list[str]:
 async def _caught_up(ctx: RoutingContext) -> str:
     """Wait for a trusted server to catch up with the client, and return it. After `CATCH_UP_WAIT`, return any trusted
     server, or "" if none responds."""
-    # The target height is fixed now, because the client may keep seeing newer blocks at its own node.
+    # The target height is fixed now, because the client may keep seeing newer blocks at its sticky node.
     height = ctx.record.height
     for delay in ctx.delays(CATCH_UP_WAIT, shortest=PROBE_INTERVAL):
         await ctx.pause(delay)

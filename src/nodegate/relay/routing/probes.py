@@ -24,7 +24,8 @@ def block_requests(referral: Referral, height: int | None) -> tuple[list[NodeReq
     """Build the requests that ask a node for the block at `height`, or for its head if that is None.
 
     Return the requests to try in turn, the response field with the height, and what a response proves: "head" for the
-    node's head, or "present" for a block that it has. A policy with the table `monotonic` can only ask for the head."""
+    node's head, or "present" for a block that it has. If the policy defines the requests in its `monotonic` section,
+    they always ask for the head."""
     if referral.head_field:
         requests = [_head_request(referral, name) for name in referral.head_requests.split()]
         return requests, referral.head_field, "head"

@@ -24,7 +24,7 @@ class Node(Struct, frozen=True, kw_only=True):
     is_open: bool = False
     """True if the client has read from this node at a height that the guard does not know yet."""
     is_home: bool = False
-    """True if this is the client's own node under sticky sessions."""
+    """True if this is the client's sticky node."""
     is_reachable: bool = False
     is_on_newest_branch: bool = False
 
@@ -46,13 +46,14 @@ class Record(Struct, frozen=True, kw_only=True):
     text: RecordText
     nodes: Mapping[str, Node]
     by_floor: tuple[Node, ...]
-    """The nodes that the guard has compared with what the client has seen."""
+    """The nodes for which the guard has said whether they have the newest block that the client has seen."""
     by_block: tuple[Node, ...]
     """The nodes that the guard has listed for a request that needs a certain block or its logs."""
     ticket: str = ""
-    """The guard's note of what the client has seen, for checking the response to an attempt that starts now."""
+    """The guard's current monotonic-read state for the client, as text. HAProxy keeps it with an attempt that starts
+    now, to check that the response is not stale."""
     height: int = 0
-    """The height of the client's floor (the newest block that the client has seen)."""
+    """The height of the newest block that the client has seen."""
     is_held: bool = False
     """True for a few seconds after the client has seen its newest block. Meanwhile the guard insists on a node with
     that block."""

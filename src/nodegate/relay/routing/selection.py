@@ -1,8 +1,8 @@
 """Selects the node for an attempt, the first one or a repeat, if the guard cannot do so from what it already knows.
 
-For example, a client that has seen block 100 asks for the logs of blocks 90 to 100. `blocks` waits for a node with
-block 100, `floors` for one with everything else that the client has seen, and `logs` for one that has indexed that
-block. If the executor repeats the call, the same happens again among the nodes that have not failed it."""
+For example, a client that has seen block 100 asks for the logs of blocks 90 to 100. The relay waits for a node that has
+block 100 (`blocks.py`), has everything else that the client has seen (`floors.py`), and has indexed that block's logs
+(`logs.py`). If the relay retries the call, the same happens again among the nodes that have not failed it."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ async def _route_by_floor(ctx: RoutingContext) -> None:
 async def _route_repeat(ctx: RoutingContext) -> None:
     has_discarded = faults.has_discarded_response(ctx.attempts)
     if not has_discarded:
-        # If the client's node has died, the next one on the hash ring has become its own.
+        # Look up the client's sticky node again: if it has died, the next node on the hash ring has taken its place.
         await ctx.find_own_node()
     if (server := await _with_floor_elsewhere(ctx)) and ctx.can_serve(server):
         ctx.next_server = server
@@ -116,8 +116,8 @@ async def _with_floor_elsewhere(ctx: RoutingContext) -> str:
     time."""
     if not ctx.ticket or not floors.has_working_node(ctx):
         return ""
-    # The server already chosen comes first, because that choice reflects other needs, such as the block for a lookup
-    # deep in a batch.
+    # Keep the server that was already chosen, if it has caught up with the client. It may have been chosen for another
+    # need, such as a block that one call of a batch asks for.
     if (
         ctx.next_server
         and not ctx.has_failed(ctx.next_server)

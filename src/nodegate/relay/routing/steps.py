@@ -2,12 +2,12 @@
 
 A request that came from the executor (the relay's retry loop) is repeated only there. Any other takes the cheapest way
 that reaches its node. HAProxy's own retry streams a response of any size, but stays in its lane and tier, and avoids
-the node that has just responded. An executor that is started for the referral reaches any node, but Lua can pass on
-only one buffer of its response.
+the node that has just responded. The relay can instead fetch a response from any node, but HAProxy can pass that on
+only if it fits into one buffer.
 
-For example, node A fails a call, and `faults` chooses B. If the call came over a WebSocket, its executor sends it to B.
-If it came as an ordinary HTTP request, HAProxy retries it at B. If B is a backup, which that retry cannot reach, the
-relay fetches B's response, and the lane returns that in place of A's."""
+For example, node A fails a call, and the relay chooses B. If the call came over a WebSocket, its executor sends it to
+B. If it came as an ordinary HTTP request, HAProxy retries it at B. If B is a backup, which that retry cannot reach, the
+relay fetches B's response, and HAProxy returns that in place of A's."""
 
 from __future__ import annotations
 
@@ -168,8 +168,8 @@ def _tried(ctx: RoutingContext) -> str:
 
 
 def _retry(ctx: RoutingContext, step: Step, node: Node) -> Instruction:
-    # HAProxy's retry avoids the node that has just responded. If that node is the target, missing it must not be taken
-    # for its death.
+    # The relay takes a retry's target for dead if another node responds instead. So the target is not recorded if it is
+    # the node that has just responded, which HAProxy's retry avoids even though it is alive.
     is_steered = ctx.referral.is_sticky and node.server != ctx.referral.server
     instruction = Instruction(
         action=Action.RETRY,

@@ -1,7 +1,7 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: the record of a request's discarded attempts. HAProxy's retries and the relay's executor share
--- it.
+-- Appended to guard.lua: keeps the list of a request's discarded attempts. HAProxy and the relay both add to it when
+-- they retry.
 --
 -- txn.tried has ` SERVER=REASON` for each, in order: see contract/attempts.py.
 
@@ -31,11 +31,11 @@ do
     return count
   end
 
-  -- Add the discarded attempts to the decision's access log fields. A log variable of their own would cost every
-  -- request.
+  -- Add the discarded attempts to the decision's access log fields. A separate variable in the log format would slow
+  -- down all requests, not only retried ones.
   function attempts.log(txn)
     local start, fields, rest = string.match(txn:get_var(Var.DECISION), "^([^\n]*\n[^\n]*\n)([^\n]*)(.*)$")
-    -- The gateway's own calls have no log fields.
+    -- There is nothing to add to for the gateway's own calls, whose decisions have no access log fields.
     if not start then return end
     local words = {}
     for index, attempt in ipairs((attempts.of(txn))) do
@@ -63,8 +63,8 @@ do
     if #list == 0 then return end
     local outcome, method, needs_more, is_null = guard.classify(txn:get_var(Var.DECISION), backend, status, body, txn:get_var(Var.RESEND) or "")
     if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
-    -- If the last node also returns a redirect or an HTML page, the request has caused it, and the earlier nodes are
-    -- not blamed.
+    -- Nodes whose earlier responses were invalid are blamed only if the final response is a 2xx that is not HTML. If
+    -- the last node also returns a redirect or an HTML page, the request itself has caused those responses.
     local is_document = status // 100 == 2 and not string.find(txn.f:res_fhdr("content-type") or "", "html", 1, true)
     for server in string.gmatch(is_document and txn:get_var(Var.SUSPECTS) or "", "%S+") do
       guard.count(backend, server, "invalid", method)

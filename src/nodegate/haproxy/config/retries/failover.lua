@@ -5,12 +5,12 @@
 --   lua.nodegate_no_response    an action: retries a request whose node has closed the connection early, or is
 --                               unavailable
 --   lua.nodegate_held_back      an action: directs the retry of a request that a node's limits have held back
---   lua.nodegate_record_invalid a sample: present if screening has discarded this response; records that, and directs
---                               the retry
+--   lua.nodegate_record_invalid a sample: present if a third party's response was discarded as invalid; records that,
+--                               and directs the retry
 --   lua.nodegate_is_stray       a sample: 1 if a retry has ended at a third party, because the chosen node was dead
 --   lua.nodegate_transaction    a sample: the hash of the request's transaction, or `-`; absent for other calls
 --   lua.nodegate_report_quorum  an action on a response from the relay: records a quorum read's disagreement
---   nodegate outcomes           a command on the runtime socket: the counts since it was last used
+--   nodegate outcomes           a command on the runtime socket: returns and resets the counts of calls by outcome
 
 -- Giving a response RETRIED_STATUS makes HAProxy retry, because every lane lists that status in `retry-on`.
 local failover = { RETRIED_STATUS = 502 }
@@ -20,7 +20,8 @@ do
   -- the next attempt.
   local TRANSPORT = { failed = true, broken = true, invalid = true }
   local CATCHING_UP = { behind = true, older = true }
-  -- Media types in a request's Accept header that give a correct node no reason for an unusual response.
+  -- The usual media types in an Accept header. If a client asks for another one, such as text/html, the node is not
+  -- blamed for an invalid response.
   local USUAL_TYPES = { ["*/*"] = true, ["application/json"] = true, ["text/plain"] = true }
 
   function failover.has_discarded_response(txn)
@@ -48,16 +49,20 @@ do
     txn.http:res_set_status(failover.RETRIED_STATUS)
   end
 
-  -- Iterate over the nodes' states for monotonic reads. Each step gives three digits (preferred, has caught up with the
-  -- client, was read by the client at an unknown height) and the server's name.
+  -- Iterate over the guard's comparison of each node with the client, for monotonic reads. Each step gives three flags
+  -- ("0" or "1") and the server's name. The flags say whether:
+  -- - the node is neither a backup nor deprioritised;
+  -- - it has the newest block that the client has seen;
+  -- - it has served the client at a height that the guard does not know yet.
   local function floor_lines(txn)
     local ticket = txn:get_var(Var.FLOOR)
     local lines = ticket and record.floor(txn.f:be_name(), ticket, "", false) or ""
     return string.gmatch(lines, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)")
   end
 
-  -- Rank the servers that have caught up with the client: 2 if the client has just read from one, otherwise 1. Return
-  -- the ranks by name, and whether all preferred nodes have caught up.
+  -- Rank the servers that have the newest block that the client has seen: 2 if the client has just read from the
+  -- server, otherwise 1. Return the ranks by name, and whether all servers have that block, apart from backups and
+  -- deprioritised ones.
   local function floor_ranks(txn)
     local ranks, all_have_it = {}, true
     for preferred, has_floor, is_open, name in floor_lines(txn) do
@@ -67,8 +72,9 @@ do
     return ranks, all_have_it
   end
 
-  -- Report the dead nodes that the client has read from as unreachable, so that the guard stops waiting to learn their
-  -- heights. This is the fallback for when the relay, which normally probes them, is down.
+  -- Tell the guard which of the nodes that recently served the client are dead. For monotonic reads, the guard would
+  -- otherwise need their heads before it accepts another node's response. Used only while the relay, which normally
+  -- probes them, is down.
   function failover.close_lost_reads(txn)
     local _, tried = attempts.of(txn)
     for _, _, is_open, name in floor_lines(txn) do
@@ -92,8 +98,8 @@ do
     return best, best and ranks[best.name]
   end
 
-  -- True if the node after the current one on HAProxy's ring is as good as any. The client then has the same second
-  -- node each time, and the lane's servers need not be listed.
+  -- True if a retry can be left to HAProxy, which takes the next node on its hash ring: it is the first retry, and all
+  -- nodes suit the request equally. That gives a client the same second node each time, and saves listing the servers.
   local function takes_any_node(txn)
     if txn:get_var(Var.TRIED) or txn:get_var(Var.SERVING) or txn:get_var(Var.REQUIRED) or txn:get_var(Var.UNINDEXED) then return false end
     return select(2, floor_ranks(txn)) and txn.f:nbsrv() > 1
@@ -118,7 +124,7 @@ do
   core.register_action("nodegate_no_response", { "tcp-res" }, function(txn)
     local current, status = txn.f:srv_name(), txn.f:status()
     local is_unavailable = status == 502 or status == 503
-    -- The node is still connected, so only the main lane's `inspect-delay` has expired.
+    -- Do not retry if the node is still connected: it is only slow, and HAProxy's `inspect-delay` has expired.
     if not is_unavailable and txn.res:may_recv() then
       -- A response that has begun is marked, so that HAProxy awaits its rest and checks it afterwards.
       if status then txn:set_var(Var.IN_DOUBT, "=") end
@@ -132,7 +138,8 @@ do
     if not is_unavailable and has_timed_out(txn) then return end
     if preference.applies(txn) then
       preference.steer(txn, current)
-    -- A dead third party's clients are spread over the ring, or they would overload the few trusted nodes.
+    -- Choose the retry's node, unless any will do. In a pool with third parties, mere connection failures are left to
+    -- HAProxy's hash ring: choosing would send all clients of a dead node to the few trusted ones.
     elseif not takes_any_node(txn) and (failover.has_discarded_response(txn) or not has_third_parties(txn)) then
       local server = failover.next_server(txn, true)
       if server then servers.steer(txn, server.id) end
@@ -143,7 +150,8 @@ do
     txn:unset_var(Var.STEERED_TO)
     if not status and txn:get_var(Var.UNBUFFERED) and failover.is_repeatable(txn) then return report_to_executor(txn) end
     if not is_broken then return end
-    txn:set_var(Var.DOUBTFUL, 1) -- the node may have taken a transaction
+    -- If the request is a transaction, the node may have accepted it before the response broke off.
+    txn:set_var(Var.DOUBTFUL, 1)
     failover.discard_response(txn)
   end)
 
@@ -165,7 +173,8 @@ do
   function failover.suspect_if_invalid(txn)
     local server, status = match(txn:get_var(Var.INVALID) or "", "^(%S+) (%d+)$")
     if server ~= txn.f:srv_name() or txn.f:status() ~= failover.RETRIED_STATUS then return false end
-    txn:set_var(Var.DOUBTFUL, 1) -- the node may have taken a transaction
+    -- If the request is a transaction, the node may have accepted it despite the invalid response.
+    txn:set_var(Var.DOUBTFUL, 1)
     if not may_be_provoked(txn, tonumber(status)) then txn:set_var(Var.SUSPECTS, (txn:get_var(Var.SUSPECTS) or " ") .. server .. " ") end
     return true
   end
@@ -174,7 +183,7 @@ do
   -- proxies of other third parties may refuse the same request.
   core.register_fetches("nodegate_record_invalid", function(txn)
     if not failover.suspect_if_invalid(txn) then return end
-    -- The gateway's own calls have no arrival time, and their retries are not steered.
+    -- For the gateway's own calls, which have no arrival time, HAProxy chooses the retry's node by itself.
     if not txn:get_var(Var.ARRIVAL) then return "yes" end
     local server = failover.next_server(txn, true)
     if server then servers.steer(txn, server.id) end
@@ -186,8 +195,8 @@ do
     return "yes"
   end)
 
-  -- Steer the retry of a request that a node's limits have turned away to an untried node. HAProxy's own retries would
-  -- alternate between two nodes, which may both be full.
+  -- Choose an untried node for the retry of a request that exceeded a node's rate limit, quota or allowlist. HAProxy's
+  -- own retries would alternate between two nodes, which may both be at their limits.
   core.register_action("nodegate_held_back", { "tcp-res" }, function(txn)
     if not txn:get_var(Var.ARRIVAL) or txn:get_var(Var.PINNED) then return end
     local server = failover.next_server(txn, not failover.has_discarded_response(txn) or failover.may_detour_to_third_party(txn))
@@ -198,13 +207,15 @@ do
     if txn:get_var(Var.UNBUFFERED) and failover.is_repeatable(txn) then txn:set_var(Var.REJECTED, 1) end
   end)
 
-  -- Return 1 if a retry has strayed to a third party that is neither chosen for it nor the client's own node. The own
-  -- node is the first one whose response was discarded for its content.
+  -- Return 1 if a retry has unintentionally reached a third party, so that HAProxy refuses the response; otherwise 0.
+  -- That happens if the retry's target is dead. A third party is accepted if it was chosen for the retry, or is the
+  -- client's sticky node, taken to be the first node whose response was discarded for its content.
   core.register_fetches("nodegate_is_stray", function(txn)
     if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.NEXT_SERVER) then return 0 end
     if txn.f:srv_name() == txn:get_var(Var.PINNED) then return 0 end
     if failover.may_detour_to_third_party(txn) then return 0 end
-    -- A call that prefers trusted nodes has returned to the client's own node, because no trusted one was left.
+    -- Accept the third party if a `prefer_trusted` call has run out of trusted nodes, and fallen back to the client's
+    -- sticky node.
     if preference.applies(txn) and txn:get_var(Var.OWN_KEY) and txn:get_var(Var.HASH_KEY) == txn:get_var(Var.OWN_KEY) then return 0 end
     for _, attempt in ipairs((attempts.of(txn))) do
       if not TRANSPORT[attempt.reason] then return attempt.server == txn.f:srv_name() and 0 or 1 end

@@ -4,9 +4,8 @@ HAProxy retries only on a response's status, and drops its copy of the request o
 rules run earlier and can wait for the body. There Lua replaces the status with one that HAProxy retries on. So the next
 node's response streams at any size, and no `http-response` rule, the cache included, sees the discarded one.
 
-A lost connection is retried at once (`failover.lua`). What a response contains is left to the relay (`referrals`).
-See docs/decisions/failover.md.
-"""
+A lost connection is retried at once (`failover.lua`). If a response has an error or may be stale, HAProxy asks the
+relay what to do (see `referrals.py`). See docs/decisions/failover.md."""
 
 from __future__ import annotations
 
@@ -35,7 +34,8 @@ LOOKUPS = Expanded("${NODEGATE_LOOKUPS-lua.nodegate_lookups}")
 whose response names the item that it has created."""
 
 FOUND_ELSEWHERE = Expanded("${NODEGATE_FOUND_ELSEWHERE-status}")
-"""The sample that is present if another node may have what the response has not found."""
+"""An HAProxy sample that is present if a node has not found a requested item, such as a transaction, that another node
+may have."""
 
 INSPECT_DELAY = "1h"
 """How long a response is awaited for inspection. The lane's own timeouts expire much earlier."""
@@ -65,8 +65,8 @@ def lane_lines(
     """The rules that inspect a lane's responses and trigger retries. They come first in the lane's backend.
 
     - `slow`: the `tcp-response` rules for requests that wait too long.
-    - `by_status`: the rules for statuses that another node may not return.
-    - `last`: the rules for responses without a fault.
+    - `by_status`: the rules that try another node after certain HTTP statuses, such as 404 for a blob.
+    - `last`: further checks, such as for stale results, which run after the check for node errors.
     - `streams`: the lane's responses may be endless, so HAProxy must not wait for their end."""
     policy = gateway.guarded.of(pool)
     if policy is None:
@@ -82,7 +82,8 @@ def lane_lines(
     if policy.style is Style.JSON_RPC:
         rules = [*by_status, fault, *last]
     elif policy.is_rest and not is_grpc:
-        # The fault check comes first, to count an error before another rule replaces its status.
+        # The check for node errors comes first, so that it counts an error before another rule overwrites the HTTP
+        # status to trigger a retry.
         rules = [fault, *rules]
     # The rules in `slow` set their own `inspect-delay`, and HAProxy warns about a second one.
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
@@ -91,7 +92,8 @@ def lane_lines(
         lines = [
             *_held_back_rules(gateway, pool),
             *([_CORRECT_STATUS] if policy.style is Style.JSON_RPC else ()),
-            # Another gateway may report a newer block while the node has the request.
+            # Read the other gateways' newest blocks again before checking the response: one may have published a newer
+            # block while the node had the request.
             *(tips.merging_lines(gateway, "tcp-response", "content") if has_tips else ()),
             *_lookup_rules(referrals, pruned.review_condition(gateway, pool, lane)),
             *lines,
@@ -119,14 +121,16 @@ def _no_response_rule(statuses: Sequence[int]) -> Words:
 
 
 def finishing_line(referrals: Referrals) -> Words:
-    """The rule that completes the checks of a retried or doubtful response, and carries out the relay's instruction. It
-    must precede the rules that cache responses."""
+    """The `http-response` rule that runs any checks for which the `tcp-response` phase had no time, and updates the
+    retry statistics. It also replaces the response if the relay has said so, and must therefore precede the rules that
+    cache responses."""
     return referrals.action("http-response", "finish", *if_found(Var.TRIED), "or", *if_found(Var.IN_DOUBT))
 
 
 def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str, referrals: Referrals) -> tuple[Words, ...]:
-    """The rule that sends a request to a trusted node if a sticky lane lacks the client's own. Load balancing could
-    otherwise choose another third party. It must follow the routing by height."""
+    """The rule for a lane that has only some of the pool's nodes: if the client's sticky node is not among them, send
+    the request to a trusted node. Load balancing could otherwise choose another third party. The rule must follow those
+    that route by block height."""
     config = gateway.guarded.lanes(pool).get(lane)
     is_partial = (
         config is not None and config.feature is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
@@ -148,10 +152,13 @@ def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
 
 
 def _lookup_rules(referrals: Referrals, by_history: Words) -> tuple[Words, ...]:
-    """Rules that ask the relay about a lookup if another node may have the missing item, or the condition `by_history`
-    holds. They precede the fault check, which would blame a node that is only behind."""
+    """Rules that ask the relay whether to retry after a node has not found an item, such as a transaction, that another
+    node may have. They precede the check for node errors, which would blame a node that is only behind.
+
+    - `by_history`: a further condition for asking, which holds if the node may have pruned the item."""
     missed = (*if_found(Var.LOOKUPS), *cond(FOUND_ELSEWHERE, "-m", "found"))
-    # `act.STOP` in Lua would save a rule, but HAProxy also takes it as the result of the request's later actions.
+    # Once a response is discarded for a retry, an `accept` rule skips its remaining checks. Returning `act.STOP` from
+    # Lua would save that rule, but HAProxy would also apply it to the request's later Lua actions.
     retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind"), *cond("status", RETRIED_STATUS))
     return (
         referrals.review("lookup", *missed, *(("or", *by_history) if by_history else ())),
@@ -187,8 +194,8 @@ def header_lines() -> tuple[Words, ...]:
             *from_lane,
             *if_found(Var.REFERRED),
         ),
-        # The header must name the node that really responded, because the cache learns heights from the response.
-        # Crediting them to the lagging first node would break monotonic reads.
+        # If the relay has replaced a lagging node's response with another node's, the header must name the second node.
+        # The cache would otherwise credit the response's height to the lagging one, which breaks monotonic reads.
         (*answered, f"%[var({Var.RESPONDER})] {tried}", "if", *if_found(Var.RESPONDER), *is_named),
         # A node must not be able to forge this internal header.
         words("http-response", "del-header", TRIED, "if", *from_lane),

@@ -4,9 +4,10 @@ HAProxy cannot have a request at two nodes, so it closes the connection to the f
 read is hedged when it exceeds its method's hedge delay, which the guard derives from recent response times
 (`guard/latency`). Other requests may be heavy, so they leave only hung nodes.
 
-A check of waiting requests ends the inspection of their responses, because both use the backend's one `inspect-delay`.
-Such a response is checked afterwards, when only the relay can send the request again. So only the main lane has such a
-check. In the other lanes, whose calls may take long, the daemon moves them (`runtime.release`)."""
+To notice a slow request, HAProxy needs a short `inspect-delay`. But a backend has only one, so a response that arrives
+later is checked too late for HAProxy to retry, and only the relay can. Therefore only the default lane, `read`, hedges.
+In the other lanes, whose calls may take long, the daemon moves requests away from hung nodes (see
+`runtime.release`)."""
 
 from __future__ import annotations
 
@@ -84,7 +85,7 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
             _on_response("lua.nodegate_hedge_timer", *if_found(Var.HEDGE_DELAY), *start),
             _on_response("close", *due, *hedge),
         ),
-        # The check after `CHECK_DELAY` also hedges requests that had no hedge timer.
+        # When the `inspect-delay` expires, HAProxy may also hedge a read for which the guard had set no hedge delay.
         check=(*wait, _on_response("close", *hedge), *leave_hung),
         latency=(*latency, set_var(Var.HEDGE_DELAY, delay, *if_guard("has_timers"), *if_guard("idempotent"))),
     )
@@ -102,7 +103,8 @@ def _if_hedged(gateway: GatewaySpec) -> Words:
 
 
 def _record_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Time a sample of the responses to clients. A hedged request has already counted for its first node.
+    """Time a sample of the responses to clients. Hedged requests are skipped, because their wait was recorded for the
+    slow node when they were hedged.
 
     Queues, handshakes and earlier attempts are left out, because they depend on other clients and other nodes."""
     sampled = cond("be_name,lua.nodegate_sampled", "-m", "found")
@@ -117,8 +119,8 @@ def _record_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
 
 
 def _request_fields(start: Var = Var.ARRIVAL) -> str:
-    """Converters that append the pool, a start time and the decision to a node's id, which gives the `Request` that
-    `guard/latency/binding.zig` parses."""
+    """HAProxy converters that append `|POOL|START|DECISION` to a node's id, which gives the input of the guard's
+    latency functions (`guard/latency/binding.zig`). `start` is the variable with the request's start time."""
     return ",".join(f"concat(|,{name})" for name in (Var.POOL, start, Var.DECISION))
 
 

@@ -1,8 +1,8 @@
 """Reads of pruned data: HAProxy asks the relay about a response that may lack old data, unless its node has all of the
 pool's history.
 
-The client's own node is tried first, because it knows best what the client has just sent. REST reports "not found" with
-a 404, other protocols in the body. For gRPC, the relay has the request from the start."""
+The client's sticky node is tried first, because it knows best what the client has just sent. REST reports "not found"
+with a 404, other protocols in the body. For gRPC, the relay has the request from the start."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ IS_UNREAD = (*unless_found(Var.HAS_EXECUTOR), *cond(from_guard(Part.ROUTE), "-m"
 through the relay."""
 
 _MUTATION = "mutation"
-"""A GraphQL query with this word may change the chain."""
+"""The GraphQL keyword of a write. A request whose body contains it is never retried at a node with more history."""
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
@@ -156,8 +156,9 @@ def counting_acl(config: LaneConfig) -> Iterator[Words]:
 
 
 def counting_conditions(pool: str) -> tuple[Words, ...]:
-    """Alternative conditions under which a response is final when it leaves its lane. The relay may still discard any
-    other response for lacking old data."""
+    """Alternative conditions under which a response may be cached, in a lane where pruned nodes may return partial
+    results: the request reads no prunable data, its method never has partial results, or the node has the pool's full
+    history. The relay may still discard any other response."""
     return (unless_found(Var.HISTORIC), ("!", "partial"), if_node_has(pool, HAS_HISTORY))
 
 

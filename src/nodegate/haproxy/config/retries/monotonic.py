@@ -19,7 +19,8 @@ MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
 `syntax._guard_sample` explains the environment variable."""
 
 BODY_TIMEOUT = "1s"
-"""How long HAProxy waits for the start of a stream's body, which names the block."""
+"""How long HAProxy waits for the first bytes of a streamed response, from which the guard reads the block height for
+monotonic reads."""
 
 BODY_START_BYTES = 4096
 
@@ -44,8 +45,8 @@ def request_lines() -> tuple[Words, ...]:
     fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.TARGET, Var.DECISION)
     request = ",".join((f"var({Var.POOL})", *(f"concat(|,{name})" for name in fields)))
     return (
-        # The read is dated by the time of its cache miss, so that the guard takes the response and its cache entry for
-        # the same read.
+        # Pass the time of the cache miss to the guard as the request's start time. The cache entry gets the same time,
+        # so the guard counts this response and later hits on it as one read from the node.
         set_var(Var.FLOOR, f"var({Var.CACHE}),field(5,|)"),
         set_var(Var.FLOOR, f"{request},lua.nodegate_floor_route"),
         set_var(
@@ -55,8 +56,9 @@ def request_lines() -> tuple[Words, ...]:
 
 
 def review_rule(referrals: Referrals) -> Words:
-    """The rule that asks the relay about a response that may be older than what the client has seen. It records an
-    accepted response as seen, so it must be the last check, and it skips responses that are already rejected."""
+    """The rule that asks the relay about a response that may be older than what the client has seen. If the response
+    passes, the guard notes that the client has seen its block. So this check must come last, and skips responses that
+    are already rejected."""
     return referrals.review("older", "!", *IS_REJECTED, *_IS_OLDER)
 
 

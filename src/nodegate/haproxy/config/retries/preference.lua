@@ -2,8 +2,8 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: the nodes for calls that prefer trusted ones. preference.py has the rule.
 --
---   lua.nodegate_prefer_trusted   an action: sets txn.next_server to a trusted node with a free slot, and directs the first
---                                 retry to another
+--   lua.nodegate_prefer_trusted   an action: sets txn.next_server to a trusted node with a free slot, and directs the
+--                                 first retry to another
 
 local preference = {}
 
@@ -32,13 +32,14 @@ do
   local function free_servers(txn, except) return preference.trusted_servers(txn, except, has_free_slot) end
 
   -- Steer the retry after the attempt at server `current` to another trusted node with a free slot, or else to the
-  -- client's own node.
+  -- client's sticky node.
   function preference.steer(txn, current)
     local server, own_key = free_servers(txn, current)[1], txn:get_var(Var.OWN_KEY)
     if server then servers.steer(txn, server.id) elseif own_key then txn:set_var(Var.HASH_KEY, own_key) end
   end
 
-  -- Return the client's own server, if a call that prefers trusted nodes has skipped it and may still go there.
+  -- Return the client's sticky server, as the last resort for a `prefer_trusted` call that went to trusted nodes
+  -- instead; nil for other calls, or if that server is unavailable or already tried.
   function preference.passed_over(txn)
     if not preference.applies(txn) then return end
     local id, _, tried = home_id(txn), attempts.of(txn)
@@ -48,7 +49,7 @@ do
   end
 
   -- Leave the request to load balancing, because no trusted node has a free slot. A node that was already chosen is
-  -- kept if the client's own may be unable to serve the request.
+  -- kept if the client's sticky node may be unable to serve the request.
   local function overflow(txn)
     -- Without this flag, the request would go to the node that took the client's last transaction.
     txn:set_var(Var.BALANCED, "1")

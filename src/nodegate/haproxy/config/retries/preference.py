@@ -1,4 +1,5 @@
-"""Calls with `prefer_trusted`: they go to a trusted node, and to their client's own if all are down, failing or full.
+"""Calls with `prefer_trusted`: they go to a trusted node, and to the client's sticky node if all are down, failing or
+full.
 
 Such a call stays in its lane's usual backend, where only its node is chosen differently. So HAProxy's own retry can
 reach a third party when the last trusted node dies, and no node gets more connections than its lanes allow."""

@@ -1,9 +1,9 @@
-"""Lookups by hash in a pool where some nodes are pruned, for kinds whose calls name blocks through the policy (kind
-files).
+"""Routes lookups by hash in a pool where some nodes are pruned. This applies to kinds that a kind file defines.
 
-A hash does not show its age, and most are recent. So such a call starts at the client's own node, and the relay retries
-it on a least-pruned one. While those are down, the others still serve what they have, but their "not found" proves
-nothing. Nor does that of a least-pruned node which is behind a node that cannot serve the call."""
+A hash does not reveal its item's age, and most items are recent. So a lookup starts at the client's sticky node, and
+the relay retries a "not found" at a least-pruned node. While those are down, pruned nodes still serve the items that
+they keep, but the client gets an error instead of their "not found". A least-pruned node's "not found" is not final
+either while it lags behind a pruned node, which may have given the client the hash."""
 
 from __future__ import annotations
 
@@ -39,10 +39,11 @@ def _methods(gateway: GatewaySpec, pool: str) -> tuple[str, ...]:
 
 
 def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Rules that send lookups by hash to the heavy lane instead of the least-pruned nodes' lanes.
+    """Rules that divert lookups by hash from the least-pruned nodes to the lane `heavy`, which has the pruned nodes
+    too: most hashes are recent.
 
-    A miss then needs a retry at a chosen node, which requires sticky sessions and no third parties. Other pools divert
-    the lookups only while the least-pruned nodes are down."""
+    A "not found" must then be retried at a least-pruned node, which works only in a pool with sticky sessions and no
+    third parties. Other pools divert the lookups only while the least-pruned nodes are down."""
     for pool in gateway.pools:
         if not (methods := _methods(gateway, pool)):
             continue
@@ -66,8 +67,9 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """Rules that save the original lane of a diverted lookup by hash, and put the heavy lane into its decision. They
-    must be the lane's first request rules."""
+    """Rules for a lookup by hash that HAProxy has diverted from the least-pruned nodes to the lane `heavy`. They save
+    the original lane for a retry, and write `heavy` into the guard's decision. They must be the lane's first request
+    rules."""
     if lane != HEAVY_LANE or not _methods(gateway, pool):
         return
     has_left = cond(from_guard(Part.LANE), "-m", "str", *_LANES)

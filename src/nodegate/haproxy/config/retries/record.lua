@@ -1,15 +1,15 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: gives the relay the record of what nodes have and what a client has seen.
--- contract/referrals.py describes the fields.
+-- Appended to guard.lua: tells the relay which nodes are up, and which have the blocks that a request needs or that its
+-- client has seen. contract/referrals.py describes the fields.
 --
 --   lua.nodegate_record   a service that responds to a `RecordQuery`
 
 local record = {}
 
 do
-  -- Milliseconds for which the guard lists the same subset of a large pool, so that waiting requests probe the same few
-  -- nodes.
+  -- In a large pool, the guard gives the relay only a rotating subset of the nodes. This is the rotation period in
+  -- milliseconds, within which all waiting requests probe the same few nodes.
   local TURN_MS = 100
   -- Maximum number of each backend's servers that the relay gets as candidates for a retry.
   local MAX_MEMBERS = 16
@@ -35,14 +35,16 @@ do
     return fields
   end
 
-  -- Return the guard's text on the client's floor (the newest block that the client has seen), with a line per node. A
-  -- large pool needs the second call, which selects a subset of the nodes.
+  -- Return the guard's text on the newest block that the client has seen, with a line per node that says whether it has
+  -- that block. For a large pool the guard returns nil at first, and is asked again for a subset of the nodes that
+  -- includes the `named` servers.
   function record.floor(backend, ticket, named, release)
     return guard.floor_state(ticket, release) or guard.floor_state(ticket, release, servers.ids(backend), named, now_ms() // TURN_MS)
   end
 
   -- Return the guard's lines on which nodes have `block`, and whether the block is worth waiting for. Calls for logs
-  -- always get the same subset of a large pool, so that log index checks can be reused.
+  -- always get the same subset of a large pool, so that the relay can reuse its checks of whether those nodes have
+  -- indexed the logs.
   local function nodes_by_block(query, block, named)
     local lines, is_plausible = guard.nodes_by_block(query.pool, block)
     if lines then return lines, is_plausible end
@@ -61,8 +63,9 @@ do
     return list, flags, add
   end
 
-  -- Call `add` for the best servers of the request's lane and, where needed, of the main lane and the least-pruned
-  -- nodes' lane. Return each lane's servers by its flag letter.
+  -- Collect the candidates for a retry, by calling `add(id, name)` for the best servers of up to three lanes. Return
+  -- each lane's servers under a letter: `b` for the request's lane and, if needed, `m` for the default lane and `h` for
+  -- that of the least-pruned nodes.
   local function members_of(query, add)
     local main = "pool_" .. query.pool
     local lanes = { b = servers.balanced(query.backend) }
@@ -88,8 +91,9 @@ do
     end
   end
 
-  -- Write the snapshot of the nodes for `query` into `out`, as the fields of `RecordText`. If `with_members` is set, it
-  -- also lists the candidates for a retry.
+  -- Describe the pool's nodes for the relay: which are up, are trusted, and have the blocks that the request in `query`
+  -- needs. The fields go into `out` (see `RecordText` in contract/referrals.py). If `with_members` is set, the
+  -- candidates for a retry are listed too.
   function record.write(f, query, out, with_members)
     local pool, backend, main = query.pool, query.backend, "pool_" .. query.pool
     local block = tonumber(query.block) or guard.required_block(query.decision)

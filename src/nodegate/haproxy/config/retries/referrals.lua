@@ -4,8 +4,9 @@
 -- referrals.py has the rules, and contract/referrals.py the fields. LANE stands for the arguments SOCKET RETRIES
 -- MAX_BYTES TRAITS.
 --
---   lua.nodegate_own_or_trusted LANE   an action: sets txn.next_server to a trusted node if the lane lacks the client's own
---   lua.nodegate_select LANE           an action on a request for which no suitable node is known
+--   lua.nodegate_own_or_trusted LANE   an action: sets txn.next_server to a trusted node if the lane lacks the
+--                                      client's sticky node
+--   lua.nodegate_select LANE           an action: has the relay choose a node if the guard knows no suitable one
 
 local referrals = { NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon" }
 
@@ -15,16 +16,17 @@ do
   local RELAY_TIMEOUT_MS = 10 * 1000
   -- How long to keep trying to reach the relay. Within this time, the daemon takes over a dead relay's socket.
   local RELAY_WAIT_MS = 120
-  -- How long a call for logs keeps trying to reach the relay. It fails without the relay, so it allows time for a busy
-  -- daemon.
+  -- How long HAProxy keeps trying to reach the relay for a call such as eth_getLogs. That call fails without the relay,
+  -- so the wait is long enough even for a busy daemon to take over a dead relay's socket.
   local LOG_CHECK_WAIT_MS = 1020
   -- The backoff delays before each try to reach the relay.
   local RELAY_DELAYS_MS = { 0, 20, 100, 300, 300, 300, 500, 500 }
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
 
-  -- The variables that a referral sends and an instruction may replace, by the name of their field in both messages.
+  -- The HAProxy variables that are sent with a routing question to the relay, and that its reply may overwrite. Each
+  -- key is the field's name in both messages.
   local EXCHANGED = { ahead = Var.NEXT_SERVER, own_node = Var.OWN_NODE, steered_to = Var.STEERED_TO, indexed = Var.INDEXED, unindexed = Var.UNINDEXED }
-  -- The further fields of a referral that are copied from the variable of the same name.
+  -- The HAProxy variables that are sent with a routing question to the relay, each in a field of the same name.
   local SENT = {
     "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
     "has_executor", "may_hide_gap", "referred", "tried", "pinned", "serving", "doubtful", "resent", "waited",
@@ -50,8 +52,8 @@ do
     end
   end
 
-  -- Return the server names that a referral mentions, separated by spaces. The snapshot for the relay must include them
-  -- even in a large pool.
+  -- Return the names of the servers that a request has tried or been assigned to, separated by spaces. The relay must
+  -- get their state even in a large pool, where it gets only a subset of the nodes.
   local function named_in(referral)
     local named = { match(referral.own_node or "", "%S+$") }
     for _, field in ipairs({ "server", "pinned", "ahead", "serving", "tried" }) do
@@ -98,7 +100,7 @@ do
   -- Ask the relay for a routing decision, and return its instruction; nil if the relay is down or overloaded. Asking is
   -- idempotent, so it is repeated if the relay dies.
   function referrals.refer(txn, lane, referral)
-    -- The relay's own calls, which have no arrival time, are never referred back to it.
+    -- HAProxy never asks the relay about the relay's own calls, which it recognises by their missing arrival time.
     if not txn:get_var(Var.ARRIVAL) then return end
     describe_request(txn, lane, referral)
     local timeout = RELAY_TIMEOUT_MS + (referral.server and tonumber(guard.cut(referral.decision, "timeout")) or 0)
@@ -144,8 +146,8 @@ do
     return is_batch and "[" .. errors .. "]" or errors, 200
   end
 
-  -- Return the name of the policy's method for logs, if the request may read logs of recent blocks. A batch always
-  -- counts as recent, because only the relay can tell.
+  -- Return the name of the method for logs, such as eth_getLogs, if the request may read logs so recent that some nodes
+  -- have not indexed them; otherwise nil or false. A batch always counts as recent, because only the relay can tell.
   local function checked_logs_method(txn)
     if not txn:get_var(Var.READS_LOGS) then return end
     local pool, decision = txn:get_var(Var.POOL), txn:get_var(Var.DECISION)
@@ -154,8 +156,8 @@ do
     return not is_old and guard.logs_method(pool)
   end
 
-  -- Choose the request's node while the relay is unavailable, and return the choice as an instruction. The response is
-  -- checked in any case, so a guess does no harm.
+  -- Choose the request's node while the relay is unavailable, and return the choice in the form of the relay's reply.
+  -- The response is checked in any case, so a guess does no harm.
   local function select_without_relay(txn, logs_method)
     local has_late_nodes, has_checked_logs = guard.log_checks(txn:get_var(Var.POOL))
     if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = referrals.NOT_INDEXED } end
@@ -183,7 +185,8 @@ do
     referrals.take_variables(txn, instruction)
     if instruction.refusal then txn:set_var(Var.UNAVAILABLE, (referrals.error_body(txn, instruction.refusal))) end
     if instruction.action ~= "exhausted" then return end
-    -- No attempt was made, so the previous attempt's line stays the request's last in the access log.
+    -- No node is left for this retry, so keep it out of the access log. The previous attempt's line then stays the
+    -- request's last.
     txn:set_loglevel(core.debug)
     end_uncached(txn)
     end_with(txn, txn:reply({ status = NO_SUCH_NODE, headers = { [Header.PICK] = { "0" } } }))

@@ -1,7 +1,7 @@
 """Rules for *referrals*, in which HAProxy leaves a routing decision to the relay (`nodegate.relay.routing`).
 
 The guard's converters pass most requests and responses without Lua. For the others, Lua sends the relay the request,
-the response and the record of the nodes, and carries out its instruction. See docs/decisions/failover.md."""
+the response and the nodes' state, and carries out its instruction. See docs/decisions/failover.md."""
 
 from __future__ import annotations
 

@@ -54,13 +54,15 @@ do
 
   local checks = {}
 
-  -- Have the guard grade a lookup's response, and name the nodes that may have more. The guard also records which items
-  -- this node has and lacks.
+  -- Ask the guard how complete the response to a lookup (such as of a transaction by hash) is, and which nodes may have
+  -- a better result. Return that as fields for the relay. The guard also remembers which items the responding node has
+  -- and lacks.
   local function read_lookups(txn)
     local f = txn.f
     local is_diverted = (txn:get_var(Var.NEXT_SERVER) or f:srv_name()) ~= f:srv_name()
     for poll = 0, BODY_POLLS do
-      -- With the native binding, the rule's converter has already waited for the body.
+      -- Lua polls for the rest of the body only if the guard's native HAProxy converters are unavailable: they would
+      -- have waited for it already.
       local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn)
       local ids, is_usable, grades, lacks_old, needs_heads = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
       if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, may_be_old = lacks_old, needs_heads = needs_heads } end
@@ -71,7 +73,7 @@ do
   function checks.lookup(txn)
     if not txn:get_var(Var.LOOKUPS) then return end
     local found = read_lookups(txn)
-    -- The relay has pinned the request because it wants this node's own response.
+    -- Do not search other nodes if the relay has pinned the request, because it wants this very node's response.
     if txn:get_var(Var.PINNED) then return end
     found.lacks_old_item = found.may_be_old and txn:get_var(Var.HISTORY_LANE) ~= nil
     if found.alternatives ~= "" or found.lacks_old_item or found.needs_heads then return found end
@@ -82,7 +84,8 @@ do
     local function classify() return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "", txn:get_var(Var.RESEND) or "") end
     local outcome, method, needs_more, _, unmatched = classify()
     if not outcome then return end
-    -- The native converter has not seen this response, so Lua waits for the body and counts the outcome.
+    -- Unless the guard's native converter has already done so, wait for the body and count the call's outcome in the
+    -- node's statistics.
     if not is_counted then
       for _ = 1, BODY_POLLS do
         if not needs_more or has_whole_body(txn) then break end
@@ -94,7 +97,8 @@ do
     end
     -- Successes and clients' errors need no retry, and HAProxy retries on 502 and 503 by itself.
     if outcome == "ok" or outcome == "client" or f:status() == 502 or f:status() == 503 then return end
-    if outcome == "internal" then txn:set_var(Var.DOUBTFUL, 1) end -- the node may have taken a transaction first
+    -- If the request is a transaction, the node may have accepted it before the internal error.
+    if outcome == "internal" then txn:set_var(Var.DOUBTFUL, 1) end
     if failover.is_repeatable(txn) then return { fault = outcome } end
   end
 
@@ -102,8 +106,9 @@ do
 
   function checks.invalid(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "invalid" } end
 
-  -- Doubt a response that may lack pruned data. During HAProxy's inspection, the rules of history.py must have flagged
-  -- it. Afterwards any read of history is doubted, because those rules have not seen the whole response.
+  -- Return fields for the relay if the response may lack pruned data, or nil to accept it. In the `tcp-response` phase
+  -- (`is_inspecting`), the rules of history.py must have found signs of pruning. Later, every read of prunable data
+  -- goes to the relay, because those rules have not seen the whole response.
   function checks.history(txn, _, is_inspecting)
     local may_lack = not is_inspecting or txn:get_var(Var.MAY_LACK) == txn.f:srv_name()
     local is_discarded = txn.f:status() == failover.RETRIED_STATUS
@@ -182,7 +187,8 @@ do
       instruction.ahead = own and own.name
       return instruction
     end
-    -- After a slow response, HAProxy no longer has the request for the retry that is due.
+    -- Refuse a "not found" that should have been retried at another node, but arrived so late that HAProxy no longer
+    -- has the request.
     local is_unconfirmed_miss = is_miss and untried and #attempts.of(txn) < lane.retries
     local may_be_wrong = cause == "older" or cause == "range" or is_unconfirmed_miss or (cause == "lookup" and referral.lacks_old_item)
     if not may_be_wrong then return { action = "proceed" } end
@@ -260,8 +266,8 @@ do
     txn:set_var(Var.TRIED, (string.gsub(txn:get_var(Var.TRIED), " ?#?%d* ?%S+$", "")))
     txn:unset_var(Var.STEERED_TO)
     txn:set_var(Var.IN_DOUBT, REFERRED)
-    -- The monotonic-read state was renewed for the retry. It would credit this earlier response with blocks that its
-    -- node has got since.
+    -- Restore the monotonic-read state of the original attempt. The state prepared for the retry is newer, and would
+    -- let this response pass on the strength of blocks that its node imported only afterwards.
     if txn:get_var(Var.FORMER_FLOOR) then txn:set_var(Var.FLOOR, txn:get_var(Var.FORMER_FLOOR)) end
   end
 
@@ -277,8 +283,8 @@ do
     end
   end
 
-  -- Accept the response, and update the statistics of its retries. If the relay has fetched it for comparison with
-  -- another response, only report how complete its lookups are.
+  -- Accept the response, and update the statistics of its retries. If the relay has fetched it only to compare it with
+  -- another node's, instead set a header that says how completely each requested item was found.
   local function accept(txn)
     if not txn:get_var(Var.REFERRED) then
       if txn:get_var(Var.TRIED) then attempts.conclude(txn, txn.f:status(), txn.f:res_body() or "") end
@@ -310,15 +316,18 @@ do
     return txn:reply({ status = status, body = body .. "\n", headers = headers })
   end
 
-  -- True if the response is a single call's error, and so shows nothing of the chain.
+  -- True if the response is an error for a single call (not a batch), and so contains no chain data that could be
+  -- stale.
   local function is_only_error(txn)
     local outcome, method, _, is_null = guard.classify(txn:get_var(Var.DECISION), txn.f:be_name(), txn.f:status(), txn.f:res_body() or "")
     return outcome ~= "ok" and method ~= "batch" and not is_null
   end
 
-  -- True if a rejected response is neither truncated nor stale, so that the client may get it if no retry follows. A
-  -- plain error skips these checks: they would record it as a read, and the next node would have to catch up with the
-  -- failing one.
+  -- True if a response that the relay wants retried is safe to give to the client should no retry follow: it is not
+  -- stale, and omits no blocks of a requested range.
+  --
+  -- A plain error passes unchecked. The check for staleness would note that the client has read from the failing node,
+  -- and the next node would then have to catch up with that one.
   local function may_reach_client(txn, instruction)
     if instruction.is_fault and is_only_error(txn) then return true end
     return not (checks.range(txn) or checks.older(txn))
@@ -334,7 +343,8 @@ do
       end
       restore_response(txn, tonumber(status))
     end
-    -- An invalid response gets this far if it arrived after HAProxy's inspection had ended.
+    -- A third party's invalid response is normally retried in the `tcp-response` phase. One that arrived too late for
+    -- that is handled here.
     local is_invalid = failover.suspect_if_invalid(txn)
     if is_invalid then review(txn, lane, "invalid", false) else review_again(txn, lane) end
     local instruction = kept_instruction(txn)
@@ -382,7 +392,8 @@ do
     if class ~= "known" then return end
     local result = string.gsub(guard.transaction_result(pool, decision) or '"{hash}"', "{hash}", hash)
     local body = response_like(f:res_body(), id, result)
-    -- Read-your-writes: record that this node has the transaction, as for its own success.
+    -- For read-your-writes, tell the guard that this node has the transaction, as if the node itself had returned the
+    -- success.
     local lookups = txn:get_var(Var.LOOKUPS)
     if lookups then guard.alternatives(f:be_name(), decision, lookups, f:srv_id(), 200, body, false) end
     txn:set_var(Var.VERDICT, "served")

@@ -1,6 +1,6 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: HAProxy's servers, and the choices among them that need no waiting.
+-- Appended to guard.lua: lists and ranks a backend's servers, and directs a request or its retry to one of them.
 --
 --   lua.nodegate_server_name    a converter, with a BACKEND: from the id of a server to its name, unless it is draining
 --   lua.nodegate_serving_node   an action: sets txn.next_server to one of the servers in txn.serving
@@ -117,8 +117,8 @@ do
     return names[key] and all[names[key]]
   end
 
-  -- `servers.ids` returns the ids of all of a backend's servers, packed for a `Query` of shortlist.zig. It caches them
-  -- here.
+  -- A cache for `servers.ids`: by backend, the ids of all its servers as packed 32-bit integers, from which the guard
+  -- selects a subset of a large pool (shortlist.zig).
   local id_lists = {}
   function servers.ids(backend)
     local now, lane = core.now().sec, id_lists[backend]
@@ -182,7 +182,7 @@ do
   end)
 
   -- Pin the request to the node that the relay has named in txn.pick. If that node is unavailable or already tried,
-  -- txn.pick becomes the value of the response's header (`PICK` in contract/headers.py).
+  -- leave the request unpinned and set txn.pick to "0", which HAProxy may return to the relay as "no such node".
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
     local pool, decision, pick = txn:get_var(Var.POOL), txn:get_var(Var.DECISION), txn:get_var(Var.PICK)
     local named, _, tried = match(pick, " =(.+)"), attempts.of(txn)

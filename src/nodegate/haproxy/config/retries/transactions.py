@@ -40,8 +40,8 @@ def request_line(*when: str) -> Words:
 
 
 def review_rule(referrals: Referrals) -> Words:
-    """The rule that passes an error of a transaction method with the policy key `fill` to the relay, because the node
-    may have executed the transaction nevertheless."""
+    """The rule that asks the relay about an error response to a transaction, because the node may have executed it
+    nevertheless. It is for methods whose results the relay can complete by further calls (`fill` in the policy)."""
     return referrals.review(
         "unfilled", *IS_TRANSACTION, *IS_UNREAD, *cond("res.body", "-m", "sub", '"error"')
     )
