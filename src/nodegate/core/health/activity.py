@@ -77,7 +77,8 @@ class Activity:
 
     def _served(self, running: Running, now: Instant) -> dict[str, tuple[int, Instant]]:
         counts = Counter[str]()
-        # An open connection counts as traffic too, because HAProxy counts a whole subscription as one request.
+        # A node with an open connection counts as having traffic even if its request count stands still, because
+        # HAProxy counts a whole subscription as one request.
         connected = set()
         for (_, node), traffic in running.traffic.items():
             if traffic.requests:

@@ -17,8 +17,8 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 
 DECAY_SECONDS = 600.0
-"""Seconds in which an audit's weight in its owner's counts decays to 1/e. A trusted node that most owners have
-contradicted is reported for the same time."""
+"""Seconds in which an audit's weight in the statistics of the node's owner decays to 1/e. An alert about a trusted node
+that most owners have contradicted lasts equally long."""
 
 MIN_UNVERIFIABLE = 5.5
 """The minimum decayed count of unverifiable responses (about six recent ones) for deprioritising an owner."""
@@ -36,7 +36,8 @@ is below half of `MIN_SHARE`.
 """
 
 FORGOTTEN_WEIGHT = 0.01
-"""The decayed count of all its audits at which an owner's record is dropped."""
+"""The threshold at which an owner's audit statistics are dropped: its count of audits, which decays over time, has
+fallen this low."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,9 +75,10 @@ class AuditDoubts:
         )
 
     def apply(self, consensus: Consensus, trust: Trust, now: Instant) -> Consensus:
-        """Return `consensus` with a doubt, which raises an alert, for each node that the audits make suspicious.
+        """Add the audits' suspicions to `consensus`, the results of comparing a pool's nodes, and return it.
 
-        The nodes of owners with too many unverifiable responses are also marked as outvoted, which deprioritises them.
+        Each suspicious node gets an alert. The nodes of owners with too many unverifiable responses are also
+        deprioritised.
         """
         texts = {
             node: f"most established owners contradict it, so nobody is suspended; check your own nodes ({text})"

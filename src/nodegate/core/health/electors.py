@@ -1,7 +1,7 @@
 """Chooses the nodes whose heights determine the height of a pool with third parties.
 
-The trusted nodes decide while they keep up with the chain. Owners must not be able to take over by claiming a greater
-height, so only a trusted node's own readings can show that it has stalled.
+The trusted nodes decide while they keep up with the chain. Third parties must not be able to take over by claiming a
+greater height, so only a trusted node's own probe results can show that it has stalled.
 """
 
 from __future__ import annotations
@@ -59,7 +59,8 @@ def electors_of(
         total = len(trust.by_owner(trust.voters))
         return Electors(delegates, total, len(waiting), by_owners=True, confirmed=confirmed)
     total = electors.total
-    # An owner may break the tie of two trusted nodes, because the median of the three stays between their heights.
+    # With exactly two trusted voters, one third party is added as a tie-breaker. It can do no harm, because the median
+    # of the three heights stays between the two trusted ones.
     if len(current) == 2:
         tie_breaker = next(vote for vote in delegates.values() if vote.height == confirmed)
         current[tie_breaker.node_id] = tie_breaker
@@ -68,13 +69,14 @@ def electors_of(
 
 
 def _keeps_up(vote: Sample, view: PoolView, max_stall: Seconds) -> bool:
-    """Whether a trusted node's own readings show it at the chain's tip, although third parties claim a greater
+    """Whether a trusted node's own probe results show it at the chain's tip, although third parties claim a greater
     height."""
     if vote.tip is None or vote.tip - vote.height > (view.criteria.max_lag or 0):
         return False
     if vote.at - vote.since > max_stall:
         return False
-    # Without block timestamps, progress may be mere catching up, so it cannot win the vote back from the owners.
+    # Without block timestamps, an advancing node may just be catching up. It keeps its vote on the pool's height, but
+    # does not regain the vote once third parties have taken over.
     if vote.head_time is None:
         return not view.by_owners
     return vote.at - vote.head_time <= (max_stall if view.by_owners else max(max_stall, FRESH_HEAD_AGE))

@@ -57,7 +57,7 @@ longer pauses must not change their status to unknown."""
 
 
 def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
-    """Recompute each node's health and each pool's view from the latest probe results.
+    """Recompute each node's health, and each pool's height and block time, from the latest probe results.
 
     A repeated call with the same probe results changes nothing, except that old results expire.
     """
@@ -89,7 +89,8 @@ def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
 
 @dataclass(frozen=True, slots=True)
 class _PoolContext:
-    """The inputs that the health evaluations of all nodes in one pool share."""
+    """The pool-wide values against which each node's health is evaluated, such as the majority's height and the health
+    settings."""
 
     quorum: Quorum
     now: Instant
@@ -110,7 +111,8 @@ class _Hysteresis(NamedTuple):
     streak: int
     """The number of consecutive probes that have contradicted the current status."""
     failures: int
-    """The number of consecutive probes that have indicated down. A conclusive failure raises it to the limit `fall`."""
+    """The number of consecutive probes that have indicated down. A conclusive failure, such as a wrong chain, raises it
+    at once to the setting `fall`, at which the node is marked down."""
 
 
 def _evaluate_node(
@@ -220,7 +222,7 @@ def _after_reading(
     elif from_pool := pool_findings(sample, quorum):
         findings = sorted((*from_pool, *findings), key=lambda finding: finding.severity is not Status.DOWN)
     target = _indicated_status(findings)
-    # Keep the address that was probed when the node was last fit to serve.
+    # A node's recorded address changes only when a probe at the new address finds the node fit to serve.
     address = old.address if old else None
     if observation.address and target is not Status.DOWN:
         address = observation.address
@@ -274,15 +276,16 @@ def restore_since(fleet_health: FleetHealth, saved: Mapping[str, tuple[Status, I
 def with_latest_since(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> ReconcileFacts:
     """Keep the time of each node's last status change (`since`) from moving backwards.
 
-    The time would otherwise go back when an ejection or a stateful rule's finding ends, and the older status from
-    probes applies again.
+    When an ejection ends, for example, the status from probes applies again. Its time would claim that the node has
+    been up since before the ejection.
 
     - `before`: the nodes' health in the previous reconciliation.
     """
     changed = {}
     for name, health in facts.health.nodes.items():
         last = before.get(name)
-        # Unknown nodes are exempt, because `restore_since` backdates their first known status after a restart.
+        # The time of the last status change may move backwards if the status was unknown, because `restore_since`
+        # restores the time from before a restart of the daemon.
         if last is not None and health.since < last.since and last.status is not Status.UNKNOWN:
             since = last.since if last.status is health.status else facts.now
             changed[name] = replace(health, since=since)
@@ -321,8 +324,8 @@ def _count(
 
 
 def _proves_down(old: NodeHealth, *, first: bool) -> bool:
-    """Whether one failed probe is enough to mark the node down: during its recovery, or in its first comparison with
-    the pool's height."""
+    """Whether one failed probe is enough to mark the node down. It is if the node was down and has only begun to pass
+    probes again, or if this is the first probe that can be compared with the pool's height."""
     relapse = old.status is Status.DOWN and old.failures == 0
     return relapse or (first and old.observed_at is not None)
 

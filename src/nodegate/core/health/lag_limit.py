@@ -24,9 +24,9 @@ are catching up."""
 
 
 def with_lag_limit(view: PoolView, criteria: Criteria, votes: Collection[Sample]) -> PoolView:
-    """Return the pool's view with its effective criteria, in which `max_lag` follows the chain's recent block rate.
+    """Return the pool's state with its lag limit, `max_lag`, adapted to the chain's recent block rate.
 
-    The view also records the current height, from which later calls measure the rate.
+    The returned state also records the current height, from which later calls measure the rate.
     """
     window = criteria.lag_seconds
     if window is None or criteria.max_lag is None or view.height is None or view.height_at is None:
@@ -35,7 +35,8 @@ def with_lag_limit(view: PoolView, criteria: Criteria, votes: Collection[Sample]
     heights = _since(start, view.recent_heights, (view.height_at, view.height))
     first_at, first_height = heights[0]
     added = view.height - first_height
-    # Just after the daemon's start, the recorded heights do not cover the window, so block timestamps fill in.
+    # Just after the daemon's start, heights have been recorded for less than `lag_seconds`. The number of blocks added
+    # in that time is then estimated from block timestamps.
     if first_at > start:
         added = max(added, _added_by_timestamps(view.height, votes, window))
     added = min(added, math.ceil(window * MAX_HEIGHTS_PER_SECOND))
@@ -48,7 +49,8 @@ def with_lag_limit(view: PoolView, criteria: Criteria, votes: Collection[Sample]
 def _since(
     start: float, heights: tuple[tuple[Instant, int], ...], latest: tuple[Instant, int]
 ) -> tuple[tuple[Instant, int], ...]:
-    """Append the latest (time, height) pair to a pool's history, and drop the pairs superseded by the time `start`."""
+    """Append the latest (time, height) pair to a pool's recent heights. Of the pairs up to the time `start`, keep only
+    the last, which gives the height at that time."""
     if latest not in heights[-1:]:
         heights = (*heights, latest)
     earlier = sum(at <= start for at, _ in heights)

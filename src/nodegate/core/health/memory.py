@@ -15,7 +15,8 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.rules import Finding, degraded, down
 
 Memory = tuple[float, ...]
-"""A rule's state for one node, such as heights and times. Empty at first, after a restart and on an address change."""
+"""The numbers that a stateful health rule keeps about one node between reconciliations; each rule defines their
+meaning. The tuple is empty at first, after the daemon restarts, and when the node's address changes."""
 
 
 class Seen(NamedTuple):
@@ -28,8 +29,8 @@ class Seen(NamedTuple):
 
     node: Node
     pool: PoolView | None
-    """The view of the node's pool, with its height, the time of its last change (`height_at`), the block time and the
-    stall limit (`stall_after`)."""
+    """The state of the node's pool, including the majority's height, the time when that last changed (`height_at`), the
+    block time, and the seconds after which an unchanged height counts as a stall (`stall_after`)."""
     health: NodeHealth
     """The node's health from probes alone.
 
@@ -40,7 +41,8 @@ class Seen(NamedTuple):
 
 
 def with_memory_rules(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> ReconcileFacts:
-    """Apply the stateful rules to the nodes' health, listing their reasons before those from probes.
+    """Return `facts` with the stateful health rules applied, such as the one that marks a node down for wrong data.
+    Their reasons are listed before those from probes.
 
     - `before`: the nodes' health from the previous call, which holds the rules' state.
     """
@@ -65,7 +67,8 @@ def with_memory_rules(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -
 
 
 def _concerned_nodes(facts: ReconcileFacts) -> Sequence[Node]:
-    """Return the nodes for which a stateful rule may have a finding or state, so that all others can be skipped."""
+    """Return the nodes that a stateful health rule may affect, such as those that fail a registry check, so that all
+    others can be skipped."""
     if not all(rule in _CONCERNED for rule in RULES):
         return facts.inventory.nodes
     names = {name for rule in RULES for name in _CONCERNED[rule](facts)}
@@ -89,8 +92,8 @@ def _with_findings(
         since=min(since, default=now),
         reasons=(*(finding.text for finding in findings), *health.reasons),
         rules=(*(finding.rule for finding in findings), *health.rules),
-        # Stateful rules apply at once. With a small failure count, the planner would assume a new node's first failed
-        # probe, and keep the node in service.
+        # The count of failed probes is reset so that a down node leaves service at once. With a count between 0 and
+        # `fall`, the daemon would take it for a new node that has failed its first probe, and keep it in HAProxy.
         failures=0 if status is Status.DOWN else health.failures,
     )
 

@@ -165,6 +165,7 @@ def _ejected(health: NodeHealth, ejection: Ejection) -> NodeHealth:
         since=since,
         reasons=(ejection.reason, *health.reasons),
         rules=(RULE, *health.rules),
-        # With a small failure count, the planner would assume a new node's first failed probe, and keep it in service.
+        # The count of failed probes is reset so that the node leaves service at once. With a count between 0 and
+        # `fall`, the daemon would take it for a new node that has failed its first probe, and keep it in HAProxy.
         failures=0,
     )

@@ -34,7 +34,8 @@ def pool_findings(sample: Sample | None, quorum: Quorum) -> tuple[Finding, ...]:
     has_vote = sample.node_id in quorum.votes
     pool_height = max(sample.height, quorum.view.height)
     ahead = (vote for vote in quorum.votes.values() if vote.height >= pool_height)
-    # A third party without a vote can be marked down by any number of voters, even a single one.
+    # Marking a node down for its height normally takes a vote of three nodes. For a third party that has no vote
+    # itself, a single voter is enough.
     is_overruled = bool(quorum.votes) and not has_vote and sample.node_id in quorum.view.trust.owners
     certain = (
         is_overruled or _is_full_quorum(len(quorum.votes), has_vote) or is_outdated(sample.head_time, ahead)

@@ -30,8 +30,8 @@ from nodegate.core.health.rules import MAX_CLOCK_SKEW
 from nodegate.core.health.samples import BLOCK_TIMESTAMP_TOLERANCE, Sample, is_outdated, sample_of
 
 MAX_UNTIMED_STALL = Seconds(3600.0)
-"""The longest stall, in seconds, that may explain the gap between a pool's two nodes if blocks have no timestamps. A
-lead of more blocks than fit into this time is implausible."""
+"""Seconds for which the lower of a pool's two nodes may be assumed to have stalled, if blocks have no timestamps. The
+higher node is not believed if it leads by more blocks than the chain can add in this time."""
 
 DEFAULT_LEADER_STALL = Seconds(60.0)
 """The stall limit in seconds for the nodes that set a pool's height, while the block time is unknown. It applies to the
@@ -39,8 +39,8 @@ higher of two voters, and to trusted nodes that third parties have overtaken."""
 
 
 DEFAULT_BLOCK_TIME = Seconds(0.1)
-"""Seconds per block assumed until the pool's block time is learned: about that of the fastest known chains. A node that
-lags by more than this explains is still detected at its first probe."""
+"""Seconds per block assumed until the pool's block time is learned. It is about that of the fastest known chains, so
+that blocks added between two nodes' probes are not mistaken for lag."""
 
 DRIFT_FACTOR = 2.0
 """The safety factor on the number of blocks expected between two probes, since block times vary and are estimated."""
@@ -72,8 +72,8 @@ CATCH_UP_HEIGHTS = 10
 """Blocks behind its own reported tip beyond which a node is catching up, rather than waiting for the latest block."""
 
 MIN_REWIND_HEIGHTS = 10
-"""The fall of a pool's height, in blocks, above which the chain counts as rewound. A smaller fall of the pool's height
-may be a lying node's doing, and makes no other node seem ahead."""
+"""The number of blocks by which a pool's height must fall for the chain to count as rewound. Smaller falls are ignored,
+because a lying node can cause them."""
 
 MIN_BLOCK_TIME = Seconds(0.001)
 """The lower bound of the estimated block time in seconds, which keeps divisions finite. No chain is faster."""
@@ -99,7 +99,8 @@ class Quorum:
     """The number of increases of the pool's height that must be observed before the estimated block time is used."""
     chain: PoolChain
     ceiling: int | None = None
-    """The greatest height that a majority of the voters does not contradict with their known tips; None if unknown."""
+    """The median of the chain tips that the voters know of; None if too few know one. A node that claims a height far
+    above it is reported as ahead of its pool."""
     informed: int = 0
     """The number of voters that know the chain's tip, which a syncing node may not."""
     oldest: Instant | None = None
@@ -143,7 +144,8 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     spread = DEFAULT_SPREAD_HEIGHTS if criteria.max_lag is None else criteria.max_lag
     chain = chain_of(pool, nodes, facts)
     view = before.pools.get(pool)
-    # The view starts afresh when the pool's chain changes, because heights on different chains are not comparable.
+    # The pool's remembered height and block time are discarded when its chain changes, because heights on different
+    # chains are not comparable.
     if view is None or view.chain not in {None, chain.name}:
         view = PoolView(pool=pool)
     serving = facts.index.readers[pool]
@@ -203,7 +205,8 @@ def _max_trusted_stall(quorum: Quorum) -> Seconds:
 def _with_electors(quorum: Quorum, electors: Electors) -> Quorum:
     view = replace(quorum.view, voters=len(electors.votes), by_owners=electors.by_owners)
     quorum = replace(quorum, votes=electors.votes, view=view)
-    # A third party never sets the pool's height alone, because one owner's lead proves nothing.
+    # Of two voters, the higher one may normally set the pool's height alone. That does not apply if third parties vote,
+    # because one owner's lead proves nothing.
     if electors.by_owners:
         return quorum
     return replace(quorum, leader=_leader(quorum, electors.total))
@@ -278,9 +281,10 @@ def _leader(quorum: Quorum, electors: int) -> Sample | None:
 
 
 def _stalled_at(view: PoolView, samples: Sequence[Sample]) -> Instant | None:
-    """Return the latest time at which probes showed that half of the nodes had not advanced since the pool last did.
+    """Return the latest time at which the pool is known to have stood still: probes then found at least half of its
+    nodes unchanged since the pool's height last changed.
 
-    If fewer have stood still, the previous result is kept. Probe times are used instead of the present, because a
+    If fewer are unchanged, the previous result is returned. Probe times are used instead of the present, because a
     rarely probed node may have advanced since its last probe.
     """
     if view.height is None or view.height_at is None:
@@ -336,11 +340,11 @@ def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Qu
 
 
 def _advance(view: PoolView, height: int, at: Instant, *, catching_up: bool) -> PoolView:
-    """Move the view to `height` and update the block time estimate.
+    """Return the pool's state with its height set to `height`, and its estimated block time updated.
 
-    Only new peaks are timed: a lying node can push the quorum back and forth between the lowest and highest honest
-    height, but not beyond. The first advance is not timed, because the start of the previous height is unknown.
-    Nothing is learned while most voters are catching up, since their pace is not the chain's.
+    Only heights above all earlier ones enter the estimate: a lying node can push the pool's height back and forth
+    between the lowest and highest honest one, but not beyond. The first increase is skipped, because it is unknown when
+    the previous block arrived. So are increases while most voters are catching up, since their pace is not the chain's.
     """
     if height == view.height:
         return view

@@ -38,7 +38,8 @@ MAX_CLOCK_SKEW = Seconds(60.0)
 """Seconds by which a block's timestamp may be ahead of this machine's clock before one of the clocks must be wrong."""
 
 SYNCING = "syncing"
-"""The name of the rule against nodes that report that they are syncing. Other evidence can override it."""
+"""The name of the health rule that marks a node down for reporting that it is syncing. A pool's criteria may exempt a
+node that nevertheless keeps up with the chain."""
 
 FRESH_HEAD_AGE = Seconds(60.0)
 """The age in seconds up to which a node's latest block counts as current, unless `max_head_age` is set."""
@@ -107,9 +108,9 @@ def format_reasons(findings: Sequence[Finding]) -> tuple[str, ...]:
 def assess(
     reading: Reading, criteria: Criteria, *, now: Instant, latency: Seconds | None, is_advancing: bool = False
 ) -> tuple[Finding, ...]:
-    """Apply the single-node health rules to one probe's reading, and return the findings, most severe first.
+    """Apply the single-node health rules to one probe's result, and return the problems found, most severe first.
 
-    - `now`: the time of the reading.
+    - `now`: the time of the probe.
     - `latency`: the round-trip time of the probe's first request.
     - `is_advancing`: whether the node's height has risen since the previous probe.
     """

@@ -1,7 +1,8 @@
 """Detects whether an EVM node honours the block parameter, by reading the balances of an account that collects fees.
 
-A node that returns the account's latest balance for the chain's first block is a suspect. It ignores the parameter if
-the account had another balance recently, or if that result changes along with the latest balance.
+A node is suspected if it returns the account's latest balance when asked for the balance at the chain's first block.
+The suspicion is confirmed if the node reports a different balance for a recent block, or if the supposed balance at the
+first block changes between two probes.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from dataclasses import dataclass
 from nodegate.common.model import Balances, BlockParameter
 
 RECENT_MARGIN_BLOCKS = 16
-"""The safety margin in blocks above the oldest state that all nodes keep, so that the block under test is not pruned
-while the chain advances."""
+"""The safety margin in blocks when a probe reads an old balance: it reads this far above the oldest state that all
+nodes keep, so that the state is not pruned while the chain advances."""
 
 
 def recent_block(head: int, recent_state: int) -> int:
@@ -30,11 +31,14 @@ class ParameterProbe:
     result: BlockParameter | None = None
     """How the node treats the block parameter; None until a probe has shown it."""
     suspect: Balances | None = None
-    """The last probe's balances, kept for comparison if the node returned its latest balance for the first block."""
+    """The balances from the last probe, if they suggest that the node ignores the block parameter: the balance at the
+    chain's first block equalled the latest one. The next probe checks whether the supposedly old balance has
+    changed."""
 
     @property
     def account(self) -> str | None:
-        """The account whose balances the next probe reads; None for the latest block's fee recipient."""
+        """The account whose balances the next probe reads: the same as last time while the node is suspected of
+        ignoring the block parameter. None tells the probe to use the latest block's fee recipient."""
         return None if self.suspect is None else self.suspect.account
 
     def after(self, balances: Balances | None) -> ParameterProbe:

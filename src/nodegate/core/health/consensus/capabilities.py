@@ -35,15 +35,16 @@ has doubled its length."""
 MAX_STEPS = 100
 """The most blocks that one probe queries in search of a node's oldest logs. The next probe continues the search."""
 MAX_METERED_STEPS = 4
-"""The most blocks that one probe queries for logs on a node whose provider counts calls."""
+"""The most blocks that one probe queries in search of a node's oldest logs, if the node's provider limits or charges
+for calls."""
 
 BALANCE_CALLS = 5
 """The estimated number of calls in one test of whether a node honours the block parameter."""
 CALLS_PER_STEP = 3
 """The estimated number of calls for each block in the search for a node's oldest logs."""
 METERED_SLOWDOWN = 2
-"""The factor that spaces out a provider's capability probes, so that they use half as much of its quota as the
-comparisons with other nodes do."""
+"""The factor by which probes of log retention and of the block parameter are slowed down on a provider with a quota. At
+2, they use half as many calls as the comparisons of the provider's data with other nodes' do."""
 
 DECLARED_LIMIT = "first_receipt"
 """The node option with which an operator declares the node's oldest block with logs, so that no search is needed."""
@@ -69,7 +70,8 @@ class NodeCapabilities:
 
     @classmethod
     def of(cls, limit: LogLimit | None, block_parameter: BlockParameter | None) -> NodeCapabilities:
-        """Build a state that keeps a node's earlier results, and makes its next probe due at once."""
+        """Build a node's probe state from its known log retention limit and handling of the block parameter. The next
+        probe, which verifies them, is due at once."""
         return cls(logs=LogSearch(limit=limit), parameter=ParameterProbe(result=block_parameter))
 
     @property
@@ -90,8 +92,8 @@ class Capabilities:
     nodes: Mapping[str, NodeCapabilities] = field(default_factory=dict)
 
     def first_logs(self, head: int | None) -> dict[str, int]:
-        """Return the block from which each probed node has logs when the chain is at `head`; 0 means no gap was
-        found."""
+        """Return the height of the oldest block whose logs each probed node keeps when the chain is at `head`, by node
+        id. The height is 0 if no logs were found missing."""
         limits = {name: each.logs.limit for name, each in self.nodes.items()}
         return {name: limit.at(head or 0) for name, limit in limits.items() if limit is not None}
 
@@ -115,7 +117,8 @@ class Capabilities:
         return Capabilities(nodes={name: each for name, each in self.nodes.items() if name not in node_ids})
 
     def in_service(self, node: Node) -> Capabilities:
-        """Make a node's probe due at once because it has left standby, unless its provider still counts its calls."""
+        """Make a node's capability probe due at once, for a backup node that has begun to serve clients. A node whose
+        calls count against a provider's quota keeps its slower schedule."""
         if node.id not in self.nodes or metered_interval(node) is not None:
             return self
         return Capabilities(nodes={**self.nodes, node.id: replace(self.nodes[node.id], due_at=-inf)})
@@ -125,7 +128,8 @@ class Capabilities:
     ) -> list[Candidate]:
         """Return the nodes whose capability probes should start now.
 
-        In a new pool only one node is probed at first, because the logs that it finds usually save the others a search.
+        In a new pool only one node is probed at first. Once a binary search has found that node's oldest logs, the
+        other nodes usually need only be asked for the same logs.
         """
         members = [each for each in candidates if each.node.kind == "evm" and _can_afford(each.node)]
         idle = [each for each in members if each.node.id not in in_flight]
@@ -137,7 +141,8 @@ class Capabilities:
     def resume_search(
         self, member: Candidate, candidates: Sequence[Candidate], ejected: Collection[str], now: Instant
     ) -> LogSearch:
-        """Return the log search for a node's next probe: an unfinished one, a check of a known result, or a new one."""
+        """Plan how a node's next probe looks for its oldest logs: by continuing an unfinished binary search, by
+        verifying a known retention limit, or by starting a new search."""
         own = self.for_node(member.node)
         search = own.logs
         floor = max(1, member.reading.first_block or 0, member.reading.first_receipt or 0)

@@ -17,22 +17,22 @@ RECHECK_DELAY = Seconds(3.0)
 counts, because blocks take time to reach all nodes."""
 
 REPEATED_RECHECK_DELAY = Seconds(1.0)
-"""The shortened grace period in seconds for a node that has failed the spot check of the previous block too. Otherwise
-each reorg of the checked block would give the node the full grace period again."""
+"""The shortened grace period in seconds before a node is ejected for wrong data, if it has just failed the same check
+for another block. With the full period, frequent reorgs of the checked block could postpone the ejection forever."""
 
 INDEX_GRACE = Seconds(15.0)
 """Seconds that a node may take to index a new block's logs and receipts."""
 
 FORK_DEPTH = 3
-"""The length in blocks of a minority fork by which a node on it should be ejected. Shorter forks are ordinary
-reorgs."""
+"""The number of blocks that a node may follow a minority fork before it should be ejected. Shorter forks are treated as
+ordinary reorgs."""
 
 DEFAULT_FORK_GRACE = Seconds(6.0)
 """Seconds for which a node may stay on a fork shorter than `FORK_DEPTH` while the block time is unknown."""
 
 MAX_PROPAGATION = Seconds(6.0)
-"""The most seconds that a reorg is assumed to take to reach all nodes of equal height. The allowance is needed because
-a delay of less than one block time does not show as lag."""
+"""The most seconds that a reorg is assumed to take to reach all nodes. Even nodes of equal height may disagree on a
+block for one block time, up to this cap, without being ejected."""
 
 MAX_LEAD_GRACE = Seconds(6.0)
 """The most extra seconds of grace for a forked node that is ahead of the majority, and so may have seen a reorg first.
@@ -42,11 +42,12 @@ MIN_EJECTION = Seconds(5.0)
 """Seconds without a failure after which a node ejected for wrong data returns, provided that it passes the check. The
 time doubles with each relapse."""
 MAX_EJECTION = Seconds(600.0)
-"""The most seconds that a responding node stays ejected after its last failed check. Its earlier ejections are
-forgotten the same time after its return."""
+"""The most seconds that a responding node stays ejected after its last failed check. Once a node has been back in
+service for this long, its earlier ejections no longer lengthen the next one."""
 
 MAX_UNCONFIRMED_AGE = Seconds(30.0)
-"""Seconds after which a failed check that has not ejected its node is forgotten, if it could not be repeated."""
+"""Seconds after which a node's failure in a data comparison is forgotten, if it has not ejected the node and no later
+comparison has confirmed or refuted it."""
 
 Key = tuple[str, Check]
 """A node's id and a type of check, which together identify a series of comparison results."""
@@ -64,7 +65,8 @@ class Dispute:
     failed_at: Instant
     """The time of the latest failure."""
     expected: str | None = None
-    """The value that the node was checked against, usually the other nodes' block hash. A change suggests a reorg."""
+    """The value that the node should have returned, usually the other nodes' block hash. If it changes between two
+    comparisons, the other nodes have probably had a reorg."""
     actual: str | None = None
     """The block hash that the node returned; set only by fork checks."""
     head: int = 0
@@ -103,7 +105,8 @@ class Progress:
         if dispute.mismatch.check is Check.FORK:
             return self._fork_grace(node_id, dispute)
         if dispute.mismatch.check is Check.FINALITY and self.heads[node_id] <= dispute.head:
-            # The node has not advanced, and on an idle chain the head may really be finalized.
+            # The node calls its head finalized, which may be true on an idle chain. So the grace period does not end
+            # until the node has advanced.
             return inf
         if dispute.may_be_late:
             return INDEX_GRACE
@@ -116,13 +119,15 @@ class Progress:
         own = self.heads[node_id]
         may_have_stalled = own > head and self.advanced_at < dispute.since + RECHECK_DELAY
         if may_have_stalled and not self.trust.is_trusted(node_id) and not self._is_finalized(dispute.height):
-            # A third party ahead of a stalled pool may be right: the trusted nodes may be stuck on an orphaned block.
+            # A third party that is ahead of a stalled pool is not ejected for a fork, because the trusted nodes may be
+            # the ones that are stuck on an orphaned block.
             return inf
         if dispute.mismatch.decided and self.is_conclusive:
             return 0.0
         grace = self._depth_grace(dispute.height, head)
-        # The grace period grows with a node's lag or lead, because it sees a reorg that much after or before the
-        # majority. A tied vote may last until the slowest node has the block.
+        # The grace period grows by one block time per block of the node's lag or lead, because the node sees a reorg
+        # that much after or before the majority. If no hash has a majority, the gap between the highest and the lowest
+        # node counts as the lag.
         block_time = self.block_time or RECHECK_DELAY
         if dispute.mismatch.decided:
             lag = head - own
@@ -145,7 +150,8 @@ class Progress:
             return DEFAULT_FORK_GRACE if is_shallow else RECHECK_DELAY
         grace = max(RECHECK_DELAY, min(self.block_time, MAX_PROPAGATION))
         if is_shallow:
-            # Two seconds are subtracted for the time that a probe takes to notice the fork.
+            # A node should be ejected by the time its fork is `FORK_DEPTH` blocks long. The grace period ends two
+            # seconds before that, because it only began when a probe noticed the fork.
             return max(grace, (FORK_DEPTH - 1) * self.block_time - 2)
         return grace
 
@@ -182,7 +188,8 @@ class Disputes:
     def after(
         self, results: Iterable[Result], responded: Collection[str], progress: Progress, now: Instant
     ) -> Disputes:
-        """Open, confirm and close disputes according to the results of one comparison round.
+        """Return the nodes' series of failed checks (disputes), updated with one comparison round: new failures start a
+        series, lasting ones begin to affect health, and resolved ones are dropped.
 
         - `responded`: the ids of the nodes that returned blocks in the round.
         """
@@ -206,7 +213,8 @@ class Disputes:
         return Disputes(open=disputes, ejections=ejections)
 
     def _hold(self, name: str, dispute: Dispute, passed: bool, responded: bool) -> float:
-        """Return the seconds after its last failure for which a dispute stays open.
+        """Return the seconds for which a failed check is still held against a node that has stopped failing it, counted
+        from the last failure. An ejected node stays ejected for that time.
 
         - `passed`: whether the node passed the disputed check in the latest round.
         - `responded`: whether the node responded at all in the latest round.
@@ -234,7 +242,8 @@ def _confirmed_if_due(name: str, dispute: Dispute, progress: Progress) -> Disput
 
 
 def _continued(old: Dispute | None, results: Collection[Result], head: int, now: Instant) -> Dispute | None:
-    """Start or extend a node's dispute with one round's results of one check. Return None if no result is a failure."""
+    """Return a node's series of failures of one check, started or extended with the latest comparison's results. Return
+    None if no result is a failure."""
     failures = {each.height: each.mismatch for each in results if each.mismatch is not None}
     if not failures:
         return None
@@ -262,8 +271,8 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
     if old.confirmed and not (fresh.may_be_late and fresh.mismatch.decided):
         return replace(fresh, since=old.since, confirmed=True)
     if fresh.mismatch.decided and not old.mismatch.decided:
-        # The grace period restarts when a majority first forms, because most nodes have only just seen the reorg or
-        # indexed the block.
+        # The nodes' vote was tied, and a majority against this node has just formed. The grace period restarts, because
+        # most nodes have only just seen the reorg or indexed the disputed block.
         return fresh
     if not _persists(old, by_height):
         return replace(fresh, is_repeated=True)
@@ -277,12 +286,13 @@ def _persists(old: Dispute, results: Mapping[int, Result]) -> bool:
     """
     result = results.get(old.height)
     if result is None:
-        # The disputed height has no new result: some kinds report a greater height each time, or a reorg or a rewind
-        # has removed the block. A fork persists only if all higher blocks differ too.
+        # The height at which the node differed was not compared again, for example because a reorg has removed that
+        # block. The node then counts as still on the same fork only if all higher compared blocks differ too.
         higher = [each for height, each in results.items() if height > old.height]
         return old.mismatch.check is Check.FORK and bool(higher) and all(each.mismatch for each in higher)
     if result.mismatch is None:
         return False
-    # A new reorg on the other nodes restarts the grace period only if this node's hash has changed too.
+    # The disagreement is still the same one if either this node or the other nodes have kept their block hash. Only a
+    # change on both sides restarts the grace period.
     has_stayed = result.actual is not None and result.actual == old.actual
     return has_stayed or result.expected == old.expected

@@ -73,7 +73,8 @@ class Doubts:
         return Doubts(open={key: each for key, each in self.open.items() if key[0] not in node_ids})
 
     def after(self, results: Iterable[Result], now: Instant) -> Doubts:
-        """Add, renew and expire doubts according to the results of one comparison round."""
+        """Return the tracked differences between nodes' data, updated with one comparison round: new ones are added,
+        repeated ones renewed, and old ones dropped."""
         doubts = {
             key: doubt for key, doubt in self.open.items() if now - doubt.seen_at < _lifetime(doubt, key[1])
         }

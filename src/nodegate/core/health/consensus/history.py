@@ -33,7 +33,8 @@ class History:
     finalized: BlockRef | None = None
     safe: BlockRef | None = None
     is_current: bool = False
-    """True while the nodes confirm that they are on the recorded chain. It is False after the daemon restarts."""
+    """True while the nodes' block hashes match the remembered finalized chain. It is False after the daemon restarts,
+    until the nodes have been compared."""
     is_doubted: bool = True
     """True if the chain may have been reset, so that the next comparison round must query its first blocks."""
     suspensions: int = 0
@@ -48,7 +49,11 @@ class History:
         return (*origin, self.finalized.height)
 
     def checked(self, chain: str, agreed: Mapping[int, str], head: BlockRef) -> History:
-        """Check the recorded blocks against the nodes' hashes, and return the history confirmed, suspended or replaced.
+        """Compare the remembered first and finalized blocks with the nodes' current hashes, and return the updated
+        history.
+
+        If they match, the history is confirmed. If the chain was reset, the history gets a new identity, which
+        invalidates the persistent cache. While the nodes may merely lag, it is marked as not current.
 
         - `chain`: the pool's chain id, from which the first identity is derived.
         - `agreed`: the majority's hash by height, from a round that has queried `self.heights`.
@@ -69,7 +74,8 @@ class History:
             if self.suspensions < MAX_SUSPENSIONS:
                 return self._suspended()
             return _new(origin, self.identity, head.hash)
-        # The finalized block is missing or differs. The decision waits until a round has queried the first blocks too.
+        # The nodes lack the remembered finalized block, or have another hash for it. Whether the chain was reset is
+        # decided in the next comparison round, which also fetches blocks 0 and 1.
         if not self.is_doubted:
             return replace(self, is_doubted=True, is_current=self.is_current and final.height not in agreed)
         if final.height in agreed:
@@ -81,8 +87,8 @@ class History:
         return replace(self, is_current=False, is_doubted=True, suspensions=self.suspensions + 1)
 
     def advanced(self, safe: BlockRef | None, finalized: BlockRef | None) -> History:
-        """Return the history with newer safe and finalized blocks. Neither moves backwards, or while a reset is
-        suspected."""
+        """Return the history with newer safe and finalized blocks. Older blocks are ignored, and so is any update while
+        a reset of the chain is suspected."""
         if not self.is_current or self.is_doubted:
             return self
         return replace(self, safe=_later(self.safe, safe), finalized=_later(self.finalized, finalized))
@@ -95,8 +101,8 @@ def _later(old: BlockRef | None, new: BlockRef | None) -> BlockRef | None:
 
 
 def _new(origin: tuple[BlockRef, ...], *parts: str) -> History:
-    """Start a history with a new identity. The identity is a hash of the arguments, so that gateways which have seen
-    the same blocks agree on it."""
+    """Start the history of a new or reset chain. Its identity, under which the persistent cache stores data, is a hash
+    of the arguments, so that gateways which have seen the same blocks agree on it."""
     text = "\0".join((*parts, *(block.hash for block in origin)))
     identity = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
     return History(identity=identity, origin=origin, is_current=True, is_doubted=False)

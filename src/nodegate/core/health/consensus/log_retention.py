@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from nodegate.common.model import LogAbsence, LogWitness
 
 MOVING_MARGIN_BLOCKS = 32
-"""The safety margin in blocks above the oldest logs of a node that keeps pruning. The node prunes between two probes,
-and its real head is ahead of the known one."""
+"""The number of a continuously pruning node's oldest blocks that are treated as having lost their logs already. The
+margin covers what the node prunes between two probes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,7 +22,8 @@ class LogLimit:
     first: int = 0
     """The height from which the node had logs when it was probed; 0 if no logs were found missing."""
     head: int = 0
-    """The node's height when the limit was measured; set only for a limit that moves."""
+    """The node's height when its oldest logs were found. It is set only for a node that prunes continuously, to
+    estimate how much it has pruned since."""
     moves: bool = False
     """True if the node is assumed to prune continuously, so that the limit keeps its distance from the head."""
 
@@ -52,14 +53,15 @@ class LogSearch:
     missing: int | None = None
     """The height of the newest block whose logs the node provably omits."""
     checks: tuple[LogWitness | int, ...] = ()
-    """Blocks to query before any bisection: a plain height should return no logs, and a `LogWitness` should return
-    some."""
+    """The blocks still to query in order to verify a known retention limit without a full search. For an `int` height
+    the node should return no logs; a `LogWitness` is a block known to have logs, which the node should return."""
     low: int = 0
     """The first height of the range that remains to be searched."""
     high: int = 0
     """The exclusive end of the range of heights that remains to be searched."""
     stride: int = 0
-    """The maximum distance in blocks of the next query from the start of the remaining range."""
+    """The most blocks that the next query may lie above the start of the remaining range. A small value, doubled after
+    each query without logs, finds a nearby retention limit faster than bisection does."""
     floor: int = 1
     """The height of the oldest block that the node claims to have."""
     head: int = 0
@@ -77,8 +79,8 @@ class LogSearch:
         return min(self.low + self.stride, (self.low + self.high) // 2)
 
     def restarted(self, floor: int, head: int) -> LogSearch:
-        """Start a new search of all blocks from `floor` to `head`. The old retention limit applies until it
-        finishes."""
+        """Start a new search for the node's oldest logs between the heights `floor` and `head`. The old retention limit
+        applies until the search finishes."""
         return LogSearch(limit=self.limit, low=floor, high=head, floor=floor, head=head)._concluded()
 
     def watching(self, empty: int | None, witness: LogWitness | None, floor: int, head: int) -> LogSearch:
@@ -91,7 +93,8 @@ class LogSearch:
         return replace(self, checks=checks, low=0, high=0, floor=floor, head=head)
 
     def after(self, found: LogWitness | LogAbsence) -> LogSearch:
-        """Advance the search with the result of querying the logs of the block that `target` named."""
+        """Return the search advanced by one step. `found` is the outcome of asking the node for the logs of the block
+        `self.target`."""
         target = self.target
         assert target is not None
         if isinstance(target, LogWitness):
@@ -114,7 +117,8 @@ class LogSearch:
             return replace(self, checks=(), witness=found)
         height = witness.block.height
         if found is LogAbsence.MISSING:
-            # A node that keeps pruning has its new limit near the old one, so its search begins with small steps.
+            # If the node has lost logs that it returned earlier, it prunes continuously. Its oldest logs are then only
+            # slightly newer than before, so the search for them begins with small steps.
             has_moved = self.witness == witness
             return replace(
                 self,
@@ -126,10 +130,11 @@ class LogSearch:
                 stride=1 if has_moved else self.head,
                 has_moved=has_moved,
             )
-        # The block came from another node and proves nothing here, so this node's own oldest logs are checked instead.
+        # The query for logs that another node has returned was inconclusive on this node. So the oldest logs that this
+        # node itself has returned are checked next.
         if self.witness is not None and self.witness != witness:
             return replace(self, checks=(self.witness,))
-        # An earlier search found no logs on this node, so it is not repeated.
+        # If an earlier full search found no logs at all on this node, its result is kept instead of searching again.
         if self.witness is None and self.limit is not None:
             return replace(self, checks=())
         return self.restarted(self.floor, self.head)

@@ -27,12 +27,12 @@ from nodegate.core.health.consensus.votes import Electorate, Result, short_hash
 from nodegate.core.health.formats import format_number
 
 MIN_DEPTH = 50
-"""The minimum number of checkpoints between the sampled one and every node's head; a larger `max_lag` replaces it. One
-URL may lead to several servers, so its state may lag behind the height that it has reported as much as any node may."""
+"""The minimum number of checkpoints below every node's head at which objects are sampled for comparison; a larger
+`max_lag` replaces it. One URL may lead to several servers, some of which lag behind the reported height."""
 
 MAX_SAMPLE_AGE = Seconds(2 * INDEX_GRACE)
-"""The most seconds for which a sampled checkpoint is reused to recheck a failing node. The time is limited because an
-old sample cannot show that another node has become stale."""
+"""The most seconds for which the objects of one checkpoint are reused to recheck a node that got them wrong. Newer
+objects are sampled afterwards, because old ones cannot reveal that another node's state has stopped updating."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,9 +58,10 @@ class Sampling:
     def after(
         self, samples: Mapping[str, StateSample], asked: Sequence[str], trust: Trust, now: Instant
     ) -> Sampling:
-        """Adopt the sample that most of the queried nodes have returned, or keep the current one without a majority.
+        """Adopt the sample of recently written objects that most of the queried nodes have returned. Without a
+        majority, keep the current sample.
 
-        If nobody has paid for gas in the new sample, it inherits the previous sample's coin.
+        Balance checks need a gas coin. If the new sample has none, the previous sample's coin is reused.
         """
         new = trust.elect(samples, asked)
         if new is None or 2 * sum(each == new for each in samples.values()) <= len(asked):
@@ -76,8 +77,8 @@ class _Fault(NamedTuple):
 
     text: str
     may_be_late: bool = False
-    """True if the error is an inconsistency between two reads, which a transaction between them can explain. It counts
-    only if its text stays the same for a longer grace period."""
+    """True if two of the node's responses contradict each other, such as a balance and the sum of its coins. A
+    transaction between the two reads can explain that, so the node is ejected only if the identical error persists."""
 
 
 _Findings = dict[str, _Fault | None]
@@ -87,9 +88,11 @@ _Findings = dict[str, _Fault | None]
 def compare(
     sample: StateSample, reports: Mapping[str, StateReport], electorate: Electorate
 ) -> Iterator[Result]:
-    """Check the objects that each node has returned against the sampled writes, and yield the conclusive results.
+    """Check that each node returns the sampled objects at least at the versions that known transactions wrote, and
+    yield the conclusive results.
 
-    A node fails a read only if other nodes pass it, and a trusted node only if another trusted node does.
+    A wrong response counts only if other nodes get the same read right. For a trusted node, one of those must be
+    trusted too.
     """
     trust = electorate.trust
     amounts = _agreed_amounts(reports, electorate)
@@ -121,8 +124,8 @@ def _coins_of(report: StateReport) -> list[ObjectVersion]:
 
 
 def _agreed_amounts(reports: Mapping[str, StateReport], electorate: Electorate) -> dict[tuple[str, int], int]:
-    """Return the amount that a majority of the nodes reports for each (coin id, version), omitting coins without
-    one."""
+    """Return the amount that a majority of the nodes reports for each (coin id, version). Coins without a majority are
+    omitted."""
     claims: dict[tuple[str, int], dict[str, str]] = {}
     for name, report in reports.items():
         for coin in _coins_of(report):
@@ -141,7 +144,8 @@ def _findings(sample: StateSample, report: StateReport, amounts: Mapping[tuple[s
         if (agreed := amounts.get((coin.id, coin.version))) is not None:
             found["amounts"] = found.get("amounts") or _amount_fault(coin, agreed)
     owner = short_hash(sample.coin.object.owner or "")
-    # A node restored from a snapshot does not index earlier writes, or lists their genesis versions instead.
+    # A node must list the sampled coin under its owner only if its indexes began before the coin was written. A node
+    # restored from a snapshot omits earlier writes, or lists their genesis versions instead.
     is_indexed = report.indexed_by is not None and report.indexed_by + INDEX_MARGIN < sample.coin.checkpoint
     for read, listing in (("coins", report.coins), ("objects", report.owned)):
         if listing is not None and (is_indexed or listing.has(sample.coin.object)):

@@ -17,19 +17,23 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.schedule import Candidate, metered_interval, witnesses
 
 FIRST_DELAY = Seconds(2.0)
-"""Seconds until a node's owner index is tested again after a new result. The delay doubles while the result stays."""
+"""Seconds until a node's ability to list old objects by owner is tested again, after a first or changed result. The
+delay doubles with each unchanged result."""
 MAX_DELAY = Seconds(600.0)
-"""The cap in seconds on the doubling delay between two tests of a node's owner index."""
+"""The most seconds to which backoff extends the delay between two tests of whether a node lists old objects by
+owner."""
 
 MAX_TESTS = 4
-"""The most nodes of a pool that are tested at once, because all tests query the same few reference nodes."""
+"""The most nodes of a pool whose listing of objects by owner is tested at once. All tests fetch their expected objects
+from the same few nodes, which must not be overloaded."""
 
 ROUNDS_PER_TEST = 2
-"""The approximate cost of one owner index test to a provider's quota, measured in ordinary comparison rounds."""
+"""The approximate cost to a provider's quota of one test of listing objects by owner, as a multiple of the cost of one
+routine comparison of the nodes' blocks."""
 
 MAX_METERED_INTERVAL = Seconds(3600.0)
-"""The longest interval in seconds between a provider's comparison rounds at which it still takes part in owner index
-tests. A longer interval means that its quota is too small."""
+"""The cut-off for leaving providers with small quotas out of the tests of listing objects by owner: a provider's quota
+must allow at least one comparison with other nodes in this many seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,13 +41,15 @@ class OwnerIndex:
     """The test results for one node's index of objects by owner."""
 
     passes: bool | None = None
-    """Whether the node lists objects that are older than its indexes; None until a test is conclusive."""
+    """Whether the node's lists of an owner's objects include old objects, last changed before the node began indexing;
+    None until a test is conclusive."""
     first_indexed: int | None = None
     """The checkpoint at which the node's indexes began when it was tested."""
     repeats: int = 0
     """The number of tests since the result last changed. Each doubles the delay until the next test."""
     misses: int = 0
-    """The total number of inconclusive tests, which is used to vary the next test."""
+    """The total number of the node's inconclusive tests. It rotates the choice of the nodes that supply the next test's
+    expected objects."""
     due_at: float = -inf
 
     def holds_for(self, reading: Reading) -> bool:
@@ -75,8 +81,8 @@ class OwnerIndexes:
 
     @property
     def results(self) -> dict[str, bool]:
-        """Whether each node lists objects older than its indexes, by node id. Nodes without a conclusive test are
-        absent."""
+        """Whether each node's lists of an owner's objects include those last changed before it began indexing, by node
+        id. Nodes without a conclusive test are absent."""
         return {name: each.passes for name, each in self.nodes.items() if each.passes is not None}
 
     def without(self, node_ids: Collection[str]) -> OwnerIndexes:
@@ -125,8 +131,8 @@ class OwnerIndexes:
         has_gap = not all(listed.values())
         is_conclusive = has_proof != has_gap
         passes = has_proof if is_conclusive else old.passes
-        # An inconclusive test is repeated without backoff while probes are still finding out how far back a reference
-        # node's history goes.
+        # An inconclusive test is repeated without backoff while the nodes that supply the expected objects may turn out
+        # to have older history than probes have found so far.
         is_early = passes is None and any(each.reading.may_have_more for each in test.witnesses)
         repeats = old.repeats + 1 if passes == old.passes and old.due_at > -inf and not is_early else 0
         new = OwnerIndex(
@@ -145,7 +151,8 @@ class OwnerIndexes:
         return _begins_at_genesis(member.reading) or bool(self._of(member).passes)
 
     def _rank(self, member: Candidate) -> tuple[int, int]:
-        """The sort key for choosing reference nodes: the oldest indexes come first, then the oldest blocks."""
+        """The sort key for choosing the nodes that supply old objects to test others with. Nodes whose indexes reach
+        furthest back come first, then those with the oldest blocks."""
         first_block = member.reading.first_block or 0
         first_indexed = 0 if self._is_complete(member) else member.reading.first_indexed or first_block
         return first_indexed, first_block
@@ -170,7 +177,8 @@ def confirmed(named: Mapping[str, Collection[OldObject]], trust: Trust) -> set[O
 def _witnesses_for(
     member: Candidate, ranked: Sequence[Candidate], misses: int, trust: Trust
 ) -> list[Candidate]:
-    """Choose the reference nodes for a test of `member`: one trusted node, or the nodes of several owners.
+    """Choose the nodes that supply the old objects which `member` must list: one trusted node, or the nodes of several
+    owners.
 
     The first choice rotates with each inconclusive test, so that an unresponsive node cannot block the tests.
     """

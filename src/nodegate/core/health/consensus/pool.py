@@ -125,8 +125,8 @@ class PoolState:
     has_finality: bool = False
     """True once the nodes have reported a `finalized` block, so that finality need not be assumed from depth."""
     conflicts: frozenset[tuple[int, str]] = frozenset()
-    """The conflicting (height, hash) pairs from probes that the last round knew of. Only new ones start a round
-    early."""
+    """The (height, hash) pairs on which the nodes' probes disagreed at the last comparison round. Only a disagreement
+    that is not among them starts the next round early."""
     spot: SpotCheck | None = None
     """The blocks that the latest spot check has used."""
     indexed: tuple[samples.IndexedBlock, ...] = ()
@@ -193,10 +193,12 @@ class PoolState:
         heads = conflicting_heads([each for each in candidates if each.node.id not in disputed])
         conflicts = frozenset((height, each) for height, hashes in heads.items() for each in hashes.values())
         if pending:
-            # Rechecks are spaced out, because a round decides nothing unless a node that can break the tie takes part.
-            # Only the end of a grace period before an ejection starts a round early.
+            # While a node is failing a check, comparisons repeat at a fixed interval, since repeating a tied vote
+            # sooner would decide nothing. One starts early only at these deadlines, when an outvoted node is due for
+            # ejection.
             deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
-            # The round at the end of a grace period is repeated once, because a reorg may have made it inconclusive.
+            # A comparison starts at once when a node is due for ejection. A second one may follow right after it, in
+            # case a reorg has made the first inconclusive.
             is_urgent = any(self.round_at - MIN_ROUND_INTERVAL < deadline <= now for deadline in deadlines)
             is_imminent = any(now < deadline <= now + SLOW_ROUND_DURATION for deadline in deadlines)
             is_due = is_urgent or (now - self.round_at >= RECHECK_DELAY and not is_imminent)
@@ -260,8 +262,8 @@ class PoolState:
 
     @property
     def _indexed_to_recheck(self) -> list[BlockSample]:
-        """The earlier blocks to query again while nodes differ on logs or receipts, to distinguish a slow index from a
-        lost one. The list is empty for other differences, which saves round trips."""
+        """The blocks of earlier, passed spot checks to query again while nodes differ on logs or receipts; otherwise
+        empty. A node that now lacks even their data has lost its index, and is not merely slow to index new blocks."""
         pending = {check for _, check in (*self.disputes.pending, *self.doubts.pending)}
         return [each.sample for each in self.indexed] if pending & {Check.LOGS, Check.RECEIPT} else []
 
@@ -271,10 +273,11 @@ class PoolState:
         )
 
     def ejects_by_blocks(self, planned: Round, reports: Mapping[str, BlockReport]) -> bool:
-        """Whether the block hashes alone eject a node, in which case the daemon skips the spot check to eject it
-        sooner.
+        """Whether the block hashes of this comparison round suffice to eject a node. The daemon then ejects it at once,
+        without first comparing logs, receipts and balances.
 
-        Always False right after an ejection, or an owner with many nodes could keep postponing the spot checks.
+        Always False right after an ejection, or an owner with many forked nodes could keep postponing those
+        comparisons.
         """
         blocks = {block for report in reports.values() for block in report.hashes.items()}
         all_agree = len(blocks) == len(dict(blocks))
@@ -297,7 +300,8 @@ class PoolState:
             return None
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
         canonical = samples.canonical_samples(reports, agreed, planned.low, planned.view.trust)
-        # A slightly older block is accepted, because the nodes' common height may have no block, or be in a reorg.
+        # Balances are normally compared at the height that all nodes have reached. If the nodes agree on no block
+        # there, as during a reorg, a slightly older one is used. Without one, the spot check is skipped.
         if not canonical or planned.low - canonical[0].block.height > samples.MAX_STATE_DEPTH:
             return None
         heads = {name: report.head for name, report in reports.items() if report.head is not None}
@@ -426,10 +430,10 @@ class PoolState:
     def _with_blocks(
         self, planned: Round, agreed: Mapping[int, str], sound: Mapping[str, BlockReport]
     ) -> PoolState:
-        """Return the state with the pool's head, safe and finalized blocks updated from one round.
+        """Return the state with the pool's head, safe and finalized blocks updated from one comparison round.
 
         - `agreed`: the majority's hash by height.
-        - `sound`: the reports of the nodes that are neither forked nor ejected.
+        - `sound`: the blocks returned by the nodes that are neither forked nor ejected, by node id.
         """
         blocks = {
             height: BlockRef(height=height, hash=each) for height, each in agreed.items() if each != NO_BLOCK

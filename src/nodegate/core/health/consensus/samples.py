@@ -17,11 +17,12 @@ MAX_STATE_DEPTH = 16
 """The maximum depth in blocks below the head at which balances are compared. Even pruned nodes have that state."""
 
 MAX_INDEXED_AGE = 32
-"""The age in blocks from which the reference block for detecting lost indexes is superseded even by a weaker one: a
-block without logs, or one whose logs fewer nodes have returned."""
+"""The number of blocks after which the next block that passes a spot check is always remembered, to detect later that a
+node has lost its data. Before that, a block without logs, or whose logs fewer nodes have returned, is skipped."""
 
 MAX_INDEXED_BLOCKS = 3
-"""The number of blocks from passed spot checks that are remembered. One is too few, because a reorg may remove it."""
+"""The number of blocks from passed spot checks that are remembered, to detect later that a node has lost their logs or
+receipts. One is too few, because a reorg may remove it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,9 +54,10 @@ class IndexedBlock:
 def with_indexed(
     blocks: Sequence[IndexedBlock], new: IndexedBlock, *, is_partial: bool = False
 ) -> tuple[IndexedBlock, ...]:
-    """Add a block to the remembered blocks of passed spot checks, newest first.
+    """Add a block that has passed a spot check to those remembered for detecting lost logs and receipts, newest first.
 
-    While the previous block is recent, the new one is skipped if it has no logs, or lacks those of some nodes.
+    While the last remembered block is recent, a less useful one is skipped: one without logs, or one for which some of
+    the same nodes have not returned logs.
 
     - `is_partial`: whether the round covered only part of a large pool, so that absent nodes are expected.
     """
@@ -101,9 +103,10 @@ def _confirmed(copies: Mapping[str, BlockSample], trust: Trust) -> BlockSample:
 def without_unlisted_receipts(
     sample: BlockSample, reports: Mapping[str, BlockReport], responses: Mapping[str, Mapping[Check, Evidence]]
 ) -> dict[str, Mapping[Check, Evidence]]:
-    """Drop the empty receipt responses of nodes whose own copy of the block names another transaction than the sample.
+    """Return the spot check's responses without the missing receipts that are excusable.
 
-    The sampled transaction could be a system transaction, which some node implementations omit.
+    A node need not have the sampled transaction's receipt if its own copy of the sampled block suggests another
+    transaction. The sampled one could be a system transaction, which some node implementations omit.
     """
     checked = dict(responses)
     for name, by_check in responses.items():

@@ -29,31 +29,32 @@ IDLE_ROUND_NODES = 25
 unused node's faults do no harm yet, and a smaller round finds the busy nodes' faults sooner."""
 
 MIN_ROUND_VOTERS = 9
-"""The number of trusted nodes, and also of owners, for which each comparison round of a large pool with third parties
-reserves a place."""
+"""The number of places reserved for trusted nodes when a pool with third parties is too large to compare all its nodes
+at once. Equally many are reserved for third parties of distinct owners, so that each vote has enough voters."""
 
 MAX_WITNESSES = 3
-"""The most nodes that are queried for the reference data with which others are tested. Two can outvote the third."""
+"""The most nodes that are asked for the expected data, such as IOTA objects, against which other nodes are tested. With
+three, two can outvote a wrong one."""
 
 CALLS_PER_ROUND = 12
 """The approximate number of calls that one comparison round sends to each node. A provider is checked that many times
 less often than it is probed, so that checks take as much of its quota as probes do: 1 %."""
 
 MIN_METERED_INTERVAL = Seconds(60.0)
-"""The minimum average seconds between the comparison rounds of a provider that counts calls, as with only a rate
-limit."""
+"""The minimum average seconds between two data comparisons that include a provider which limits or charges for calls.
+It applies even if the provider's quota would allow more."""
 
 RESERVED_ROUNDS = 3
-"""The number of comparison rounds that a provider's budget holds in reserve for breaking ties and rechecking
-failures."""
+"""The number of comparison rounds' worth of a provider's quota that routine comparisons leave unspent, so that the
+provider can still break a tie or recheck a failure."""
 
 MAX_BUDGET_ADVANCE = Seconds(6 * 3600.0)
-"""The most seconds' worth of its budget for checks that a new provider may spend in advance. A provider with a tiny
-quota must wait until enough budget has accrued."""
+"""The cap on a new provider's initial allowance for data comparisons, as the seconds in which that allowance would
+accrue from its quota. A provider whose quota is too small must wait for its first comparison."""
 
 
 class Candidate(NamedTuple):
-    """A node that passes its probes, with its latest reading and that reading's height."""
+    """A node that passes its probes, and so may be compared with others, with its latest probe result and height."""
 
     node: Node
     reading: Reading
@@ -80,7 +81,8 @@ class Schedule:
         budgets = {each.node.id: self._rounds_left(each.node, now) for each in candidates}
         needed = 1 if suspects else RESERVED_ROUNDS + 1
         chosen = [each for each in candidates if budgets[each.node.id] >= needed]
-        # Too few nodes are due for a majority, so providers may spend one of their reserved rounds to join them.
+        # If too few nodes are due for a majority vote, providers join before their turn, using quota that is reserved
+        # for breaking ties.
         if 0 < len(chosen) < FULL_QUORUM:
             chosen = [
                 each for each in candidates if each in chosen or budgets[each.node.id] >= RESERVED_ROUNDS
@@ -97,7 +99,8 @@ class Schedule:
         others.sort(key=lambda each: each.node.id in suspects)
         if any(each.has_clients for each in chosen):
             idle = [each.node.id for each in others if not each.has_clients]
-            # Enough idle nodes remain in the round to keep the suspected ones a minority.
+            # Nodes without clients are postponed to a later round, except for enough of them to outvote the nodes that
+            # are suspected of wrong data.
             postponed = set(idle[max(IDLE_ROUND_NODES, 2 * len(first)) :])
             others = [each for each in others if each.node.id not in postponed]
         return [*first, *others[: MAX_ROUND_NODES - len(first)]]
@@ -139,7 +142,8 @@ class Schedule:
     def _spent_until(self, node: Node, interval: float, now: Instant) -> float:
         refill = (RESERVED_ROUNDS + 1) * interval
         until = self.spent_until.get(node.id, now + max(0.0, refill - MAX_BUDGET_ADVANCE))
-        # The wait is capped at one full refill, which becomes shorter when a provider leaves standby.
+        # The time until the provider's token bucket is full is capped at one whole refill. The stored time can exceed
+        # that if the refill has become faster, as when a backup provider begins to serve clients.
         return min(until, now + refill)
 
     def after(self, nodes: Sequence[Node], checked: Collection[str], now: Instant) -> Schedule:

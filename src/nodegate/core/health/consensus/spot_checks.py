@@ -29,7 +29,8 @@ def compare(
     for check in Check:
         evidence = {name: each[check] for name, each in responses.items() if check in each}
         large = {name: each for name, each in evidence.items() if each.digest is None}
-        # The correct response is too large to read, so all non-empty responses count as equal and only empty ones fail.
+        # If a trusted node or enough owners have sent a response that is too large to read, contents cannot be
+        # compared. All non-empty responses then count as equal, and only empty ones fail.
         if trust.confirms(large):
             unread = next(iter(large.values()))
             evidence |= {name: unread for name, each in evidence.items() if each.items}
@@ -60,8 +61,11 @@ def compare(
 
 
 def _best_plausibility(evidence: Mapping[str, Evidence], trust: Trust) -> Plausibility | None:
-    """Return the highest plausibility among the trusted nodes' responses, or else the highest that enough owners
-    reach."""
+    """Return how well the best response fits the checked block's header, such as its logs bloom.
+
+    Only trusted nodes count if any has responded. Otherwise enough owners must reach the same grade, or the result is
+    None.
+    """
     claims = {name: each.plausibility for name, each in evidence.items()}
     trusted = {name: each for name, each in claims.items() if trust.is_trusted(name)}
     best = trust.greatest_confirmed(trusted or claims)
@@ -80,9 +84,11 @@ class _Comparison:
     shown: Mapping[str, str]
     """A summary of each node's response for messages to operators, by node id."""
     best: Plausibility
-    """The best fit to the block's header that a trusted node's response, or those of enough owners, have reached."""
+    """How well the best response fits the checked block's header, such as its logs bloom. Third parties' responses
+    count only if no trusted node has responded, and enough owners' fit equally well."""
     winner: str | None
-    """The majority's digest among the most plausible responses; None without a majority."""
+    """The digest of the response that wins the vote among those that best fit the checked block's header; None without
+    a majority."""
 
     def result(self, name: str, *, has_lost_data: bool) -> Result | None:
         """Return one node's result in the comparison, or None if its response is inconclusive.
@@ -145,10 +151,10 @@ class _Comparison:
 
 
 def _is_refuted(own: Evidence, rival: Evidence, is_majority: bool) -> bool:
-    """Whether another node's equally plausible response is evidence that the response `own` is wrong.
+    """Whether another node's response `rival` shows that `own` is wrong, when both fit the block header equally well.
 
-    Node implementations differ in whether they return system logs, so extra logs never count against a node. Missing
-    logs count only against a majority, and not if the block's bloom omits them too.
+    Node implementations differ in whether they return system logs, so extra logs in `own` are no fault. Missing logs
+    are a fault only if `rival` is the majority's response, and not if the header's bloom omits them too.
     """
     if own.items is None or rival.items is None:
         # A response that was too large to read cannot be compared.

@@ -23,7 +23,8 @@ FORGED = "forged"
 FINALITY_FACTOR = 2
 """The factor by which nodes may differ in how far their safe or finalized block is below their head."""
 FINALITY_SLACK_BLOCKS = 32
-"""Blocks by which the depths of nodes' safe or finalized blocks may differ on top of `FINALITY_FACTOR`."""
+"""The fixed part, in blocks, of the tolerance between nodes' finality. One node's safe or finalized block may trail its
+head by `FINALITY_FACTOR` times another node's distance, plus this many blocks."""
 
 
 class Side(Enum):
@@ -44,7 +45,8 @@ class Result(NamedTuple):
     mismatch: Mismatch | None = None
     """The description of the failure; None if the node passed."""
     expected: str | None = None
-    """The value that the node was checked against, usually the other nodes' block hash. A change suggests a reorg."""
+    """The value that the node should have returned, usually the other nodes' block hash. If it changes between two
+    comparisons, the other nodes have probably had a reorg."""
     actual: str | None = None
     """The block hash that the node returned; set only by fork checks."""
     may_be_late: bool = False
@@ -186,7 +188,8 @@ def majority_block(
     name = sorted(blocks, key=lambda name: blocks[name].height)[(len(blocks) - 1) // 2]
     if trust.is_trusted(name):
         return blocks[name]
-    # Only one third party may have reported the median block's hash, so the nearest agreed block is used instead.
+    # The median safe or finalized block comes from a third party, whose hash nobody may have confirmed. So the highest
+    # block up to that height on which the majority agrees is returned instead.
     reached = [block for block in agreed.values() if block.height <= blocks[name].height]
     return max(reached, key=lambda block: block.height, default=None)
 
@@ -244,8 +247,8 @@ def _compare_tag(
 def _side(depth: int, votes: Mapping[str, int], trust: Trust) -> Side:
     """Return whether a node's finality is far behind the majority's (BEHIND), far ahead (MINORITY), or neither.
 
-    Finality stalls more often than it runs ahead, so a tie counts against the older block, unless the newer is the
-    head.
+    If the voters are evenly split, the half with the older block counts as behind, because finality stalls more often
+    than it runs ahead. That does not apply if a node of the other half calls its very head safe or finalized.
 
     - `depth`: the distance in blocks of the node's safe or finalized block from its head.
     - `votes`: the same distance for each voting node.
