@@ -34,8 +34,8 @@ guard.setenv("NODEGATE_CACHE_STORE", store)
 
 core.register_converters("nodegate_cache_end", function(text)
   local status, line = string.match(text, "^(%d+)|(.*)$")
-  -- Statuses 400 and 499 mean that the client disconnected, so one of the requests that wait for this response goes to
-  -- a node instead.
+  -- Release the identical requests that wait for this one's response. If this request's client has disconnected (status
+  -- 400 or 499), one of them repeats the call for the others.
   guard.ended(line, status == "400" or status == "499")
   return ""
 end)
@@ -49,10 +49,12 @@ local function end_uncached(txn)
   txn:set_var(Var.CACHE, "")
 end
 
--- The stick table that tracks the leaders of coalesced calls. counters.py defines it.
+-- The stick table that tracks the requests in flight for whose responses identical requests may wait. counters.py
+-- defines it.
 local FIRST_TABLE = "st_first"
 local MAX_PAUSE_MS = 10
--- Milliseconds that coalesced requests wait while their leader's client reads a large response.
+-- The most milliseconds that identical requests wait while the first request's client reads a large response.
+-- Afterwards one of them repeats the call, so that a slow reader cannot hold up the others.
 local MAX_TRANSFER_MS = 1000
 
 -- Action: wait for the response to an identical call in flight (the leader). The waiting request takes over if the
@@ -65,7 +67,8 @@ core.register_action("nodegate_cache_wait", { "http-req" }, function(txn)
     core.msleep(pause)
     local ticket = string.match(line, "|(%x+)")
     local replace
-    -- A new leader enters the stick table with a short delay, so only three misses in a row mean that it is gone.
+    -- The request that this one waits for is alive while it has a connection in the stick table. It enters the table
+    -- with a short delay, so it counts as gone only after three polls in a row without it.
     if tables:table_conn_cur(ticket, FIRST_TABLE) > 0 then
       missing = 0
       if tables:table_gpc0(ticket, FIRST_TABLE) > 0 then

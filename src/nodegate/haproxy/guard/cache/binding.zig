@@ -17,7 +17,7 @@ const poolOf = @import("miss.zig").poolOf;
 const toString = api.toString;
 
 threadlocal var out: [cache.max_output_bytes]u8 = undefined;
-/// The length of the action, such as `hit--`, with which the output of a cache lookup starts.
+/// The length of the code, such as `hit--`, that starts the output of a cache lookup and tells HAProxy what to do.
 const action_bytes = 5;
 
 fn execute(writer: *std.Io.Writer, kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
@@ -31,7 +31,7 @@ fn executeShort(kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
     return execute(&writer, kind);
 }
 
-/// Run an operation whose output must fit into an HAProxy buffer.
+/// Run a cache operation and return its output, which is limited to what fits into an HAProxy buffer.
 fn executeLookup(policy: *const policies.Policy, kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
     var writer: std.Io.Writer = .fixed(out[0..cache.outputLimit(policy)]);
     return execute(&writer, kind);
@@ -77,8 +77,9 @@ fn copySample(sample: *const Sample) ?[]const u8 {
     return input_copy[0..found.len];
 }
 
-/// Converter: look the current request up in the cache. The input is POOL|DECISION. The result is an action (see
-/// `lookup.zig`), or no sample if the cache does not apply.
+/// Converter: look the current request up in the head cache. The input is the pool's name and the guard's validation
+/// result, as POOL|DECISION. The output tells HAProxy to serve a cached response, to wait or to forward the request
+/// (see `lookup.zig`). There is none if the cache does not apply.
 fn lookup(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     return convert(sample, .lookup);
 }
@@ -113,7 +114,8 @@ fn lookupRequest(
     var each = std.mem.splitScalar(u8, input, '|');
     const pool = each.first();
     const decision = each.rest();
-    // Trusted clients, which have no account, get every response from a node: see docs/decisions/caching.md.
+    // Trusted clients, recognised by having no rate limit account, bypass the head cache: see
+    // docs/decisions/caching.md.
     if (decisions.extract(decision, .account).len == 0) return "";
     var digits: [20]u8 = undefined;
     const policy = policyOf(pool) orelse return "";
@@ -134,8 +136,8 @@ fn lookupRequest(
     });
 }
 
-/// Converter: rewrite the guard's decision for the access log of a cache hit, with cost 0 and a field `cache`. The
-/// input is the cache's action, directly followed by the decision.
+/// Converter: rewrite a request's access log fields for a cache hit, setting the cost to 0 and adding a field `cache`.
+/// The input is `hit--` or `stale`, directly followed by the guard's validation result, which contains the fields.
 fn logged(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     haproxy.setString(sample, withoutCost(copySample(sample) orelse return 0));
     return 1;
@@ -151,7 +153,8 @@ fn withoutCost(input: []const u8) []const u8 {
     return writer.buffered();
 }
 
-/// Converter: cache the current response. The input is SERVER_ID|MISS_LINE.
+/// Converter: cache the current response. The input is SERVER_ID|MISS_LINE: the responding node, and the text that the
+/// request's cache lookup has returned.
 fn storeResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const input = copySample(sample) orelse return 0;
     const body = if (fetches.response_body.of(sample)) sample.bytes() else "";
@@ -177,8 +180,9 @@ fn storeFrom(route: cache.Route, input: []const u8, server: []const u8, headers:
 
 // ---- Lua
 
-/// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): look a request up in the cache, and return the action (see
-/// `lookup.zig`), or nil if the cache does not apply. INPUT is POOL|DECISION.
+/// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): look a request up in the head cache. Return a text that tells
+/// HAProxy to serve a cached response, to wait or to forward the request (see `lookup.zig`); nil if the cache does not
+/// apply. INPUT is the pool's name and the guard's validation result, as POOL|DECISION.
 fn luaLookup(lua: *Lua) callconv(.c) c_int {
     return luaConvert(lua, .lookup);
 }
@@ -196,13 +200,15 @@ fn luaConvert(lua: *Lua, kind: Mode) c_int {
     return if (found.len > 0) api.pushString(lua, found) else 0;
 }
 
-/// logged(ACTION .. DECISION): return the decision to log for a cache hit, with cost 0 and a field `cache`.
+/// logged(TEXT): return the guard's validation result with its access log fields rewritten for a cache hit: cost 0, and
+/// a new field `cache`. TEXT is `hit--` or `stale`, directly followed by the original result.
 fn luaLogged(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, withoutCost(toString(lua, 1)));
 }
 
-/// store(INPUT, SERVER, HEADERS, BODY, FILLED): cache a node's response. INPUT is SERVER_ID|MISS_LINE. FILLED is true
-/// if the Lua filter for large responses has collected the body.
+/// store(INPUT, SERVER, HEADERS, BODY, FILLED): cache a node's response. INPUT is the node's server id, `|`, and the
+/// text that the request's cache lookup has returned. FILLED is true if the Lua filter for large responses has
+/// collected the body.
 fn luaStore(lua: *Lua) callconv(.c) c_int {
     const route: cache.Route = if (api.toBoolean(lua, 5)) .fill else .lane;
     storeFrom(route, toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
@@ -215,7 +221,8 @@ fn luaRead(lua: *Lua) callconv(.c) c_int {
 }
 
 /// wait(MISS_LINE, LEADER_GONE): repeat the cache lookup for a request that waits for an identical call in flight, and
-/// return its next action.
+/// return the new output. MISS_LINE is the previous lookup's output. With LEADER_GONE, the request gives up on the
+/// awaited call, and may go to a node in its place.
 fn luaWait(lua: *Lua) callconv(.c) c_int {
     const miss_line = toString(lua, 1);
     const policy = policyOf(poolOf(miss_line)) orelse return 0;
@@ -238,8 +245,8 @@ fn toUnsigned(lua: *Lua, index: c_int) u64 {
     return @intCast(@max(0, api.toInteger(lua, index)));
 }
 
-/// update_pool(POOL, GENERATION, HEIGHT, MAX_LEAD, BLOCK_MS, IN_SYNC, STICKY, PAID): apply the daemon's report on a
-/// pool to the cache. `PoolState` in `store.zig` explains the arguments.
+/// update_pool(POOL, GENERATION, HEIGHT, MAX_LEAD, BLOCK_MS, IN_SYNC, STICKY, PAID): give the cache a pool's current
+/// height and settings, as sent by the daemon. `PoolState` in `store.zig` explains the arguments.
 fn luaUpdatePool(lua: *Lua) callconv(.c) c_int {
     _ = executeShort(.{ .update_pool = .{ .pool = toString(lua, 1), .state = .{
         .generation = @bitCast(api.toInteger(lua, 2)),
@@ -292,7 +299,8 @@ fn pushLines(lua: *Lua, kind: @FieldType(dispatch.Operation, "kind")) c_int {
     return api.pushString(lua, execute(&lines.writer, kind));
 }
 
-/// purge(METHOD, TEXT): remove matching entries and return their number.
+/// purge(METHOD, TEXT): remove the cache entries of METHOD whose call contains TEXT, and return their number. An empty
+/// argument matches all entries.
 fn luaPurge(lua: *Lua) callconv(.c) c_int {
     const count = executeShort(.{ .purge = .{ .method = toString(lua, 1), .text = toString(lua, 2) } });
     trimHeap();

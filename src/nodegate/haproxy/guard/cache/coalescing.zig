@@ -12,16 +12,18 @@ const max_pending = 50_000;
 /// - `started`: when the request became the leader.
 pub const Leader = struct { ticket: u64, started: Stamp };
 pub const Role = struct { leader: Leader, is_leader: bool };
-/// The ticket number that marks a call as having no leader. The next waiting request takes over.
+/// The value of `Leader.ticket` while none of a group of identical requests is being sent to a node. The next waiting
+/// request to poll is then sent for the others.
 const vacant = 0;
 
 pub const Coalescer = struct {
-    /// The leader of each call in flight, by the hash of the call's cache key.
+    /// The request that is being sent to a node for each group of identical calls, by the hash of their cache key.
     pending: std.AutoHashMapUnmanaged(u64, Leader) = .empty,
     last_ticket: u64 = 0,
 
-    /// Join the identical calls with this key hash, and return their leader. The caller becomes the leader if there is
-    /// none. `gone` is the ticket of a leader that the caller has given up on and may replace.
+    /// Add a request to the identical calls with this key hash, and return their leader: the one request that goes to a
+    /// node. The new request becomes the leader if there is none, or if the leader's serial number is `gone`, which
+    /// means that the caller has given up waiting for it.
     pub fn join(self: *Coalescer, allocator: std.mem.Allocator, key_hash: u64, gone: ?u64, now: Stamp) Role {
         if (self.pending.count() >= max_pending) self.pending.clearRetainingCapacity();
         const entry = self.pending.getOrPut(allocator, key_hash) catch
@@ -32,14 +34,15 @@ pub const Coalescer = struct {
             const has_leader = leader.ticket != vacant and leader.ticket != gone;
             if (has_leader) return .{ .leader = leader.*, .is_leader = false };
         }
-        // Tickets are never reused, so a leader that was replaced cannot end its successor's call.
+        // Each request that goes to a node gets a new serial number, so that the late end of a replaced request is not
+        // mistaken for the end of its replacement.
         self.last_ticket += 1;
         leader.* = .{ .ticket = self.last_ticket, .started = now };
         return .{ .leader = leader.*, .is_leader = true };
     }
 
-    /// End the call in flight that has this ticket. If `hand_over` is set, one of the waiting requests repeats the call
-    /// for the others.
+    /// Record that the request with the serial number `ticket` has ended, which releases the identical requests that
+    /// wait for it. If `hand_over` is set, one of them repeats the call while the others keep waiting.
     pub fn finish(self: *Coalescer, key_hash: u64, ticket: u64, hand_over: bool) void {
         const leader = self.pending.getPtr(key_hash) orelse return;
         if (ticket == vacant or leader.ticket != ticket) return;

@@ -50,7 +50,8 @@ pub const Deliveries = struct {
     held_bytes: usize = 0,
     swept_at: i64 = 0,
 
-    /// Begin to deliver `pieces`, and return the delivery's id.
+    /// Register a cached response, made of `pieces`, to be sent in chunks. Return the id with which `read` fetches
+    /// them.
     pub fn begin(self: *Deliveries, allocator: Allocator, pieces: []const Piece, compressed: bool, now: i64) !u64 {
         if (now - self.swept_at >= sweep_interval_ms) self.sweep(allocator, now);
         if (self.held_bytes > max_held_bytes or self.open.count() >= max_deliveries) return error.Full;
@@ -66,7 +67,6 @@ pub const Deliveries = struct {
             if (copied.items.len > 0) self.hold(&delivery, try .create(allocator, try copied.toOwnedSlice(allocator)));
             if (is_shared) self.hold(&delivery, piece.result.retain());
         }
-        // The loop has moved all copied text into `delivery.parts`.
         verify(copied.items.len == 0);
         self.last_id += 1;
         try self.open.put(allocator, self.last_id, delivery);

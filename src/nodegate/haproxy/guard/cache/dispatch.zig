@@ -115,8 +115,8 @@ fn executeSilently(now: i64, kind: @FieldType(Operation, "kind")) void {
     _ = executeInto(&none, 0, now, kind);
 }
 
-/// C API: look a request up in the cache, write the action to `out`, and return its length. `requester` has the fields
-/// of `Requester`, separated by `|`.
+/// C API: look a request up in the cache, write the cached response or the instruction for a miss to `out`, and return
+/// its length. `requester` has the fields of `Requester`, separated by `|`.
 export fn cache_lookup(
     loaded: *const guard.LoadedPolicy,
     requester: guard.String,
@@ -223,7 +223,7 @@ export fn cache_purge(method: guard.String, text: guard.String, out: [*]u8, capa
     return executeInto(out, capacity, 0, .{ .purge = .{ .method = method.slice(), .text = text.slice() } });
 }
 
-/// The number of panics not yet reported.
+/// C API: return the number of Zig panics that the guard has caught and not yet reported.
 export fn guard_panics() u64 {
     return guard.panics.load(.monotonic);
 }

@@ -57,7 +57,8 @@ fn inflateExactly(allocator: Allocator, body: []const u8, size: usize) ![]u8 {
     return allocator.realloc(buffer, size);
 }
 
-/// A text as deflate blocks that end at a byte boundary, none of them final.
+/// One compressed piece of a response. Its deflate blocks end at a byte boundary and none is marked final, so that
+/// pieces can be concatenated into one gzip stream.
 pub const Segment = struct {
     blocks: []u8,
     crc: u32,
@@ -84,7 +85,7 @@ pub const Segment = struct {
     }
 };
 
-/// The end of a gzip stream, for the segments added so far.
+/// The running CRC-32 and uncompressed length of a gzip stream, which are written at its end.
 pub const Trailer = struct {
     crc: u32 = 0,
     length: u32 = 0,

@@ -28,7 +28,6 @@ pub const Call = struct { method: *const policies.Method, id: []const u8 = "", k
 
 const Uncacheable = error{ Uncacheable, WriteFailed };
 
-/// A parsed JSON document.
 pub const Document = struct {
     values: []const Value,
 
@@ -121,7 +120,8 @@ pub const Calls = struct {
         self.at = item.next;
         self.remaining -= 1;
         verify(self.remaining > 0 or self.at == self.document.values.len);
-        // Escapes could disguise one call as another. Pending state changes independently of the head.
+        // Calls with JSON escapes are not cached, because escapes could disguise one call as another. Nor are reads at
+        // `pending`, whose results change without a new block.
         for (values) |*value| if (value.kind == .escaped or value.is("pending")) return error.Uncacheable;
         return normalize(self.policy, self.document, item, &self.out);
     }

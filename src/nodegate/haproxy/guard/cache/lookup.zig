@@ -35,7 +35,8 @@ const assert = @import("../assertions.zig").assert;
 const verify = @import("../assertions.zig").verify;
 const eql = std.mem.eql;
 
-/// The scope, a part of the cache key, under which all clients share entries that are not tied to a node yet.
+/// The part of the cache key that stands in for a server id, for clients that sticky sessions have not yet assigned to
+/// a node. It lets those clients share cache entries.
 const new_client_scope = "any";
 const max_request_bytes = 8 * 1024;
 /// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
@@ -80,8 +81,10 @@ fn missOf(requester: *const Requester, pool: *storage.Pool, generation: u64, act
     };
 }
 
-/// The part of the cache key that decides with whom the client shares entries: everybody, the clients of its node, all
-/// new clients, or nobody.
+/// Return the part of the cache key that decides with whom the client shares entries.
+///
+/// Without sticky sessions, all clients share. With them, the clients of one node do. Clients not yet assigned to a
+/// node share with each other if all nodes are trusted and have the head, and otherwise with nobody.
 fn scopeOf(requester: *const Requester, pool: *const storage.Pool, now: i64) []const u8 {
     if (!pool.state.sticky) return "";
     if (!eql(u8, requester.last_server, "0")) return requester.last_server;
@@ -90,8 +93,8 @@ fn scopeOf(requester: *const Requester, pool: *const storage.Pool, now: i64) []c
     return requester.client;
 }
 
-/// Return the time before which the pool's cached responses are outdated (`Pool.fence`), and whether the pool has third
-/// parties.
+/// Return two facts about a pool: the cut-off time before which its cached responses are outdated, such as that of the
+/// last reorg, and whether it has third parties.
 fn sharedStateOf(name: []const u8) struct { u64, bool } {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return .{ 0, true };
@@ -109,8 +112,8 @@ fn stampOf(pool: []const u8, now: i64) u64 {
     return (node_heights.lock(pool) orelse return 0).stamp(now);
 }
 
-/// True if all nodes in normal load balancing have reported a block of this height. Responses often show that before
-/// the next probes do.
+/// True if all nodes in normal load balancing are known to have reached `height`. Heights from their responses to
+/// clients count too, which are often newer than those from probes.
 fn allNodesHave(name: []const u8, height: u64, now: i64) bool {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return false;
@@ -128,7 +131,7 @@ threadlocal var locked = false;
 pub fn lock() *storage.Store {
     // The mutex is not recursive.
     verify(!locked);
-    // To avoid deadlocks, the lock of `shared.zig` is always taken after the cache's.
+    // To avoid deadlocks, the cache's lock must be taken before the lock on the nodes' heights, never after it.
     verify(!node_heights.isLocked());
     _ = std.c.pthread_mutex_lock(&mutex);
     locked = true;
@@ -141,8 +144,8 @@ pub fn unlock() void {
     _ = std.c.pthread_mutex_unlock(&mutex);
 }
 
-/// After a panic under the lock, discard the possibly inconsistent store. Nothing is served from the cache until the
-/// daemon reports the pools again.
+/// Release the locks after a panic. If this thread held the cache's lock, discard the whole cache, which may be
+/// inconsistent. Caching resumes when the daemon next sends the pools' heights.
 pub fn recover() void {
     node_heights.unlock();
     if (!locked) return;
@@ -241,7 +244,7 @@ pub const Cache = struct {
         out: *Writer,
     ) !void {
         verify(miss.action != .hit and miss.action != .stale);
-        // A failed `serve` must not have left any output.
+        // A failed attempt to serve the request from the cache must not have left partial output.
         verify(out.end == 0);
         if (miss.action != .later) {
             if (miss.action != .own) store.pools.getPtr(miss.pool).?.stats.misses += request.calls.len;
@@ -252,12 +255,13 @@ pub const Cache = struct {
     }
 
     fn routeOf(self: *const Cache, store: *const storage.Store, pool: []const u8, request: Request) Route {
-        // On the route for large responses (`fill`), a REST response would get the gateway's headers, which make it
-        // uncacheable.
+        // REST responses never go through the Lua filter that collects large responses. They would get the gateway's
+        // headers on the way, which make them uncacheable.
         if (self.policy.form == .rest) return .lane;
         for (request.calls) |*call| {
-            // Even small blocks add up to more than HAProxy's buffer in a batch, and a lane would miss an error beyond
-            // the first buffer.
+            // A batch that reads blocks, transactions or logs goes through the Lua filter that collects large
+            // responses. Its response tends to exceed HAProxy's buffer, and HAProxy's own rules would miss an error
+            // beyond the first buffer.
             if (request.calls.len > 1 and call.method.isChainData()) return .fill;
             // Until a result has shown otherwise, expect a block with whole transactions to be large.
             const has_transactions = std.mem.endsWith(u8, call.key, ",true]");
@@ -292,8 +296,8 @@ pub const Cache = struct {
         const key = try keyOf(store.pools.getPtr(miss.pool).?, miss, call, miss.scope);
         const entry = store.get(key, miss.generation, miss.head) orelse return false;
         if (entry.validity.fresh_until <= self.now) return false;
-        // An entry that is too old for this client must count as a miss. Otherwise all cached calls of the batch would
-        // go to the node with it.
+        // An entry that may be older than data the client has seen counts as uncached. Otherwise it would join the
+        // batch's cached part and fail the lookup there, which would send that whole part to a node.
         const started = entry.validity.read.started;
         return call.method.final or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
     }
@@ -402,7 +406,8 @@ pub const Cache = struct {
         for (pieces.items) |piece| size += piece.bytes().len;
         try append(out, &.{ action.text(), "|" });
         const compressed = size >= blobs.min_shared_bytes and miss.encoding == .gzip;
-        // A `sized` policy's response ends with a newline, which an HAProxy rule would encode, so the applet sends it.
+        // The Lua applet sends compressed and large responses. It also sends those that must end with a newline
+        // (`policy.sized`), which an HAProxy rule would escape.
         if (compressed or size > max_inline_bytes or self.policy.sized) {
             const id = try store.deliveries.begin(store.allocator, pieces.items, compressed, self.now);
             const encoding: responses.Encoding = if (compressed) .gzip else .identity;
@@ -432,21 +437,24 @@ pub const Cache = struct {
         const client = node_heights.client(pool, miss.client, self.now);
         for (request.calls, entries) |call, entry| {
             if (!pool.trust.includes(entry.read.node)) {
-                // Only a third party's own clients may get its responses. The cache key does not ensure that, because
-                // the users of an API key share one last server.
+                // A third party's cached response is served only to clients whose sticky session is on that node. The
+                // cache key does not ensure that, because its server id is shared by all users of an API key.
                 if (entry.read.node != client.home) return false;
-                // A third party's new blocks and reorgs invalidate no cache entries, so its own record must be checked.
+                // A third party's new blocks and reorgs do not invalidate the pool's cache. So its cached response is
+                // served only if that node's own head has not changed since.
                 const node = pool.byId(client.home) orelse return false;
                 if (!call.method.final and !node.isUnchangedSince(entry.read, entry.shown, self.now)) return false;
             }
             if (call.method.final) continue;
-            // A request that has waited for this entry is concurrent with whatever its client has read meanwhile.
+            // An entry is normally refused if the client has since had a response that may be newer. A request that has
+            // waited for this very entry is exempt, because concurrent requests have no order.
             const is_awaited = miss.action == .later and miss.started > 0 and entry.read.started >= miss.started;
             if (!is_awaited and client.hasOpenReadAfter(entry.read.started)) return false;
             if (!client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
         }
         for (request.calls, entries) |call, entry| {
-            // Even an immutable result, such as a block fetched by its hash, may show the client a new branch.
+            // During a fork, even an immutable result, such as a block fetched by its hash, can reveal the winning
+            // branch. The client must then get no older cached responses, which may be from the losing one.
             const may_show_reorg = pool.isForked(self.now) and
                 entry.shown != null and pool.branches.isWinner(entry.shown.?.block);
             const may_be_newer =
@@ -456,7 +464,8 @@ pub const Cache = struct {
         return true;
     }
 
-    /// Monotonic reads: record a node's response as seen by the client.
+    /// Remember which node has responded to the client, when, and with which block, so that the client is not served
+    /// older data afterwards (monotonic reads).
     fn recordResponse(
         self: *const Cache,
         miss: *const Miss,
@@ -516,8 +525,8 @@ pub const Cache = struct {
             const room = @as(usize, @intCast(self.policy.room)) - header_bytes;
             const is_truncated = route == .lane and response == null and body.len > room / 2;
             if (has_result or is_truncated) store.setLarge(shape, is_truncated or plain.len > room);
-            // If the response exceeded HAProxy's buffer, a waiting request repeats the call on the `fill` route, where
-            // the cache sees the whole body.
+            // If the response exceeded HAProxy's buffer, it could not be cached. One of the identical requests that
+            // wait for it then repeats the call through the Lua filter that collects large responses.
             hand_over = is_truncated and miss.route == .lane;
         }
         store.coalescer.finish(miss.key_hash, miss.ticket, hand_over);
@@ -573,7 +582,8 @@ pub const Cache = struct {
         };
         if (!call.method.final) {
             validity.head = miss.head;
-            // Do not cache a response whose height is missing, behind the head, or perhaps preconfirmed.
+            // If the method's results contain a block height, do not cache one whose height is missing or below the
+            // pool's head, or whose block may be only a preconfirmation.
             if (call.method.height != null) {
                 const named = height orelse return;
                 if (named < miss.head or (named > pool.head and (is_trusted or may_be_preconfirmed))) return;
@@ -588,7 +598,8 @@ pub const Cache = struct {
         if (isShared(pool, call) or miss.scope.len == 0) {
             return store.put(limits, try keyOf(pool, miss, call, ""), blob, validity);
         }
-        // The entry is stored for the node's clients, and also for the requester if that has no node yet.
+        // The entry is stored for the clients whose sticky session is on the responding node. If the requesting client
+        // is not assigned to a node yet, it may also be stored below under the key that this client looks up.
         try store.put(limits, try keyOf(pool, miss, call, node.id), blob, validity);
         const has_server = std.ascii.isDigit(miss.scope[0]) and std.mem.findNone(u8, miss.scope, "0123456789") == null;
         if (has_server) return;
@@ -599,7 +610,8 @@ pub const Cache = struct {
         try store.put(limits, try keyOf(pool, miss, call, miss.scope), blob, validity);
     }
 
-    /// The block that the response `item` names, if its method has a height.
+    /// Return the height and hash of the block that a call's response `item` mentions, such as a receipt's block; null
+    /// if the method's results have no height.
     fn shownBy(self: *const Cache, item: *const json.Value, call: *const keys.Call, path: []const u8) ?floors.Shown {
         const fields = call.method.height orelse return null;
         const at_latest = self.policy.form != .rest or eql(u8, shown_block.blockOfTarget(call.method, path), "head");

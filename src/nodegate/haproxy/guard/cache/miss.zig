@@ -28,7 +28,8 @@ pub const Action = enum {
 
 /// The way by which a node's response reaches the cache.
 pub const Route = enum {
-    /// A lane's rule passes the response on. Of a large one, the cache sees only the beginning.
+    /// An ordinary HAProxy rule passes the response to the cache, which sees only as much as fits into HAProxy's
+    /// buffer.
     lane,
     /// A Lua filter collects the whole response as it streams by.
     fill,
@@ -48,8 +49,8 @@ pub const Miss = struct {
     encoding: Encoding,
     /// How the response reaches the cache: `fill` if it is expected to exceed HAProxy's buffer.
     route: Route = .lane,
-    /// When the request was forwarded, as a `Stamp` of `block_history.zig`. A coalesced request has the time of the
-    /// first request that it has waited for.
+    /// The time at which the request was forwarded to a node, as a `block_history.Stamp`. For a request that waits for
+    /// an identical call, it is the time at which the first awaited call was forwarded.
     started: u64 = 0,
     /// The hash by which identical single calls are coalesced.
     key_hash: u64 = 0,
@@ -57,15 +58,16 @@ pub const Miss = struct {
     generation: u64,
     /// The height of the pool's head at the request's arrival. Entries for lower heads are outdated.
     head: u64,
-    /// The time before which cached responses are outdated, unless they are final: a copy of `node_heights.Pool.fence`.
+    /// The pool's cut-off time at the request's arrival, such as that of the last reorg. Responses fetched earlier are
+    /// not served from the cache, unless their results never change.
     fence: u64,
-    /// The key of the client's record for monotonic reads; 0 in pools without sticky sessions, which keep no such
-    /// records for the cache.
+    /// The key under which the guard remembers the newest data that the client has seen, so that the cache serves it
+    /// nothing older. 0 turns that check off, in pools without sticky sessions.
     client: u64,
     /// When the request arrived, in ms.
     at: u64,
-    /// The part of the cache key that decides with whom the client shares entries, usually its node's server id. Empty
-    /// in pools without sticky sessions.
+    /// The part of the cache key that decides with whom the client shares entries: usually the id of the server that
+    /// its sticky session is on. Empty in pools without sticky sessions, where all clients share.
     scope: []const u8,
     pool: []const u8,
     method: []const u8,

@@ -58,7 +58,7 @@ pub const Response = struct {
         return .{ .policy = policy, .document = document, .calls = calls };
     }
 
-    /// The response item for `call`; null if it is missing or ambiguous.
+    /// Return the part of the node's response that belongs to `call`; null if it is missing or ambiguous.
     pub fn match(self: *const Response, call: *const Call, is_batch: bool) ?*const Value {
         const root = &self.document.values[0];
         if (self.policy.form != .jsonrpc) return root;
@@ -83,7 +83,8 @@ pub const Response = struct {
         return eql(u8, rawText(id), call.id);
     }
 
-    /// The envelope of an item that has an id and a result; null if it has an error or an unknown member.
+    /// Return the style of JSON-RPC wrapper around a call's result, so that cache hits can reproduce it; null if the
+    /// response `item` has an error or an unknown member.
     pub fn envelopeOf(self: *const Response, item: *const Value) ?Envelope {
         if (self.policy.form != .jsonrpc) return .standard;
         // The item comes from `match`, which returns only objects for JSON-RPC.

@@ -24,11 +24,12 @@ pub const PoolState = extern struct {
     /// A number that the daemon changes to invalidate all of the pool's cache entries.
     generation: u64,
     height: u64,
-    /// The most blocks by which a head from a response may exceed `height` and still be kept.
+    /// The most blocks by which the cache's head, learned from nodes' responses, may be ahead of the pool's height from
+    /// probes. A head that is further ahead is reset to that height.
     max_lead: u64,
     /// The chain's block time in ms; 0 if unknown.
     block_ms: i64,
-    /// All nodes have reached `height`.
+    /// True if all of the pool's nodes have reached the pool's height.
     in_sync: bool,
     /// The pool has sticky sessions: each client stays with one node.
     sticky: bool,
@@ -43,7 +44,8 @@ pub const Pool = struct {
     head_node: u64 = 0,
     /// The newest block reported to subscribers.
     announced: u64 = 0,
-    /// The last block above the head that a receipt or the like has named.
+    /// The height of the last block above the head that a result such as a transaction receipt has mentioned. It may be
+    /// only a preconfirmation, so it does not raise the head, and invalidates cached responses only once.
     claimed: u64 = 0,
     /// The EVM chain id, 0 if unknown.
     chain: u64 = 0,
@@ -56,7 +58,7 @@ pub const Pool = struct {
 
     /// Set the height of the pool's head. `node` is the server id that has reported it, or 0 for the daemon.
     fn setHead(self: *Pool, height: u64, node: u64) void {
-        // The head is never behind the daemon's report.
+        // The cache's head is never below the pool's height from the daemon's probes.
         verify(height >= self.state.height);
         self.head = height;
         self.head_node = node;
@@ -124,9 +126,10 @@ pub const Entry = struct {
 };
 /// Where a cache entry comes from, and for how long it may be served.
 pub const Validity = struct {
-    /// The node and the times of the request that has produced the entry.
+    /// The node that has produced the cached response, and when the request to it started and ended.
     read: floors.Read,
-    /// The block that the cached response names, if any.
+    /// The block whose height appears in the cached response, such as a transaction receipt's block; null if there is
+    /// none.
     shown: ?floors.Shown,
     generation: u64,
     /// The greatest height of the pool's head at which the entry is valid.
@@ -161,7 +164,8 @@ pub const Store = struct {
     full_purges: u64 = 0,
     swept_at: i64 = 0,
 
-    /// Apply the daemon's report. A head already returned to a client is kept unless it is too far ahead.
+    /// Store a pool's height and settings, as sent by the daemon. The cache's head becomes that height, unless clients
+    /// have already received a newer block that is at most `max_lead` blocks ahead.
     pub fn updatePool(self: *Store, name: []const u8, state: PoolState, now: i64) !void {
         const entry = try self.pools.getOrPut(self.allocator, name);
         if (!entry.found_existing) {
@@ -177,7 +181,8 @@ pub const Store = struct {
         pool.announced = if (same) @min(pool.announced, pool.head) else 0;
         assert(pool.head >= state.height);
         assert(pool.head - state.height <= state.max_lead);
-        // The daemon reports all pools at once, and one sweep covers them all.
+        // Expired entries are swept at most once per interval, because the daemon updates all pools in quick succession
+        // and one sweep covers them all.
         if (now - self.swept_at >= sweep_interval_ms) self.sweep(now);
     }
 
@@ -204,9 +209,9 @@ pub const Store = struct {
         return pool.state.generation +% self.full_purges;
     }
 
-    /// Record that a node's response has named a block, so that the cache serves nothing older afterwards. `started` is
-    /// the start of the request. False if the cache ignores the block, because its height is implausible or the node
-    /// distrusted.
+    /// Record a block that appears in a node's response, so that the cache serves nothing older afterwards. `started`
+    /// is the time at which the request was forwarded. Return false if the response must not be cached, because the
+    /// block's height is implausible or the node is distrusted.
     pub fn learn(
         self: *Store,
         name: []const u8,
@@ -223,7 +228,8 @@ pub const Store = struct {
         if (shown.evidence != .claim) {
             pool.setHead(height, node.number());
         } else if (height != pool.claimed) {
-            // The block may be preconfirmed, so the head stays. But if it exists, the entries are outdated.
+            // A block that is only mentioned, as in a transaction receipt, may be a preconfirmation, so the pool's head
+            // is not raised. In case the block is real, the responses cached so far are invalidated.
             pool.claimed = height;
             defer node_heights.unlock();
             if (node_heights.lock(name)) |nodes| nodes.fence = nodes.stamp(now);
@@ -276,7 +282,8 @@ pub const Store = struct {
         }
         const partition = try self.partitionOf(limits.name);
         while (partition.count >= limits.entries or partition.bytes + size > limits.bytes) {
-            // The new entry fits into an empty partition, so something is left to evict.
+            // The new entry alone is within the policy's cache limits, so while they are exceeded there is an older
+            // entry to evict.
             verify(partition.count > 0);
             self.remove(@alignCast(@fieldParentPtr("link", partition.lru.first.?)));
         }

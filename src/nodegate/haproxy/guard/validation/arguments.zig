@@ -24,8 +24,8 @@ fn checkArg(self: *Validator, method: *const Method, rule: *const policies.Arg, 
         .string, .quantity, .decimal, .block, .duration => true,
         else => rule.single,
     };
-    // Strings with escapes are refused, because the guard does not decode them. A rule with `one_of` refuses them
-    // below, with a more helpful message.
+    // Strings with escapes are refused, because the guard does not decode them. If the policy lists the argument's
+    // allowed values (`one_of`), the check below refuses them instead, with a more helpful message.
     if (value.kind == .escaped and inspects_string and rule.one_of == null) {
         return self.reason.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.label } });
     }
@@ -52,7 +52,7 @@ fn matchesFields(self: *const Validator, rule: *const policies.Arg, value: *cons
 }
 
 fn matchesArg(self: *const Validator, rule: *const policies.Arg, value: *const Value) bool {
-    // With `single`, a value that is not a list is checked as a list of one item.
+    // If the policy allows a single value in place of a list, the value is checked as a list of one item.
     if (rule.single and value.kind != .array) {
         const item = &rule.item;
         if (item.type != .any and item.type != .array) return false;

@@ -14,17 +14,19 @@ const Error = json.Error;
 
 const group_width = 5;
 const max_part_calls = contract.max_part_calls;
-/// Maximum number of sub-batches that collect calls at the same time. Five usually suffice: calls for any node, for old
-/// state, old blocks and old receipts, and pending nonces.
+/// Maximum number of sub-batches that are filled at the same time while a batch is split. Five usually suffice, one
+/// each for ordinary calls, old state, old blocks, old receipts and pending nonces.
 const max_open_groups = 5;
-/// Maximum size of a batch of pending nonce reads. The relay can compare two nodes' nonces only if HAProxy has kept the
-/// whole body.
+/// Maximum size in bytes of a batch of pending nonce reads; a larger one is split. HAProxy keeps request bodies up to
+/// this size, which the relay needs in order to ask a second node and compare the nonces.
 const max_nonce_batch_bytes = contract.max_buffered_body_bytes;
 
-/// Calls of a batch that are sent to a node together. They all need the same `nodes`; see `Call.nodes`.
+/// A sub-batch: calls of a client's batch that are sent to a node together. `nodes` labels the set of nodes that can
+/// serve them, such as the archive nodes.
 const Group = struct { number: i64, nodes: []const u8, calls: i64 = 0, cost: i64 = 0, bytes: usize = "[".len };
 
-/// Assigns a batch's calls to numbered groups (sub-batches). A call that must be sent alone closes all open groups.
+/// Splits a batch by assigning its calls to numbered groups (sub-batches). A call that must be sent alone gets its own
+/// group, and later calls do not join groups from before it.
 pub const Groups = struct {
     last_number: i64 = 0,
     open: [max_open_groups]Group = undefined,
@@ -49,7 +51,7 @@ pub const Groups = struct {
         // Each group must stay within the policy's cost limit for a batch.
         verify(group.calls == 1 or group.cost <= policy.cost);
         if (call.method.idem) return group.number;
-        // A later read must not join a group that runs before this write.
+        // After a write, all other sub-batches stop taking calls, so that a later read cannot run before the write.
         self.open[0] = group.*;
         self.open_count = 1;
         return self.open[0].number;
@@ -105,8 +107,8 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
     verify(at == items.next);
     if (split) return writeSplit(self);
     verify(totals.count == items.count); // no call reaches a node unchecked
-    // An oversized batch of pending nonces is split, unless it exceeds `max_part_calls`. The relay tries those whole,
-    // and splits them only if the nonces have to be compared.
+    // A batch of pending nonce reads is split if it is too long for HAProxy to keep for asking a second node. A batch
+    // of more than `max_part_calls` calls stays whole: the relay has it already, and splits it only if necessary.
     const is_too_long = totals.lead.?.isPendingNonce() and self.text.len > max_nonce_batch_bytes;
     if (is_too_long and items.count <= max_part_calls) return writeSplit(self);
     try self.writeAllowed(&totals);
@@ -116,8 +118,8 @@ fn writeSplit(self: *Validator) void {
     self.writeOutcome(if (self.client.hasMethodAllowlist()) .single else .split);
 }
 
-/// For each call, write a line `GROUP|START|LENGTH` of its source, then its own decision. Calls in the same group may
-/// be sent to a node together. An unparsable body counts as one call.
+/// Validate each call of a batch separately. For each, write a line `GROUP|START|LENGTH` with its sub-batch number and
+/// its byte range in the body, followed by its validation result. An unparsable body counts as one call.
 pub fn calls(self: *Validator, request: Request) void {
     const text = request.body;
     self.headers.parse(request.headers);

@@ -38,21 +38,23 @@ pub const Heights = extern struct {
 
 /// The routing constraints that follow from the blocks which a call reads.
 ///
-/// - `lane`: the lane to use if only some nodes have the old blocks.
-/// - `newest`: the newest block that the call needs.
-/// - `may_be_missing`: no node is sure to have the block. The call may need a retry, so it is split from its batch.
+/// - `lane`: the lane to use if the call reads old blocks that only some nodes have.
+/// - `newest`: the height of the newest block that the call needs.
+/// - `may_be_missing`: no node is sure to have the requested block. The call may need a retry, so it is split from its
+///   batch.
 pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0, may_be_missing: bool = false };
 
 /// Special value of `Blocks.newest`: the call reads pending state, which only the node that took a transaction is sure
 /// to have.
 pub const pending = contract.pending_block;
-/// Offset that marks `Blocks.newest` as mandatory. It is added to the last block of a range, because a node without
-/// that block would silently cut the range short.
+/// The offset that is added to the height in `Blocks.newest` to mean that only a node with that block may serve the
+/// call. It marks the last block of a range, because a node without that block would silently cut the range short.
 pub const required = contract.required_block;
 const max_block = any_block - 1;
 
 comptime {
-    // A batch takes the greatest `newest` of its calls, so a stricter special value must be greater.
+    // These sentinels stand in for the height that a call needs, and a batch takes the maximum over its calls. So a
+    // sentinel with stricter routing must be the greater number.
     assert(any_block < pending);
     assert(pending < required);
 }
@@ -88,7 +90,8 @@ pub fn namesOtherBlock(self: *Validator, method: *const Method, root: ?*const Va
     return !value.is("latest");
 }
 
-/// True for a call that returns the `safe` or `finalized` block, which the relay keeps from going back.
+/// True for a call that returns the `safe` or `finalized` block. The relay handles these calls, to keep the returned
+/// height from decreasing when nodes differ.
 pub fn readsFinality(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
     if (method.height == null or self.heights.final < 0 or self.policy.decimal) return false;
     const path = method.block orelse return false;
@@ -139,21 +142,22 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
         const may_be_pruned = method.hash_lookup and lane != null;
         needed.may_be_missing = needed.newest == any_block and (self.heights.is_contested or may_be_pruned);
     }
-    // The value must fit into the decision's fixed-width field.
+    // The needed height must fit into its fixed-width field in the guard's output for HAProxy.
     verify(needed.newest >= 0 and needed.newest <= required + max_block);
     return needed;
 }
 
-/// Return the routing constraints of an event search, from the heights in its query. A pruned node would leave out old
-/// matches without an error. A search is never refused, since it names no one block.
+/// Return the routing constraints of an event search, such as `tx.height>=5`. A search that reaches old blocks goes to
+/// the least-pruned nodes, because others would silently omit matches. It is allowed even if no node has all its
+/// blocks.
 noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
     const query = try self.lookup(root, method.receipts orelse method.blocks orelse return .{}) orelse return .{};
     const past = if (method.receipts != null) self.heights.receipts else self.heights.blocks;
     const bound = search.heightBound(query.text, method.search_height.?);
     const is_recent = self.heights.head >= 0 and bound.lowest > self.heights.head - recent_blocks;
     const named = if (bound.is_exact and is_recent) @min(bound.lowest, max_block) else 0;
-    // Nodes go on pruning between two probes, so only the newer half of the blocks that all of them had is safe to read
-    // anywhere.
+    // Any node may serve a search that starts in the newer half of the blocks that all nodes had at their last probe.
+    // The older half is a safety margin, because nodes keep pruning between probes.
     const safe = past.old + @divFloor(@max(0, self.heights.head - past.old), 2);
     if (past.old <= past.first or bound.lowest >= safe) return .{ .newest = named };
     const lane = if (method.receipts != null) self.policy.receipts_lane else self.policy.blocks_lane;
@@ -161,8 +165,9 @@ noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*cons
     return .{ .lane = method.old_lane orelse lane, .newest = if (reaches_head) any_block else named };
 }
 
-/// Return the routing constraints of a REST request, whose block is a segment of its path. Only numbers are routed:
-/// "not found" is ambiguous for them, while a request for a hash can simply be retried.
+/// Return the routing constraints of a REST request that names a block in its path. An old block number goes to the
+/// nodes that keep it, because a pruned node's "not found" would look like an empty slot. A hash may go to any node,
+/// since its "not found" can simply be retried.
 pub fn blocksOfPath(self: *Validator, method: *const Method) Error!Blocks {
     const path = method.blocks orelse return .{};
     var segments = std.mem.splitScalar(u8, self.path, '/');
@@ -177,8 +182,11 @@ pub fn blocksOfPath(self: *Validator, method: *const Method) Error!Blocks {
     return .{ .lane = method.old_lane orelse self.policy.blocks_lane };
 }
 
-/// The lane whose nodes have the history that the call reads, or null if all do. Every node has the genesis block, and
-/// treats its own oldest block as "earliest". With decimal heights, 0 may mean the latest block.
+/// Return the lane whose nodes have the old state, block or receipts that a call reads; null if any node will do.
+/// Refuse the call if no node has them.
+///
+/// Block 0 and "earliest" count as old only for state reads: every node has the genesis block, and takes "earliest" for
+/// its own oldest block. With decimal heights, 0 never counts as old, because it may mean the latest block.
 fn historyLane(
     self: *Validator,
     state: ?*const Value,

@@ -159,8 +159,8 @@ pub const Client = struct {
     network: AddressString = .{},
     trusted: bool = false,
     admit_guess: ?AdmitGuess = null,
-    /// The client's API key, only if it is valid for this request. Otherwise anybody could send a refused key at its
-    /// owner's expense.
+    /// The client's API key; null if it has sent none, or if the key is refused for this request. A refused key is left
+    /// out so that nobody can use up its owner's limits with it.
     key: ?*const key_table.Key = null,
     /// The API key's name for the access log. It is set even if the key is refused.
     key_name: []const u8 = "-",
@@ -172,8 +172,8 @@ pub const Client = struct {
     methods: ?[]const []const u8 = null,
     /// Methods that the API key's allowlist must name explicitly, because wildcards do not match them.
     reserved: []const []const u8 = &.{},
-    /// True if the API key grants access to restricted methods. A stored key, which may be any customer's, does so only
-    /// if it has a method allowlist.
+    /// True if the API key grants access to restricted methods. A key from the policy file always does. A key from the
+    /// key store, which may be any customer's, does only if it has a method allowlist.
     is_privileged: bool = false,
 
     /// Determine the client's address behind trusted proxies, and apply the network allowlists and denylists. `peer` is

@@ -22,7 +22,7 @@ pub inline fn findLast(text: []const u8, char: u8) ?usize {
 }
 
 const bucket_count = 32;
-/// Offsets into a block of headers. An `end` of 0 means that there is no line.
+/// A range of bytes in the text of a request's headers, covering whole lines. An `end` of 0 means that it is empty.
 const Span = struct { start: u32 = 0, end: u32 = 0 };
 
 pub const Headers = struct {
@@ -70,7 +70,7 @@ pub const Headers = struct {
 
     fn lines(self: *const Headers, name: []const u8) Lines {
         const span = self.spans[bucket(name[0], name.len)];
-        // A span has only whole lines.
+        // The indexed range of the headers' text must end with a complete line.
         if (is_fuzzing) assert(span.end == 0 or self.block[span.end - 1] == '\n');
         return .{ .rest = self.block[span.start..span.end] };
     }

@@ -11,15 +11,18 @@ pub const max_integer: i64 = 1 << 53;
 pub const max_path_bytes = 2048;
 const max_number_bytes = 32;
 const max_exponent_digits = 2;
-/// The length of `-max_integer`. Any integer of this length fits into an i64.
+/// The length in characters of -2**53, the lowest integer that all nodes parse exactly. Any integer of this length fits
+/// into an i64.
 const max_integer_bytes = 17;
 
-/// UTF-16 surrogates, which are valid only as a pair: a high one, then a low one.
+/// The bits of a UTF-16 code unit that identify it as a high or a low surrogate. Surrogates are valid only as a pair: a
+/// high one, then a low one.
 const surrogate_mask = 0xFC00;
 const high_surrogate = 0xD800;
 const low_surrogate = 0xDC00;
 
-/// The reason for a refusal: the rule, and the detail to insert into its message.
+/// The reason for refusing a request: the name of the violated firewall rule, and the detail to insert into its error
+/// message.
 pub const Reason = struct {
     rule: []const u8 = "policy",
     detail: Detail = .none,
@@ -72,15 +75,16 @@ pub const Scratch = struct {
     values: []Value,
     slots: []Slot,
     stamp: u64 = 0,
-    /// The stamp (serial number) of the current document's first object. Slots with a lower stamp count as free.
+    /// The serial number of the current document's first JSON object. In the hash table that finds duplicate field
+    /// names, slots with a lower number count as free, so the table never needs clearing.
     document: u64 = 0,
     seed: u64,
     last: LastParse = .{},
     /// Buffer for the decoded request path.
     path: [max_path_bytes]u8 = @splat(0),
 
-    /// The last input, so that validation and cache lookup share one parse although HAProxy passes each its own copy.
-    /// `used` is 0 if it was not valid JSON.
+    /// A copy of the last parsed body, with which the cache lookup recognises the body that validation has just parsed,
+    /// and skips parsing it again. `used` is its number of JSON values, or 0 if there is no parse to reuse.
     const LastParse = struct {
         text: [2048]u8 = undefined,
         length: usize = 0,
@@ -93,7 +97,8 @@ pub const Scratch = struct {
     /// Allocate parser memory for up to `max_values` JSON values. The kernel provides the pages on first use, filled
     /// with zeros.
     pub fn init(max_values: usize) !Scratch {
-        // Each value takes at most one slot, so the table stays half empty and probing always ends.
+        // The hash table of field names has at least two slots per JSON value, so it stays half empty and linear
+        // probing always ends.
         const slots = std.math.ceilPowerOfTwoAssert(usize, 2 * max_values + 2);
         // The array has one spare entry, because `isDuplicate` stores a field's name before the limit on values is
         // checked.
@@ -308,7 +313,8 @@ pub const Scanner = struct {
     }
 
     fn insertName(self: *Scanner, index: u32, name: []const u8, stamp: u64) bool {
-        // A slot with a stamp from before this document would count as free.
+        // The object's serial number must belong to the current document, because hash table slots with older numbers
+        // count as free.
         verify(stamp >= self.scratch.document);
         var hash = self.scratch.seed ^ stamp;
         for (name) |char| hash = std.math.rotl(u64, (hash ^ std.ascii.toLower(char)) *% 0x9FB21C651E98DF25, 23);

@@ -60,9 +60,11 @@ pub const Method = struct {
     cache: i64,
     final: bool,
     stale: i64,
-    /// The response fields that hold the block's height and hash; see `shown_block.read`.
+    /// The fields in which the method's responses give a block's height and hash, in the syntax of `shown_block.read`;
+    /// null if they give no height.
     height: ?[]const u8,
-    /// The result's field that must equal the call's first argument. Empty if the result must be the chain id.
+    /// The field of a result that must equal the call's first argument, such as a block's `hash`, for the result to be
+    /// cached. An empty string means that the whole result must equal the pool's chain id instead.
     subject: ?[]const u8,
     block: ?Path,
     state: ?Path,
@@ -73,32 +75,38 @@ pub const Method = struct {
     search_height: ?[]const u8,
     /// The response field with a block's hash, for a result that has no height; see `shown_block.bareHash`.
     bare_hash: ?[]const u8,
-    /// True if a call by hash may try a pruned node first; see config/retries/pruned.py.
+    /// True if a call that names a block or transaction by hash may go to a pruned node first. After a "not found", the
+    /// relay retries it on a node with more history; see config/retries/pruned.py.
     hash_lookup: bool,
-    /// The name of another method entry, which applies instead if a call also satisfies that entry's argument rules.
+    /// The name of a special case of this method, such as `tx_search_by_hash` for `tx_search`. Its cost, limits and
+    /// routing apply instead if a call also satisfies its argument rules.
     variant: ?[]const u8,
     is_variant: bool,
     encoded_slash: bool,
     /// For REST, the factor that converts the number in the path, such as an epoch, to a block height.
     epoch_length: i64,
-    /// A feature that the method needs. If any nodes report the feature, only they serve the method.
+    /// An optional node capability that the method needs, such as the `trace` API. Nodes known to lack it do not get
+    /// the method's calls while other nodes qualify.
     feature: ?[]const u8,
-    /// The method's own lane for old blocks. It has one if it needs a feature, which the pool's least-pruned nodes may
-    /// lack.
+    /// The lane for this method's calls for old blocks, if the method needs an optional node capability such as
+    /// `trace`. The pool's usual lane for old blocks does not fit, because its nodes may lack the capability.
     old_lane: ?[]const u8,
     persist: ?Path,
     persist_if: []const Condition,
     persist_depth: i64,
     /// True if a "not found" from this method is retried on a node that is ahead.
     lookup: bool,
-    /// The arguments with ids that a write creates, such as transaction hashes.
+    /// The arguments that hold ids which an earlier write may have created, such as a transaction hash. After a "not
+    /// found", the node that took that write is tried too.
     lookup_ids: []const Path,
-    /// Texts that mean "not found" within a result.
+    /// Strings, such as `"block":null`, that mark an otherwise successful response as "not found", so that it may be
+    /// retried on another node.
     not_found: ?[]const []const u8,
-    /// True if the relay compares the nodes' heads after a "not found", even if no node is known to be ahead.
+    /// True if, after a "not found", the relay asks the nodes for their heads and retries on the highest, even if no
+    /// node is known to be ahead.
     compare_heads: bool,
-    /// Boolean arguments that make the relay read the whole response if one of them is true. An empty list means
-    /// always, and null never.
+    /// Boolean arguments that request data which a node may silently omit. If one of them is true, the relay buffers
+    /// the whole response to check it. With an empty list it checks every call of the method, and with null none.
     held_if: ?[]const Path,
     /// True if the method's arguments may be given by name, where the policy allows that.
     takes_names: bool,
@@ -145,7 +153,8 @@ pub const Method = struct {
     types: ?[]const []const u8,
     without_pow: ?[]const u8,
     range: ?Range,
-    /// List arguments, each with the maximum length for which HAProxy can fetch missing items from other nodes.
+    /// The list arguments, such as IRI transaction hashes, whose items are fetched from other nodes if the first node
+    /// lacks them. Each comes with the greatest length that HAProxy handles; calls with longer lists go to the relay.
     gaps: []const Price,
     rest: ?Rest,
 
@@ -174,14 +183,16 @@ pub const Header = struct {
     bytes: i64,
     atoms: ?Atoms,
 };
-/// Rate limits per 10 s and 1 m, per client and then in total, formatted for the decision. 0 means no limit.
+/// A method's four rate limits: per 10 seconds and per minute for each client, then the same for all clients together.
+/// They are preformatted as fixed-width digits for HAProxy, and 0 means no limit.
 pub const Rates = struct { any: bool, digits: [4 * width]u8 };
 const width = contract.fields.concurrent.length;
 const unlimited: *const [width]u8 = "9999999999";
 
-/// An account's limits on concurrent requests, and on units per 10 s and 1 m.
+/// A client's or an API key's limits on concurrent requests, and on compute units per 10 seconds and per minute.
 pub const AccountLimits = struct {
-    /// The limits on concurrency, units per 10 s and units per minute, as zero-padded digits for the decision.
+    /// The limits on concurrency, units per 10 seconds and units per minute, preformatted as the zero-padded digits
+    /// that HAProxy reads.
     digits: [3 * width]u8 = (unlimited ++ unlimited ++ unlimited).*,
     per_10s: i64 = 0,
     per_1m: i64 = 0,
@@ -233,8 +244,10 @@ pub const Clients = struct {
 };
 /// How to ask a node for its head: methods or paths to try in turn, and the field of the response with the height.
 pub const Monotonic = struct { ask: []const []const u8, height: []const u8 };
-/// How to ask a node for a block: a call in which `{height:hex}` stands for a height or `latest`, and the field with
-/// the height.
+/// How to ask a node for a block.
+///
+/// - `template`: the call, in which `{height:hex}` stands for a height or `latest`.
+/// - `height`: the response's field with the block's height.
 pub const BlockCall = struct { template: []const u8, height: []const u8 };
 pub const Form = enum { command, jsonrpc, rest };
 
@@ -250,7 +263,7 @@ pub const Policy = struct {
     head_bytes: i64,
     url_bytes: ?i64,
     websocket: bool,
-    /// `GET /METHOD?NAME=VALUE` is accepted, and translated by the relay.
+    /// True if calls of the form `GET /METHOD?NAME=VALUE` are accepted. The relay translates them to JSON-RPC.
     url_calls: bool,
     agents: []const Glob,
     body_bytes: i64,
@@ -265,7 +278,8 @@ pub const Policy = struct {
     jsonrpc_1: bool,
     /// True if clients send Basic credentials, as Bitcoin's do, so that HAProxy must remove the Authorization header.
     basic_auth: bool,
-    /// True if responses from the head cache must end with a newline, for the policy's `head.sized_responses`.
+    /// True if responses from the head cache must end with a newline, for clients that parse HTTP by hand, as Bitcoin's
+    /// do. The policy sets it with `head.sized_responses`.
     sized: bool,
     batch: i64,
     /// Maximum calls sent to a node in one batch; 0 means no limit.
@@ -282,14 +296,15 @@ pub const Policy = struct {
     monotonic: ?Monotonic,
     block_call: ?BlockCall,
     logs_method: ?[]const u8,
-    /// Texts that mean "pruned" within a result.
+    /// Strings by which a node says that it has pruned the requested data without returning a JSON-RPC error, such as
+    /// "failed to load state at height".
     pruned_results: ?[]const []const u8,
     /// True if any method allows `%2F` in its path.
     encoded_slashes: bool,
     /// Heights in arguments are JSON numbers or decimal strings, and hashes have any encoding.
     decimal: bool,
-    /// True if calls name their blocks in arguments, as on EVM, although the policy has the table `monotonic` of other
-    /// chains.
+    /// True if the policy itself says where JSON-RPC calls and responses name blocks, instead of relying on EVM's
+    /// conventions.
     describes_blocks: bool,
     refusals: []const RefusalTemplate = &.{},
     headers: []const Header = &.{},
@@ -344,8 +359,8 @@ const Reader = struct {
         return (@intFromPtr(value) - @intFromPtr(self.values.ptr)) / @sizeOf(Value);
     }
 
-    /// Values for the fields that earlier releases did not write. During an upgrade, the new relay reads their policies
-    /// first.
+    /// Default values for the fields that policies compiled by earlier releases lack. During an upgrade, the new relay
+    /// has to load such a policy.
     const defaults = .{
         .ban_after = 0,
         .has_rate_limit = true,
@@ -651,7 +666,8 @@ pub fn load(allocator: std.mem.Allocator, name: []const u8, source: []const u8) 
     return if (policy.refusal("policy") == null) error.Invalid else policy;
 }
 
-/// Read the policy-wide settings from the line `base`. `load` fills in the fields of `derived_names`.
+/// Read the policy-wide settings from the compiled policy's JSON line `base`. The fields listed in `derived_names` are
+/// left for `load` to fill in.
 fn readBase(reader: Reader, part: *const Value) Error!Policy {
     var out: Policy = undefined;
     out.by_name = .empty;

@@ -87,7 +87,8 @@ fn relaysWebsockets(policy: *const policies.Policy) bool {
     return false;
 }
 
-/// True if a client could call a method with `trusted_only` inside a WebSocket that goes to a node unchecked.
+/// True if WebSockets are tunnelled to a node uninspected, although the policy restricts some methods to trusted nodes.
+/// The whole connection must then go to a trusted node.
 pub fn tunnelsTrustedOnly(policy: *const policies.Policy) bool {
     if (relaysWebsockets(policy)) return false;
     for (policy.methods) |*method| if (method.trusted_only) return true;

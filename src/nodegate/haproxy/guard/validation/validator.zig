@@ -63,11 +63,13 @@ pub const Request = struct {
     /// True to check the API key even though `peer` is null.
     check_key: bool = false,
     pool: []const u8 = "",
-    /// Callback that takes a pool and a hash, and returns what the guard knows about that block or transaction.
+    /// Callback that takes a pool and the hash of a block or transaction, and returns whether it is recent, and its
+    /// block's height if known.
     find_recent: ?*const fn ([]const u8, []const u8) Recent = null,
     /// Callback that is told the pool and the client's address of each allowed write.
     on_write: ?*const fn ([]const u8, []const u8) void = null,
-    /// Callback that takes a state read's method and arguments, and returns true if the head cache may admit the call.
+    /// Callback that takes a state read's method and arguments, and returns true if the same call was seen recently.
+    /// Only repeated state reads are cached.
     is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
     /// Callback that returns true if the response to a batch with the given number of calls is expected to fit into
     /// HAProxy's buffer.
@@ -80,15 +82,18 @@ pub const Call = struct {
     cost: i64,
     uncached: bool = false,
     blocks: blocks.Blocks = .{},
-    /// The relay's handler for the call, unless the persistent cache takes the call.
+    /// The special handling that the call needs in the relay, such as a broadcast or a quorum read; `node` if it needs
+    /// none. A lookup in the persistent cache normally takes precedence.
     route: Route = .node,
     /// True if the persistent cache may have the call's result.
     finalized: bool = false,
-    /// True if the call's result may lack parts, which only the relay can detect.
+    /// True if a node may silently omit requested parts of the call's result, so that the relay must check the whole
+    /// response.
     may_have_gaps: bool = false,
     /// Number of nodes that must agree on the call's response.
     quorum: i64 = 1,
-    /// True if the body may contain a word that makes the call prefer trusted nodes (`Method.preferring_words`).
+    /// True if the REST body may contain a word for which the policy prefers trusted nodes, such as
+    /// `executeTransactionBlock`.
     has_preferring_word: bool = false,
 
     fn trust(self: Call) TrustNeed {
@@ -119,8 +124,8 @@ pub const Call = struct {
 
 /// The combined requirements of a request's calls.
 pub const Totals = struct {
-    /// The call that represents the request in the decision: normally the most expensive one of the highest-ranking
-    /// class.
+    /// The call whose method determines the whole request's lane and its name in the access log: normally the most
+    /// expensive call of the highest-ranking method class.
     lead: ?Call = null,
     /// The last call that reads pending state.
     pending: ?Call = null,
@@ -138,20 +143,21 @@ pub const Totals = struct {
     count: i64 = 0,
     trust: TrustNeed = .none,
 
-    /// True if the relay is to see the whole response: it may have gaps, or often exceeds HAProxy's buffer.
+    /// True if the request should go through the relay, so that the whole response is checked before the client gets
+    /// it. That applies if a node may omit parts of the result, or if the response often exceeds HAProxy's buffer.
     fn isHeld(self: *const Totals) bool {
         if (self.count == 1 and self.lead.?.may_have_gaps) return true;
         if (self.large == null or !self.idempotent) return false;
         if (self.all_cached) return self.count > max_polling_calls;
         const method = self.lead.?.method;
         if (self.count > 1 or method.range != null) return true;
-        // The relay also takes a read of a recent block or its receipts. All nodes have older blocks, so HAProxy's own
-        // retry suffices for those.
+        // A single read of a recent block or its receipts goes through the relay too, because a lagging node may lack
+        // the block. For older blocks, HAProxy's own retry suffices.
         return method.height != null and method.null_is_missing == .@"known-block" and self.blocks.newest > 0;
     }
 
-    /// Return the relay's handler for the whole request. Calls with a special route are never batched, so the leading
-    /// call's route holds for all.
+    /// Return how the relay handles the whole request, such as by a broadcast or from the persistent cache; `node` if
+    /// the relay is not needed. Calls that need their own handling are never batched, so one call decides for all.
     fn route(self: *const Totals) Route {
         const own = self.lead.?.route;
         if (self.finalized and self.idempotent and own != .validator) return .finalized;
@@ -175,11 +181,13 @@ pub const Validator = struct {
     /// A REST request's decoded path, without its leading slash.
     path: []const u8 = "",
     values: []const Value = &.{},
-    /// The input that `values` are slices of.
+    /// The JSON text that was parsed last. The strings in `values` point into it.
     text: []const u8 = "",
-    /// The call's id as sent, `[` for a batch, or empty.
+    /// The JSON-RPC id to echo in an error response, as the client has sent it. It is `[` for a batch, and empty if
+    /// there is no usable id.
     id: []const u8 = "",
-    /// Offset of the current decision in `out`.
+    /// The offset in `out` at which the current call's validation result starts. When a batch is validated call by
+    /// call, earlier calls' results precede it.
     start: usize = 0,
     client: Client = .{},
     tally: Tally = .{},
@@ -203,7 +211,7 @@ pub const Validator = struct {
         return self.reason.refuse(rule, .{ .number = @intCast(limit) });
     }
 
-    /// Validate a request and write the decision.
+    /// Validate a request against the policy, and write to `out` whether it is refused or how it is routed.
     pub fn validateRequest(self: *Validator, request: Request) void {
         self.checkRequest(request) catch self.writeRefusal();
     }
@@ -243,10 +251,12 @@ pub const Validator = struct {
         self.is_in_haproxy = request.size != null;
         self.may_have_trailers = unsized and request.size != null;
         const is_inspected = if (posted) |method| policy.denied.len > 0 or method.without_pow != null else true;
-        // Only the relay can bound a body without a length. gRPC calls never have one, and are streamed.
+        // A body without Content-Length must be measured to enforce the size limit, by the relay if it exceeds
+        // HAProxy's buffer. Uninspected gRPC bodies are exempt: they never have a length, and are streamed.
         const needs_counting = unsized and (is_inspected or !target.isGrpc(&self.headers));
         if (needs_counting and size > policy.unsized_bytes) return self.refuse("length-required", "");
-        // A chunked body's size is unknown until it ends. It is certainly complete if HAProxy's buffer is not full.
+        // A body that must be inspected or measured goes to the relay if HAProxy may have only part of it. A chunked
+        // body is known to be complete only if HAProxy's buffer is not full.
         if ((is_inspected or needs_counting) and request.size != null) {
             const buffered = request.headers.len + request.target.len + request.body.len;
             if (size > request.body.len or (buffered > policy.room and unsized)) return self.writeOutcome(.large);
@@ -309,13 +319,15 @@ pub const Validator = struct {
         self.writeTail(self.method_name orelse "-", "-", "-", 0, .node, .none);
     }
 
-    /// Write the outcome and the account's limits.
+    /// Write the start of every validation result: the outcome's two-letter code, and the client's concurrency and rate
+    /// limits.
     inline fn writePrefix(self: *Validator, outcome: Outcome) void {
         self.out.put(&outcome.letters());
         self.out.put(&self.client.limits(self.policy).digits);
     }
 
-    /// Write the decision's lines after the first: id, log fields, client, route and account.
+    /// Write the lines that end every validation result: the JSON-RPC id, the access log's fields, the client's
+    /// address, the relay's handler, and the account that rate limits charge.
     fn writeTail(
         self: *Validator,
         method: []const u8,
@@ -352,7 +364,8 @@ pub const Validator = struct {
         accounts.write(out, client, self.policy.name);
     }
 
-    /// Write a decision that neither refuses the request nor forwards it unchanged.
+    /// Write the validation result for a request that is neither refused nor simply forwarded, such as a batch to split
+    /// or a WebSocket upgrade.
     pub fn writeOutcome(self: *Validator, outcome: Outcome) void {
         // Refused and allowed requests need further fields, which `writeRefusal` and `writeAllowed` write.
         verify(outcome != .refused and outcome != .allowed);
@@ -361,8 +374,8 @@ pub const Validator = struct {
         self.writeTail("-", "-", "-", 0, if (outcome == .split or outcome == .single) .batch else .node, trust);
     }
 
-    /// Write the decision that hands a call in a URL to the relay. The relay returns it as JSON-RPC, which is then
-    /// validated and charged.
+    /// Write the validation result that sends a call of the form `GET /METHOD?NAME=VALUE` to the relay. The relay
+    /// resubmits it to HAProxy as JSON-RPC, which is then validated and charged.
     pub fn writeUrlCall(self: *Validator) void {
         self.writePrefix(.large);
         self.writeTail("-", "-", "-", 0, .url_call, .none);
@@ -433,7 +446,8 @@ pub const Validator = struct {
         return method;
     }
 
-    /// The variant of the called method if the arguments satisfy the rules of both, else that method itself.
+    /// Return the policy's special case of the called method, such as `tx_search_by_hash` for `tx_search`, if the
+    /// arguments satisfy the rules of both. Otherwise return the called method.
     noinline fn variantOf(self: *Validator, called: *const Method, params: ?*const Value) Error!*const Method {
         _ = try arguments.price(self, called, params, "");
         const variant = self.policy.by_name.get(called.variant.?) orelse return called;
@@ -470,8 +484,9 @@ pub const Validator = struct {
         const lead = totals.lead orelse call;
         const outranks = method.rank > lead.method.rank or (method.rank == lead.method.rank and call.cost > lead.cost);
         totals.lead = if (outranks) call else lead;
-        // The relay takes a nonce method with the pending block for a batch of only pending nonces. So if another call
-        // reads pending state, that call leads instead.
+        // The relay sees one representative method per batch. If that reads nonces and the batch reads pending state,
+        // the relay assumes that all calls are pending nonce reads. To keep a mixed batch from looking like that, the
+        // call that really reads pending state represents it.
         if (call.blocks.newest == blocks.pending) totals.pending = call;
         if (totals.lead.?.method.nonce) totals.lead = totals.pending orelse totals.lead;
     }
@@ -480,7 +495,8 @@ pub const Validator = struct {
         const method = totals.lead.?.method;
         verify(totals.count > 0);
         verify(!method.deny);
-        // Calls with a special route are never batched, which `Totals.route` relies on.
+        // Calls that need their own handling in the relay, such as broadcasts, are never batched. `Totals.route` relies
+        // on that.
         verify(totals.count == 1 or totals.lead.?.route == .node);
         if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome(.single);
         if (totals.cost > self.policy.cost) {
@@ -540,8 +556,8 @@ pub const Validator = struct {
     /// Refuse a request that costs more than a whole rate limit, so that waiting would not help.
     noinline fn refuseOverLimit(self: *Validator, totals: *const Totals) Error!void {
         const rule = contract.over_limit_rule;
-        // The check is skipped if the client is unknown, or the policy was compiled by an earlier release without this
-        // rule.
+        // An over-expensive request is not refused here if the client's address is unknown, or if the policy was
+        // compiled by an earlier release and lacks the error message for it.
         if (self.client.address.length == 0 or self.policy.refusal(rule) == null) return;
         const limits = self.client.limits(self.policy);
         var text: Output = .{ .buffer = &over_limit_text };
@@ -557,7 +573,8 @@ pub const Validator = struct {
     inline fn outcomeOf(self: *const Validator, route: Route, needs_rules: bool, other_lane: bool) Outcome {
         // HAProxy's rules in config/relay/held.py decide whether the relay gets a read with a large response.
         if (route == .held) return .extra_rules;
-        // A large batch is in the relay already, and returns to HAProxy as a whole.
+        // Requests that need special handling, such as broadcasts, are sent to the relay. A large batch is not, because
+        // the relay is already validating it, and passes it back to HAProxy whole.
         if (route != .node and route != .large_batch) return .fan_out;
         if (needs_rules or self.client.key != null) return .extra_rules;
         return if (other_lane) .other_lane else .allowed;
@@ -609,8 +626,8 @@ pub const Validator = struct {
         };
     }
 
-    /// Return the stand-in for an absent id: `no_id` for a notification, `null` where JSON-RPC 1.0 is allowed, as its
-    /// nodes respond, and otherwise empty.
+    /// Return the id to use for a call that has none. A notification gets the marker `no_id`. Other calls get `null` if
+    /// the policy allows JSON-RPC 1.0, and otherwise an empty string, which gets them refused.
     fn missingId(self: *const Validator, call: *const Value) []const u8 {
         if (self.isNotification(call)) return contract.no_id;
         return if (self.policy.jsonrpc_1) "null" else "";
@@ -627,8 +644,8 @@ pub const Validator = struct {
         return version.is("2.0") and method.kind == .string;
     }
 
-    /// True if the call lists so many items that HAProxy cannot buffer the response to fill in missing ones from other
-    /// nodes.
+    /// True if a call asks for so many items, such as IRI transactions, that it must go to the relay. HAProxy could not
+    /// buffer the response in order to fetch missing items from other nodes.
     fn exceedsGapLimit(self: *Validator, method: *const Method, root: *const Value) Error!bool {
         for (method.gaps) |list| if (try self.lookup(root, list.path)) |value| {
             if (value.kind == .array and value.count > list.units) return true;
@@ -642,8 +659,9 @@ pub const Validator = struct {
         return try arguments.rangeLength(self, method, root) > range.split orelse return false;
     }
 
-    /// True for a state read that the head cache would not admit. It skips the cache entirely, since its response has
-    /// no height that the cache could learn either.
+    /// True for a state read that bypasses the head cache, because the same call was not seen recently or the client
+    /// has sent `Cache-Control: no-cache`. Its response has no block height, so the cache misses no new head by
+    /// ignoring it.
     fn isUnadmittedStateRead(self: *const Validator, method: *const Method, params: ?*const Value) bool {
         if (method.state == null or method.cache == 0) return false;
         const is_repeated = self.is_repeated orelse return false;
@@ -759,7 +777,7 @@ pub const Validator = struct {
         const method = try self.resolveMethod(self.field(root, "command"));
         var at = self.firstChild(root);
         for (0..root.count) |_| {
-            // Nodes fail on a null with status 500.
+            // A null argument is refused, because IRI nodes would respond to it with status 500.
             if (self.values[at].kind == .null) return self.refuse("arg-null", method.name);
             at = self.values[at].next;
         }
