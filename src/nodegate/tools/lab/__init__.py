@@ -3,5 +3,5 @@
 - `lab.Lab` runs nodes in this process, `remote.LabProcess` in a child process.
 - `load.Load` sends a stream of requests, and counts and times the responses.
 
-Everything stays on the loopback.
+Each chain's simulated node is in the package or module of its name. Everything stays on the loopback.
 """

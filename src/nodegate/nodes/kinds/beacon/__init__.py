@@ -5,7 +5,7 @@ may be blocked. A node whose execution client is offline, or has not verified th
 counts as unhealthy.
 
 Options: `max_unfinalized` (default 10) is how many epochs finality may lag behind the head. A node on a minority fork
-keeps up with the clock like any other, but finalizes nothing. `first_block` replaces `beacon_history`."""
+keeps up with the clock like any other, but finalizes nothing. `first_block` replaces `history.py`."""
 
 from __future__ import annotations
 

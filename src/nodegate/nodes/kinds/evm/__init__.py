@@ -4,7 +4,7 @@ Each probe is one batch, with single calls as a fallback. The chain id and the l
 client needs them. Anything else is unknown if it is blocked, missing or malformed.
 
 Options: `peers` (default true) calls net_peerCount, disable it where the result is meaningless; `batch` (default true)
-tries a batch first, disable it for nodes that refuse batches; and those of `evm_history` and `websocket`.
+tries a batch first, disable it for nodes that refuse batches; and those of `history.py` and `websocket`.
 IOTA's wasp is probed for its health instead of its peers."""
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Only the latest checkpoint is required: it gives height and time, and shows that
 `iota_getCheckpoints` because `iota_getLatestCheckpointSequenceNumber` needs a second request for the time. If the node
 lacks that method, `rpc.discover` may list it under another name.
 
-Options: `history` (default true) finds how far back its data goes (`rebased_history`); `version` (default false)
+Options: `history` (default true) finds how far back its data goes (`history.py`); `version` (default false)
 gets the software version from `rpc.discover`, whose response is about 400 kB."""
 
 from __future__ import annotations

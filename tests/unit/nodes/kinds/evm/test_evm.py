@@ -31,7 +31,7 @@ NO_METHOD = {"error": {"code": -32601, "message": "the method does not exist"}}
 
 
 PAST = {"archive": True, "debug": False, "trace": False, "first_block": 1}
-"""Options that turn off the probes of a node's history (`test_evm_history`)."""
+"""Options that turn off the probes of a node's history (`test_history.py`)."""
 
 
 def a_node(**options: str | int | float | bool) -> Node:
