@@ -21,8 +21,9 @@ it announces a new block. It allows 800 hashes, which fit into one header; furth
 
 MAX_CLIENTS = 100
 MAX_CLIENTS_BYTES = 4000
-"""The size limit for the header that tells HAProxy which clients are about to receive a new block. If the list of
-clients is too long, the relay omits the header, and HAProxy assumes that all clients have seen the block."""
+"""The size limit for the header in which the relay lists, for HAProxy, the subscribers that are about to receive a new
+block. If the list is longer, the relay omits the header, and HAProxy's monotonic reads assume that all clients have
+seen the block."""
 
 TIMEOUT = aiohttp.ClientTimeout(total=5)
 """The timeout for announcing a block to HAProxy. It is long although subscribers wait meanwhile, because even an
@@ -30,8 +31,10 @@ overloaded HAProxy must learn of the block before they do."""
 
 
 def sessions_of(headers: Mapping[str, str]) -> str:
-    """Return the names under which HAProxy may track the blocks that a client has seen: its address, followed by its
-    API key if it has one. Only the guard knows which of the two applies to the client's next request."""
+    """Return a client's identities for monotonic reads: its address and, after a space, its API key if it has one.
+
+    HAProxy remembers the newest block that a client has seen under one of the two. The relay cannot know which, so it
+    reports new blocks for both."""
     client_id = headers[CLIENT_NETWORK]
     if is_key_client(client_id):
         return f"{headers[CLIENT]} {without_address(client_id)}"
@@ -64,8 +67,9 @@ async def announce_block(
     with suppress(aiohttp.ClientError, OSError, TimeoutError):
         # Each announcement opens a new connection, because after a reload a kept-alive one would reach the old worker.
         async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session:
-            # An HAProxy worker of an older release knows the announcement's header under another name. Each name is
-            # tried in a request of its own, because the value is too large to send twice in one.
+            # The header that reports the new block to HAProxy had another name in older releases, whose workers may
+            # still be running. Each name is tried in a request of its own, because the value is too large to send twice
+            # in one.
             for name in reversed(compat.names_of(ANNOUNCED)):
                 async with session.get(URL, headers={**headers, name: block}, timeout=TIMEOUT) as response:
                     if response.status == HTTPStatus.NO_CONTENT:

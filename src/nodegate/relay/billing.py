@@ -32,8 +32,9 @@ def tally_of(decision: Decision) -> str:
 
 
 def billed_only(decision: Decision) -> Decision:
-    """Return a copy of the decision whose calls are billed to the API key, but cost nothing against rate limits. Use it
-    to resend calls that have already counted against the limits, but have not been billed."""
+    """Return a copy of the guard's decision on a request, whose calls are billed to the API key, but cost nothing
+    against rate limits. Use it to resend calls that have already counted against the limits, but have not been
+    billed."""
     free = decision.without_cost()
     if decision.key == NO_KEY or decision.allowed is None:
         return free
@@ -68,8 +69,9 @@ class Bill:
         empty if it made none. HAProxy finalizes that charge itself, and the relay can only cancel it."""
         self._receipts: list[str] = []
         self._replaced: list[str] = []
-        """Pending charges that `replace` has superseded. The API key never pays them, but they keep part of its quota
-        reserved until the request's other charges are finalized or cancelled."""
+        """Pending charges that were superseded by a corrected one, as when a broadcast's charges for each node become a
+        single charge. The API key never pays them, but they keep part of its quota reserved until the request is
+        billed."""
         self._is_committed = False
         self._is_postponed = False
         self._is_closed = False
@@ -94,13 +96,15 @@ class Bill:
         _, self.key, tally = receipt.split("|", 2)
         self.method = tally.partition(" ")[0]
         self._receipts.append(receipt)
-        # A charge can arrive after the client's response has ended, as from the slower node of a broadcast. It is then
-        # finalized at once if the client got a response, and cancelled otherwise.
+        # HAProxy may report a charge after the client's request has ended, for example when the slower node of a
+        # broadcast responds. The API key pays it at once if the client got a response. Otherwise the charge is
+        # cancelled.
         if self._is_closed:
             self._settle(is_served=self._is_committed)
 
     def merge(self, part: Bill) -> None:
-        """Take over the pending charges of `part`, which covers some of the same client request's calls."""
+        """Move the pending charges of `part` into this bill. `part` has collected them for some calls of the same
+        client request."""
         self._receipts += part._receipts
         self._replaced += part._replaced
         part._receipts.clear()
@@ -110,7 +114,8 @@ class Bill:
         """Charge the API key for exactly the calls in the guard's decision `served`, instead of the charges collected
         so far. For example, a call that was broadcast to several nodes is charged once.
 
-        Do nothing if the request is part of another request that is charged separately."""
+        Do nothing if the relay has sent this request itself, to serve a client's request that is already being
+        charged."""
         key = self.key or served.key
         if key == NO_KEY or served.allowed is None or self._outer == receipts.CHARGED:
             return
@@ -143,8 +148,8 @@ class Bill:
                 self.commit()
 
     def commit(self) -> None:
-        """Finalize the pending charges to the API key, because the response is being written to the client. Inside a
-        `postponed` block, this takes effect when the block ends."""
+        """Finalize the pending charges to the API key, because the response is being written to the client. While a
+        body is streamed under `with self.postponed(…)`, they are only finalized when that context exits."""
         self._is_committed = True
         if not self._is_postponed:
             self._settle(is_served=True)

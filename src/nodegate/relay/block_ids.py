@@ -1,7 +1,7 @@
 """Parses the arguments that identify a block: by number, tag or hash. Pure.
 
-Whatever geth accepts has the meaning that it has there, here and in the guard (`tests/guard/test_block_ids.py`). Other
-nodes also accept leading zeros, decimal strings and JSON integers, which are unambiguous."""
+This module and the guard both interpret an argument as geth does (see `tests/guard/test_block_ids.py`). Leading zeros,
+decimal strings and JSON integers are accepted too, because other nodes allow them and they are unambiguous."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ FINALITY_TAGS = ("safe", "finalized")
 TAGS = frozenset({EARLIEST, LATEST, PENDING, *FINALITY_TAGS})
 
 _MAX_NUMBER_CHARS = 18
-"""The maximum length of a block number: `0x` and 16 digits. It keeps an address with leading zeros from passing as
-one."""
+"""The maximum length of a block number: `0x` and 16 digits. Without this limit, an address such as `0x000…001` could be
+mistaken for a block number."""
 
 _HASH = re.compile(r"0[xX][0-9a-fA-F]{64}|[1-9A-HJ-NP-Za-km-z]{32,44}")
 """Matches the hash of a block or transaction: hexadecimal, or base58 on IOTA."""

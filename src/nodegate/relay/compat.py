@@ -23,16 +23,16 @@ OLD_WORKER_LIFETIME = 600.0
 class CompatibleClient(Client):
     """An HTTP client that sends the header names of release 0.4.0 while HAProxy workers of that release may be running.
 
-    Any connection may lead to an old worker, whichever worker the client's request came from, and all workers accept
-    the old names."""
+    It uses the old names for every request in that time, because it cannot know which worker a connection leads to, and
+    new workers accept them too."""
 
     def __init__(self, socket: Path) -> None:
         super().__init__(socket)
         self._old_workers_until = 0.0
 
     def accept(self, headers: CIMultiDict[str]) -> None:
-        """If an incoming request is from an old HAProxy worker, add the current header names to it, and send the old
-        names for as long as that worker may live."""
+        """If an incoming request is from an HAProxy worker of release 0.4.0 or earlier, copy its internal headers to
+        their current names. Outgoing requests then use the old names for as long as that worker may live."""
         if CLIENT_NETWORK in headers or FORMER_NAMES[CLIENT_NETWORK] not in headers:
             return
         self._old_workers_until = time.monotonic() + OLD_WORKER_LIFETIME

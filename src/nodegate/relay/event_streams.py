@@ -41,7 +41,8 @@ MAX_EVENT_BYTES = 4 * 2**20
 another."""
 
 ATTEMPT_INTERVAL, ROUND_INTERVAL = 0.25, 2.0
-"""Minimum seconds between two attempts to open a node's event stream: normally, and after all nodes have failed."""
+"""Minimum seconds between two attempts to open a node's event stream. The first value applies before trying the next
+node, and the second before starting over when all nodes have failed."""
 
 STABLE_SECONDS = 5.0
 """Seconds that a node's event stream must last to count as stable. If it ends sooner, the next attempt avoids the
@@ -68,9 +69,9 @@ def complete_length(text: bytes | bytearray, start: int = 0) -> int:
 class EventStream:
     """One client's stream of server-sent events, which fails over to another node when the current node's stream ends.
 
-    Create it in the task that serves it, because `drop` cancels that task. `current_policy` returns the name of a
-    pool's policy. The public attributes let the relay recheck whether HAProxy would still allow the stream (the
-    protocol `admission.Admitted`)."""
+    Create it in the task that serves it, because `drop` disconnects the client by cancelling that task.
+    `current_policy` returns the name of a pool's policy. The public attributes describe the client's request, which the
+    relay repeats to check that HAProxy would still allow it (see `admission.Admitted`)."""
 
     def __init__(
         self, request: Request, name: str, gateway: Client, current_policy: Callable[[str], str]
@@ -124,8 +125,8 @@ class EventStream:
         self._request.start(reply.status, headers, int(length) if length else None)
 
     async def _follow(self, reply: Reply | None, decision: Decision, reservation: Reservation) -> None:
-        """Forward the events of `reply` to the client, and fail over to another node whenever a stream ends. Return
-        once the search for a node with a stable stream has timed out."""
+        """Forward the events of `reply` to the client, and fail over to another node whenever a stream ends. Give up
+        and return if no node has kept a stream open for some time (`SEARCH_SECONDS`)."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + SEARCH_SECONDS
         attempts: list[Attempt] = []
@@ -192,7 +193,8 @@ def _attempts_after(attempts: list[Attempt], reply: Reply) -> list[Attempt]:
     """Add the node that sent this reply to the failed attempts, so that HAProxy avoids it for the next event stream.
     Return an empty list if HAProxy had no node left, so that all are tried again.
 
-    If the node responded with an error, the recorded reason also restricts HAProxy to trusted nodes."""
+    If the node has responded with an error instead of a stream, its attempt is marked so that HAProxy tries only
+    trusted nodes next."""
     number, server, _ = parse_responder(reply.headers.get(ANSWERED, ""))
     if not number or not server:
         return []

@@ -25,7 +25,8 @@ class Declaration(NamedTuple):
 
 
 class Guards:
-    """The active policies, loaded from `file`: HAProxy's startup map, which the daemon rewrites on each change."""
+    """Loads the active firewall policies into the guard library, and reloads them when they change. `file` is the map
+    file from which HAProxy reads them at startup, and which the daemon keeps up to date."""
 
     def __init__(self, file: Path) -> None:
         self._file = file

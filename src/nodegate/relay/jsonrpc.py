@@ -1,7 +1,8 @@
 """Parses and builds JSON-RPC messages, and the WebSocket frames that carry them. Pure.
 
-Ids and results are not decoded, and fractions keep their spelling. The guard has refused the requests that parsers read
-differently: those with duplicate fields, with JSON-RPC's field names in another case, or with very large integers."""
+Ids and results stay raw JSON, and a number such as `1.50` is not rewritten. The relay and the nodes read a request
+alike, because the guard has already refused ambiguous ones: those with duplicate fields, with JSON-RPC's field names in
+another case, or with very large integers."""
 
 from __future__ import annotations
 
@@ -23,8 +24,6 @@ NULL = Raw(b"null")
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A parsed JSON-RPC call."""
-
     text: bytes
     """The whole call's JSON, as the client wrote it."""
     id: str
@@ -99,7 +98,8 @@ def call_texts(batch: bytes) -> list[Raw]:
 
 
 def batch_ids(body: Buffer) -> list[Raw] | None:
-    """The ids of a batch's calls or responses. None unless it is an array of objects that all have one."""
+    """Return the ids of a batch's calls or responses, or None unless the body is an array of objects that all have an
+    id."""
     try:
         return [each.id for each in _IDS.decode(body)]
     except (ValueError, RecursionError):
@@ -150,8 +150,8 @@ def items_of(response: Buffer, call_id: str) -> memoryview | None:
 
 
 def parse_responses(body: Buffer, ids: Sequence[str]) -> list[Response] | None:
-    """Parse the responses in a body, and order them like the calls' ids. Return None unless the ids are distinct, and
-    each has exactly one well-formed response that spells it identically."""
+    """Parse the responses in a body, and order them like the calls' ids. Return None if `ids` has duplicates, or unless
+    each id has exactly one well-formed response. Ids are compared as raw JSON, so `1.0` does not match `1`."""
     by_id = {}
     try:
         if bytes(body[:1]) == b"[":
@@ -230,7 +230,8 @@ OVER_BUDGET = error_object(
 
 @dataclass(frozen=True, slots=True)
 class RawJson:
-    """A result that is encoded already, in `chunks`: parsing and encoding megabytes would block the event loop."""
+    """A result that is already JSON, in `chunks`, and is sent to the client unchanged. Parsing and encoding a result of
+    several megabytes would block the event loop."""
 
     chunks: Sequence[Buffer]
 
@@ -278,8 +279,10 @@ def hash_prefix(block_or_transaction: str) -> str:
 
 
 def parsed_size(body: bytes | bytearray) -> int:
-    """Estimate the bytes that a request takes once it is parsed, split and encoded again. The count of JSON values is
-    capped, because the guard limits it."""
+    """Estimate the bytes of memory that a request takes once it is parsed, split and encoded again.
+
+    The estimate is three copies of the body, plus an overhead for each JSON value. Values are counted by their commas,
+    up to a cap, because the guard refuses requests with too many values."""
     return 3 * len(body) + 100 * min(body.count(b","), 100_000)
 
 
@@ -289,7 +292,8 @@ def notification(subscription: str, value: bytes) -> bytes:
 
 
 def text_frame(text: bytes, *, is_first: bool = True, is_last: bool = True) -> bytes:
-    """A WebSocket frame of a server (RFC 6455, section 5.2): a message, or a fragment of one."""
+    """Build an unmasked WebSocket frame, as a server sends it, for a text message or a fragment of one (RFC 6455,
+    section 5.2)."""
     start = 0x80 * is_last | is_first
     size = len(text)
     if size < 126:

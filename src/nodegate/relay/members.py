@@ -11,8 +11,8 @@ from nodegate.common.model.holdings import Holdings
 from nodegate.common.model.trust import Trust
 
 MIN_INDEXING_BLOCKS = 16
-"""The minimum number of newest blocks whose logs a node may not have indexed yet. It is also the default while the
-block time is unknown, as on a chain that has made no block yet."""
+"""The least number of newest blocks for which the relay assumes that a node may still be indexing logs. A pool's actual
+number depends on its block time, and is this minimum while the block time is unknown."""
 
 DISTANT_ROUND_TRIP = 0.06
 """The round-trip time in seconds from which a node counts as distant, and gets longer timeouts. For a nearer node, the
@@ -35,19 +35,21 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the relay should avoid optional calls, because only providers serve the pool and each call has a
     price."""
     holdings: dict[str, Holdings] = {}
-    """The history that each node has, by HAProxy's server name; empty while all nodes have the same."""
+    """The range of old blocks and state that each node keeps, by HAProxy's server name; empty while all nodes keep the
+    same."""
     indexing_blocks: int = MIN_INDEXING_BLOCKS
     """The number of newest blocks whose logs a node may not have indexed yet, even if the blocks are finalized."""
     distant: frozenset[str] = frozenset()
     """HAProxy's server names of the nodes with a long round-trip time, whose calls get longer timeouts."""
 
     def is_distant(self, server: str) -> bool:
-        """Whether a server has a long round-trip time. For an empty name, which lets HAProxy choose, whether any
-        has."""
+        """Whether a server has a long round-trip time. An empty name means that HAProxy will choose the server, so the
+        result is then True if any of the pool's servers is distant."""
         return server in self.distant if server else bool(self.distant)
 
     def allowance(self, *servers: str) -> float:
-        """The seconds to add to the timeout of calls to these servers."""
+        """The seconds to add to the timeout of calls to these servers: 0, unless one of them has a long round-trip
+        time."""
         return DISTANCE_ALLOWANCE if any(map(self.is_distant, servers)) else 0.0
 
     def first_tier(self, nodes: Collection[str]) -> list[str]:

@@ -85,7 +85,7 @@ class Response(NamedTuple):
 
 
 async def _require_server(response: aiohttp.ClientResponse) -> None:
-    """Raise ClientError if a request was pinned to one server (headers `SERVER` and `ONCE`), but HAProxy used
+    """Raise ClientError if the request's headers demand one particular server without retries, but HAProxy has used
     another."""
     headers = response.request_info.headers
     server = headers.get(SERVER) if ONCE in headers else None
@@ -200,8 +200,8 @@ class NodeClient:
         return [json_field(response, "result") for node, response in responses.items() if node]
 
     def source_of(self, block_hash: str) -> str:
-        """Return HAProxy's id and name of the server that last returned this block to `call`; empty if none has. The
-        call's round-robin index does not identify the server, because HAProxy may have failed over."""
+        """Return HAProxy's id and name of the server from which the method `call` last fetched this block; empty if
+        unknown. After a failover by HAProxy, this is not the server that the relay had asked for."""
         return self._sources.get(optional_hash(block_hash) or "", "")
 
     async def send(

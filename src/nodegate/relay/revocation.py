@@ -33,10 +33,11 @@ class _KeyUse(NamedTuple):
     pool: str
     origin: str
     opened_under: Guard | None
-    """The guard of the policy that was active when the connection opened."""
+    """The pool's policy, as loaded into the guard when the connection opened. Comparing it with the current one shows
+    whether the policy has changed since."""
     excluded_third_parties: bool = False
-    """Whether the connection has avoided the pool's third parties from the start, because its API key was already
-    limited to trusted nodes. If so, that limit is no reason to close the connection."""
+    """Whether the pool had third parties, and the API key was limited to trusted nodes, when the connection opened. If
+    both become true only later, the relay closes the connection, because it may be using a third party."""
 
 
 class Revocations:
@@ -104,8 +105,8 @@ class Revocations:
 
 
 def _is_trusted_only(use: _KeyUse, guard: Guard | None) -> bool:
-    """Whether an API key is limited to trusted nodes. A dummy request is enough to find out, because the guard reports
-    the limit even in a refusal."""
+    """Whether an API key is limited to trusted nodes. To find out, this has the guard validate a dummy request with the
+    key. The guard's decision states the key's restriction even if it refuses the request."""
     headers = [("x-api-key", encode(use.secret)), ("origin", encode(use.origin))]
     return guard is not None and guard.validate("GET", b"/", headers, b"").call.trust is TrustNeed.ONLY
 
@@ -113,8 +114,9 @@ def _is_trusted_only(use: _KeyUse, guard: Guard | None) -> bool:
 def _refusal(use: _KeyUse, guard: Guard | None) -> str:
     """Return the name of the firewall rule that now refuses a connection's API key, or an empty string if it is valid.
 
-    Stored keys are always checked. A key that a policy declares is checked only after the policy has changed, because
-    HAProxy may have admitted the key before the relay knew of it."""
+    A key from the gateway's key store is always checked. A key that is declared in a policy is checked only if the
+    policy has changed since the connection opened. Until then, the relay's copy of the policy may be older than
+    HAProxy's, and lack a key that has just been added."""
     has_new_policy = guard is not None and guard is not use.opened_under
     if has_new_policy or use.secret.startswith(KEY_PREFIX):
         return key_refusal(use.secret, use.pool, use.origin, guard)

@@ -97,8 +97,8 @@ TAKEOVER_CHECK_INTERVAL = 0.2
 """Seconds between checks whether another relay has taken over the socket, while one is starting."""
 
 SUCCESSOR_CHECK_INTERVAL = 0.5
-"""Seconds between checks whether a new relay is starting. The check cannot miss one: the new relay's socket exists
-throughout its imports, which take longer than this."""
+"""Seconds between checks whether a new relay is starting to replace this one, which shows as a second socket file. That
+file exists while the new relay imports its modules, which takes longer than this interval."""
 
 RECHECK_TIMEOUT = 5.0
 """Seconds to wait for HAProxy's response when the relay asks whether an open connection would still be allowed."""
@@ -189,8 +189,10 @@ class Server:
         return self.clients() if path == "/clients" else self.state()
 
     def _take_over(self, request: Request) -> asyncio.Protocol | None:
-        """Return aiohttp's protocol for a WebSocket or gRPC request, and None for any other. aiohttp can keep the
-        connection, because HAProxy does not share it with other requests."""
+        """Hand the connection of a WebSocket or gRPC request over to aiohttp, by returning aiohttp's protocol. Return
+        None for any other request, which the relay's own HTTP server handles.
+
+        aiohttp never has to hand the connection back, because HAProxy does not reuse it for other requests."""
         headers = request.headers
         self._gateway.accept(headers)
         if _is_for_dispatcher(request) or EVENT_STREAM in headers or _is_recheck(request):
@@ -275,8 +277,8 @@ class Server:
         return self._followers[pool]
 
     async def _log_index(self, request: Request) -> None:
-        """Respond with whether each requested server has indexed a block's logs, as lines `STATE HEIGHT HASH
-        SERVER`."""
+        """Serve a request that asks which of some servers have indexed a block's logs. The response has one line per
+        server, `STATE HEIGHT HASH SERVER`, with a state such as `indexed`, `late` or `absent`."""
         block, *servers = request.headers[LOG_INDEX].split(" ")
         states = await self._follower(request.headers[POOL]).log_index.states(block, servers)
         lines = (f"{index.state} {index.height} {index.hash} {server}\n" for server, index in states.items())
@@ -366,8 +368,8 @@ class Server:
             await writer.end()
 
     def _bill_only(self, request: Request, served: list[Call]) -> None:
-        """Bill only the calls that were served. The request's other calls are free, as they got the gateway's own
-        errors."""
+        """Charge the API key only for the calls in `served`. The request's other calls are free, because they have
+        failed."""
         with Bill.of(request.headers) as bill:
             if bill.key and served:
                 guard = self._dispatcher.guards.for_policy(policy_of(request))
@@ -396,8 +398,8 @@ class Server:
             size = sum(map(len, chunks))
             try:
                 if size > SMALL_RESPONSE_BYTES:
-                    # The memory reservation grows only to the response's size, not by it, because it already covers any
-                    # result that was fetched from a node.
+                    # The reservation grows only by the part of the response that it does not cover yet. If the result
+                    # was fetched from a node, its bytes were reserved at that time.
                     await reservation.grow(max(0, size - reservation.size))
             except OverBudget:
                 chunks = error(call, OVER_BUDGET)
@@ -485,7 +487,8 @@ def _is_recheck(request: Request) -> bool:
 
 
 async def _until_replaced(paths: Paths, stop: asyncio.Event) -> None:
-    # The relay also stops if HAProxy's directory disappears, even before the first check.
+    # If the socket file is missing, as when HAProxy's directory was deleted, `stat` fails, and the relay stops as if it
+    # had been replaced.
     with suppress(OSError):
         inode = paths.subscriptions_socket.stat().st_ino
         while paths.subscriptions_socket.stat().st_ino == inode:

@@ -43,8 +43,8 @@ MIN_IDLE_CORES = 0.7
 """The idle CPU, in cores, that a new worker requires. With less, it would only take CPU from HAProxy and the relay."""
 
 IDLE_SHARE = 0.4
-"""The mean load per process, as a fraction of a core, below which the relay has a worker too many. It is computed as if
-that worker had already stopped and the other processes had taken over its load."""
+"""The load, as a fraction of a core, below which a worker is unneeded. It is compared with the mean load that the
+relay's other processes would have if one worker stopped."""
 
 IDLE_CHECKS = 60
 """The number of consecutive checks at which a worker must be unneeded before it is stopped."""

@@ -25,8 +25,8 @@ from nodegate.relay.members import Members
 MAX_TRUSTED_WITNESSES = 3
 
 MAX_OWNER_WITNESSES = 15
-"""The most third parties that one audit asks. With this many, a few colluding owners cannot be the majority by
-chance."""
+"""The most third parties on which one audit repeats a call, so that they can vote on its result. They are chosen at
+random, and with this many, a few colluding owners cannot be the majority by chance."""
 
 Ask = Callable[[str, Query], Awaitable[Any]]
 """Sends a query to the node with the given id. Returns the node's result, or None after any error."""
@@ -38,8 +38,8 @@ class Verdict:
 
     outcome: Outcome
     testimony: Testimony | None = None
-    """How the audited result compares with that of the first node that repeated the call. It is set only if the result
-    could not be verified, or if other volunteers back the result against the trusted nodes."""
+    """Details of comparing the audited result with another node's, such as the field that differs. It is set only if
+    the result could not be verified, or if trusted nodes contradict it while other volunteers' nodes confirm it."""
     lie: Lie | None = None
     """The proof against the audited node, if the outcome is `LIE`."""
     contested: tuple[str, ...] = ()
@@ -54,20 +54,20 @@ class Audit:
     node: str
     """The id of the audited node."""
     pool: AuditedPool
-    """The pool's kind and the blocks that its nodes have, as the daemon had last reported them when the audit began. A
-    retry gets newer data."""
+    """The daemon's data about the audited node's pool, such as which blocks each node has, as of the start of this
+    attempt at the audit."""
     members: Members
     ask: Ask
     random: Random
     size: int = 0
     """The bytes of the audited request and response. Large results are compared outside the event loop."""
     last_attempt: bool = False
-    """Whether this is the audit's retry, made after the other nodes have caught up with the audited one. Only in that
-    retry does a result that they cannot verify count against the audited node."""
+    """Whether the audited node is blamed if other nodes cannot verify its result. It is False in an audit's first
+    attempt, when those nodes may just be lagging, and True in the retry if they have caught up."""
 
     def can_check(self, claim: Claim) -> bool:
         """Whether the audited result could be checked at all, assuming that another node has all of the pool's
-        finalized blocks. For example, a result of `null` or of `eth_call` cannot."""
+        finalized blocks. For example, audits never check a result of `null`, or any result of `eth_call`."""
         last_final = max((each.last_final for each in self.pool.nodes.values()), default=-1)
         witness = Coverage(last_final=last_final, honours_block=True)
         return bool(checks_of(claim, self.pool, self.pool.coverage(self.node), witness))
@@ -80,8 +80,8 @@ class Audit:
         """Repeat an audited call on other nodes, and decide whether the audited node's result is confirmed, a lie, or
         undecided. Further nodes are asked only if the first does not confirm the result.
 
-        `choice` is a random number from 0 to 1. If another node's result lacks several of the audited items, such as
-        logs, it selects the one that is looked up separately."""
+        `choice` is a random number from 0 to 1. If the audited result has items, such as logs, that another node's
+        result lacks, the audit searches that node for just one of them with extra calls. `choice` picks that item."""
         witnesses = self.witnesses()
         first = await self._consult(witnesses[0], claim, choice) if witnesses else None
         if first and first.needs and not self._has_data(first.needs, witnesses[0]):
@@ -131,11 +131,11 @@ class Audit:
         return agreeing >= MIN_OWNERS and 2 * agreeing > all_owners
 
     async def _is_unverifiable(self, witnesses: list[str], claim: Claim, choice: float) -> bool:
-        """Whether a result that the first of `witnesses` could neither confirm nor refute counts against the audited
-        node.
+        """Whether to blame the audited node for a result that the node `witnesses[0]` could neither confirm nor refute.
 
-        That first node must respond to a test call, because a broken node can verify nothing. If it is a third party,
-        another one must also fail to confirm the result, so that no volunteer can discredit another alone."""
+        There is no blame if `witnesses[0]` fails a test call, because a broken node can verify nothing. If it is a
+        third party, a second node from the list must also fail to confirm the result, so that one volunteer alone
+        cannot discredit another."""
         if not await self._responds(witnesses[0]):
             return False
         if self.members.trust.is_trusted(witnesses[0]):
@@ -218,8 +218,8 @@ class Audit:
         return own is not None and bool(own == await self._block_hash(witness, height))
 
     async def _responds(self, witness: str) -> bool:
-        # The normal test is to ask the node for a block's hash. For kinds of node without such a call, this method runs
-        # only after the node has returned a result in this audit, which is proof enough.
+        # This method tests that a node works by asking it for a block's hash. A kind of node that has no such call
+        # passes untested: its audits only get here after the node has returned a result.
         if audits_of(self.pool.kind).block is None:
             return True
         return await self._block_hash(witness, max(0, self.pool.coverage(witness).last_final)) is not None

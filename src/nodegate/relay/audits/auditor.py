@@ -48,7 +48,8 @@ CREDIT_PER_CALL = 1.25
 one in 28 of a third party's calls, so audits cause at most about 4.5% more calls."""
 
 MAX_CREDIT = 50.0
-"""The most unused audit calls that can be saved up for one owner's nodes."""
+"""The burst size of the token bucket that limits audits: the most calls to other nodes that can be saved up for
+auditing one owner's responses."""
 
 MAX_TEXT_CHARS = 200
 
@@ -81,7 +82,8 @@ class Auditor:
         self._updated_at = 0.0
         self._findings = Findings()
         self._credits: dict[str, float] = {}
-        """The number of audit calls to other nodes that may still be made, by owner of the audited nodes."""
+        """For each owner, the number of calls to other nodes that audits of its responses may still make. This is a
+        token bucket, which each sampled call refills a little."""
         self._exemptions = retries.Exemptions()
         self._held_bytes: Counter[str] = Counter()
         self._backlog = Backlog(self._random)
@@ -173,11 +175,11 @@ class Auditor:
             self._record(sample.pool, owner, claim, verdict)
 
     async def _audit_submissions(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> None:
-        """Audit the calls that have executed a transaction. If one stays undecided, defer the sample until a trusted
-        node is available.
+        """Audit the calls in a sampled request that have executed a transaction. If an audit reaches no verdict, queue
+        the sample to be audited again when a trusted node is available.
 
-        These audits do not count against the owner's limit on audit calls, so they neither displace other audits nor
-        are displaced by them."""
+        Other audits share a per-owner limit on the calls that they make. These are exempt from it, so they neither
+        displace other audits nor are displaced by them."""
         audit = replace(audit, ask=partial(self._ask, sample, audit.pool, None))
         is_undecided = False
         for claim in claims:
@@ -219,8 +221,9 @@ class Auditor:
             size += len(body or b"")
             if body is None or size > SPARE_BYTES:
                 return False
-            # An empty result from the trusted node does not prove that a list or block is small, because that node may
-            # just lack it. Only a single item, such as a receipt, is assumed to be small anyway.
+            # The size of the trusted node's response shows whether the audited node has padded its own. But an empty
+            # result says nothing about the true size of a list or block, because the trusted node may just lack the
+            # data. It is accepted only if the call asks for one item, such as a receipt, which is assumed to be small.
             is_one_item = all(
                 each.rule.subject and each.rule.items is None for each in items_of(claim, audit.pool)
             )
@@ -229,18 +232,19 @@ class Auditor:
         return True
 
     def _may_retry(self, owner: str, verdict: Verdict) -> bool:
-        """Whether an audit is inconclusive, and the owner's limits on audit calls and memory allow a second attempt.
+        """Whether to retry an audit: it was inconclusive, and the audits of this owner's nodes are within their limits
+        on calls and memory.
 
-        Retries get only part of the memory, so that new audits take precedence. The limit on calls does not apply if
-        another node should have been able to verify the result, so that a liar cannot escape by being costly to
-        check."""
+        The memory limit is lower for retries, so that new audits take precedence. The limit on calls is waived for a
+        suspicious result, which another node should have been able to confirm but could not. Otherwise a liar could
+        escape by being costly to check."""
         has_credit = verdict.testimony is not None or self._credits.get(owner, 0) > 0
         has_memory = self._held_bytes[owner] < (MAX_HELD_BYTES // 2 - self._held_bytes.total()) // 2
         return verdict.outcome is Outcome.INCONCLUSIVE and has_credit and has_memory
 
     def _add_credit(self, owner: str, calls: float) -> None:
-        """Adjust the number of audit calls left for an owner. It may go negative, so that a running audit can
-        finish."""
+        """Add `calls` to the token bucket that limits how many calls the audits of this owner's nodes may make. A
+        negative number spends tokens. The balance may fall below zero, so that a running audit can finish."""
         self._credits[owner] = min(MAX_CREDIT, self._credits.get(owner, 0) + calls)
 
     @contextmanager

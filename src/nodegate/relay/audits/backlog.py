@@ -17,8 +17,8 @@ MIN_SAMPLE_BYTES = 2**13
 bounds the number of waiting audits."""
 
 MAX_DEFERRALS = 3
-"""How often one sample's audit may be deferred. Once is not enough, because a trusted node may still count as available
-for a moment after it has died."""
+"""The most times that a sampled response is queued to be audited when a trusted node is available. Once is not enough:
+the audit may resume with a trusted node that has just died, before the health checks have noticed."""
 
 
 class Backlog:

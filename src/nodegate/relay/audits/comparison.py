@@ -117,8 +117,8 @@ class Comparison:
         """Sort another node's list (`expected`) into the order of the audited node's (`claimed`), so that unordered
         lists can be compared item by item.
 
-        At the first claimed item without a match, append any unmatched item and stop, so that the comparison reports a
-        difference there."""
+        If an item of `claimed` has no match, the returned list ends at that position, with a leftover item of
+        `expected`. The caller's comparison then reports these two items as different."""
         left = list(expected)
         ordered: list[Any] = []
         for item in claimed:

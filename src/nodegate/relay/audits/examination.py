@@ -1,16 +1,15 @@
 """Checks an audited result against one other node, the witness. Pure: it yields its queries instead of sending them.
 
-The request and the witness decide what is compared. By omitting fields or misreporting its height, the suspect (the
-audited node) can make a lie unverifiable, but cannot turn the check off. There are exceptions, in which an honest node
-would fail too. `Check.is_possible` skips the check for:
+The audited node, the suspect, must not be able to turn the check off. By omitting fields or misreporting its height, it
+can at most make a lie unverifiable, which also counts against it. The check is skipped only where an honest node could
+fail it too:
 
 - a read of state, if the probes have found that the suspect ignores the block parameter;
 - a result that looks like pruned state, unless the suspect is known to have that block's state;
 - the last page of a list of blocks, if the suspect may have pruned one of them;
 - a result with nothing to compare, such as `null`.
 
-An item that the witness cannot find also stays undecided if it may be pending, orphaned or pruned.
-"""
+An item that the witness cannot find also stays undecided if it may be pending, orphaned or pruned."""
 
 from __future__ import annotations
 
@@ -55,8 +54,9 @@ class Testimony:
     height: int | None = None
     """The height of the block that an unverifiable result refers to, if known."""
     version: str = ""
-    """For a mutable item, such as an on-chain object, of which the two compared nodes have different versions: the
-    version on the node that repeated the call. If it has changed again by the retry, the audited node is excused."""
+    """The version of a mutable item, such as an on-chain object, on the node that repeated the audited call. It is set
+    if the audited node has returned a different version. If the audit's retry finds yet another version, the item
+    changes too fast to be compared, and the audited node is not blamed."""
     needs: Need | None = None
     """The block history that a node needs to verify the audited result, such as all blocks for a transaction of unknown
     age. If the node that repeated the call lacks this history, the audit asks another node."""
@@ -67,9 +67,11 @@ Examination = Generator[Query, Any, Testimony | None]
 result (None on failure). It returns the outcome of the check, or None if that node cannot decide."""
 
 _MAY_BE_LISTED = Testimony(CheckStatus.PARTLY_CONFIRMED)
-"""A sentinel that ends the search for an audited item, such as a receipt, without a verdict. Another node has the
-item's block, and either lists the transaction's hash in it or has pruned the list. Neither says whether the item's
-content is right."""
+"""A sentinel that ends the check of an audited item, such as a receipt, without a verdict.
+
+If another node cannot find a receipt, the audit fetches the receipt's block from that node. A block that omits the
+transaction contradicts the receipt. This sentinel means that the block lists the transaction, or that its list is
+pruned, which says nothing about the receipt's content."""
 
 
 def checks_of(claim: Claim, pool: AuditedPool, suspect: Coverage, witness: Coverage) -> list[Check]:
@@ -83,8 +85,8 @@ def examine(claim: Claim, checks: list[Check], choice: float) -> Examination:
     """Repeat an audited call on another node, run the checks on the two results, and return the outcome that is worst
     for the audited node.
 
-    `choice` is a random number from 0 to 1. If the other node's result lacks several of the audited items, such as
-    logs, it selects the one that is looked up separately."""
+    `choice` is a random number from 0 to 1. If the audited result has items, such as logs, that the other node's result
+    lacks, the audit searches that node for just one of them with extra calls. `choice` picks that item."""
     if not checks:
         return None
     result = yield claim.query
@@ -132,8 +134,10 @@ class Check:
 
     def against(self, result: Any, choice: float) -> Examination:
         """Compare each item of the audited result, such as a log, with another node's `result`, and return the worst
-        outcome. Of the items that this leaves undecided, the random number `choice` selects one to look up
-        separately."""
+        outcome.
+
+        Some items may be missing from `result`, or differ in a way that proves nothing. The audit searches the other
+        node for just one of them with extra calls. `choice`, a random number from 0 to 1, picks that item."""
         if pruning.may_be_pruned(self._items, result, self._witness):
             return None
         if pruning.is_last_page(self._items, result):
@@ -175,8 +179,9 @@ class Check:
 
         `mine` is the audited node's value, and `theirs` the other node's. If a value for an old block looks like pruned
         state, the difference counts only after the node that returned it has proven to have that block's state."""
-        # A wrong value proves no lie if the audited node has pruned the requested state, or has not been probed for
-        # reads at old blocks yet. A liar could arrange either, so the result still counts as unverifiable.
+        # A wrong value proves no lie if the audited node has pruned the requested state, or if no probe has shown yet
+        # that it honours the block parameter. The result is marked unverifiable instead of being ignored, because a
+        # liar could bring about either situation on purpose.
         if not self._suspect.honours_block or pruning.has_pruned_state(self._items, self._suspect):
             testimony = replace(testimony, status=CheckStatus.UNVERIFIABLE)
         if pruning.is_recent(self._items, self._witness):
@@ -198,7 +203,8 @@ class Check:
         is_fixed = items.has_same_anchor(item, other) if self._rule.anchor else height is None
         if is_fixed or items.has_other_subject(item, other):
             return testimony
-        # Some chains include one transaction in two blocks, so a different height alone proves nothing.
+        # If the two nodes place a transaction at different heights, their results for it may differ without a lie,
+        # because some chains include one transaction in two blocks.
         is_elsewhere = items.anchor(item) and items.height_of(item) not in {None, items.height_of(other)}
         if height is None and is_same_subject and not is_elsewhere:
             height = items.height_of(other)
@@ -207,9 +213,11 @@ class Check:
         return self._at_final_block(testimony, height)
 
     def _at_final_block(self, testimony: Testimony, height: int) -> Testimony:
-        """Restrict when two nodes' contradicting results for a finalized block count as a lie: only after a check that
-        both are on the same chain. If the audited node is not known to have that block, its result is merely
-        unverifiable."""
+        """Adjust the outcome of comparing two nodes' results for a finalized block, so that a fork is not mistaken for
+        a lie.
+
+        A contradiction is flagged, so that the audit first checks that both nodes are on the same chain. If the audited
+        node is not known to have the finalized block, the contradiction is downgraded to "unverifiable"."""
         if testimony.status is not CheckStatus.CONTRADICTED:
             return testimony
         if self._suspect.has_final(height):
@@ -233,8 +241,8 @@ class Check:
             return None
         if self._rule.height or self._items.anchor(item) is None:
             height = self._items.height_of(item)
-            # A pruned node may return an old transaction without its height. If the other node does not know that
-            # transaction, the audit must therefore ask a node with the full history.
+            # A transaction without a height in the audited result may be very old, because pruned nodes can omit the
+            # height. So if the node that repeated the call cannot find it, the audit asks a node that has all blocks.
             may_be_old = self._rule.height and height is None and not self._claim.is_submission
             needs = Need((Data.BLOCKS,)) if may_be_old and theirs is None else None
             return Testimony(CheckStatus.UNVERIFIABLE, finding.text, height=height, needs=needs)
@@ -251,7 +259,8 @@ class Check:
         if rule.may_be_unknown or (rule.may_be_pending and not has_anchor and height is None):
             return True
         can_be_looked_up = all(self._query(item, source) for source in rule.sources)
-        # An item from a finalized block is excused too: the node that could not find it may have pruned that block.
+        # The audited node is not blamed for an item that names a finalized block, because the node that failed to find
+        # the item may have pruned that block.
         return can_be_looked_up and height is not None and height <= self._witness.last_final
 
     def _query(self, item: Any, source: Source) -> Query | None:

@@ -68,8 +68,10 @@ class Items:
         return known
 
     def anchor(self, item: Any) -> list[Any] | None:
-        """Return the values that determine an item's content, such as its block's hash, or None if one is missing. A
-        pending item has no block hash, or one of zeros."""
+        """Return the field values that identify one immutable version of an item, such as a receipt's block hash.
+        Honest nodes that agree on these values must agree on the item's content.
+
+        Return None if a value is missing or a hash of zeros, as in a pending transaction."""
         values = [dig(item, path) for path in self.rule.anchor]
         if any(value in (None, "", [], _ZERO_HASH) for value in values):
             return None
@@ -114,10 +116,11 @@ def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
 
 
 def query_of(lookup: Lookup, values: Mapping[str, Any], *further: Any) -> Query | None:
-    """Build a query by filling the lookup's placeholders from `values`, and appending any further arguments.
+    """Build an audit's follow-up call from the template `lookup`, filling placeholders such as `{blockHash}` from
+    `values`. `further` is appended to the call's arguments.
 
-    Return None unless each value is a boolean, a number or an identifier: the values may come from a third party, which
-    must not dictate what other nodes are asked."""
+    Return None unless each inserted value is a boolean, a number or an identifier such as a hash. The values may come
+    from a third party, which must not dictate what other nodes are asked."""
     params = [_argument(each, values) if isinstance(each, str) else each for each in lookup.params]
     return None if None in params else Query(method=lookup.method, params=[*params, *further])
 

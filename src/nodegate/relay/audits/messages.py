@@ -25,7 +25,8 @@ class Outcome(StrEnum):
     UNCHECKABLE = "uncheckable"
     """No audit rule can check this call and result, or the response was too large to keep."""
     SKIPPED = "skipped"
-    """The audit did not run, because a limit was reached or the owner has just been caught lying."""
+    """The audit did not run, because the audits' limit on calls or memory was reached, or because the node's owner has
+    just been caught lying."""
 
 
 class Coverage(Struct, frozen=True, kw_only=True, omit_defaults=True):

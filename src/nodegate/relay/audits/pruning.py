@@ -17,7 +17,8 @@ UNPRUNED_BLOCKS = 100
 
 
 def has_pruned_state(items: Items, node: Coverage) -> bool:
-    """Whether the call reads state that the node is known to have pruned. Even a plausible value may be wrong there."""
+    """Whether the audited call reads state at a block that the node is known to have pruned. If so, even a plausible
+    result from that node may be wrong."""
     return items.rule.reads_state and items.height is not None and items.height <= (node.pruned or 0)
 
 
@@ -42,8 +43,8 @@ def may_be_pruned(items: Items, result: Any, node: Coverage) -> bool:
 
 
 def is_last_page(items: Items, result: Any) -> bool:
-    """Whether the result is the last page of a paginated list of blocks. Only that page is unreliable: on it, a pruned
-    IOTA node may pair checkpoints with the contents of other checkpoints."""
+    """Whether the result is the last page of a paginated list of blocks. Audits distrust that page because of a bug in
+    pruned IOTA nodes, which may return its checkpoints with the contents of other checkpoints."""
     field = items.comparison.differences.more_pages
     return field is not None and items.rule.may_be_shifted and dig(result, field) is not True
 
@@ -52,7 +53,8 @@ def may_be_shifted(items: Items, result: Any, node: Coverage) -> bool:
     """Whether a page of blocks may be wrong because of a known bug: on the last page of a list, an IOTA node pairs
     pruned checkpoints with the contents of other checkpoints.
 
-    The node may have pruned much since it was probed, so a last page is safe only if it has just the newest blocks."""
+    A last page is assumed to be affected unless all its blocks are near the node's head, because the node may have
+    pruned many more blocks since it was probed."""
     if not is_last_page(items, result):
         return False
     lowest = min((items.height_of(each) or 0 for each in items.of(result)), default=0)

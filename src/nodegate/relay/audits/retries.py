@@ -17,7 +17,8 @@ RETRY_DELAY = 2.0
 audited one."""
 
 MAX_RETRY_DELAYS = 10
-"""How many more times an audit's retry is delayed while the other nodes have not passed the audited node's height."""
+"""The most times that an audit's retry is postponed, to let the nodes that repeat the audited call get past the audited
+node's height."""
 
 MAX_FORK_DEPTH = 3
 """The depth in blocks of a fork that an honest node may briefly be on. The health checks eject a node on a deeper
@@ -42,10 +43,11 @@ async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Au
             break
         await asyncio.sleep(RETRY_DELAY)
     pool = current()
-    # The other nodes count as caught up if they have advanced at all. Otherwise a node could evade audits by claiming
-    # to be far ahead.
+    # The nodes that repeat the audited call count as caught up if they have advanced at all, even if they are still
+    # behind. Otherwise the audited node could evade audits by claiming to be far ahead.
     has_caught_up = target is None or lowest(pool) >= target or lowest(pool) > lowest(audit.pool)
-    # The audited node may have had a reorg since its response, so none of its blocks counts as finalized.
+    # The audited node may have responded from a block that a reorg has since replaced. The retry treats none of its
+    # blocks as finalized, so that a difference from the now finalized block is not taken for a lie.
     coverage = structs.replace(pool.coverage(audit.node), last_final=-1)
     pool = structs.replace(pool, nodes={**pool.nodes, audit.node: coverage})
     return replace(audit, pool=pool, last_attempt=has_caught_up)
@@ -54,13 +56,14 @@ async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Au
 class Exemptions:
     """Decides which unverifiable responses do not count against a node's owner.
 
-    Data that keeps changing is exempt, because it cannot be compared. An honest node may also be on an orphaned block
-    for a moment, which counts only once, however often clients ask for that block."""
+    A response about data that keeps changing is exempt, because two nodes cannot be compared on it. Of several
+    responses about one short fork, all but the first are exempt: an honest node may briefly be on an orphaned block,
+    and many clients may ask for that block."""
 
     def __init__(self) -> None:
         self._counted: dict[str, int] = {}
-        """For each owner, the height of the last unfinalized block about which a response could not be verified and was
-        held against the owner. It keeps one short fork from being penalised repeatedly."""
+        """For each owner, the height of the unfinalized block for which it was last blamed for an unverifiable
+        response. Further responses about nearby blocks are excused, so that one short fork is penalised only once."""
 
     def retain(self, owners: Container[str]) -> None:
         self._counted = {owner: height for owner, height in self._counted.items() if owner in owners}

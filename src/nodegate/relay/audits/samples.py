@@ -67,7 +67,8 @@ class Claim:
 
     @property
     def call(self) -> str:
-        """The call as the text that audit rules match: its REST path, or its method and JSON arguments."""
+        """The call as the string that the patterns in `audits.toml` are matched against: its REST path, or its method
+        and JSON arguments."""
         query = self.query
         return query.target or f"{query.method} {compact(query.params)}"
 
@@ -77,9 +78,11 @@ def compact(value: Any) -> str:
 
 
 def parse_sample(message: bytes, headers: Mapping[str, str]) -> Sample:
-    """Parse HAProxy's message: a line of metadata, then the request's and the response's bodies. Raises ValueError.
+    """Parse the message in which HAProxy sends a request and its response for an audit: a line of metadata, then the
+    two bodies. Raises ValueError.
 
-    The headers are optional, because HAProxy workers of an older release send none."""
+    The message's HTTP `headers` add details such as the response's status. HAProxy workers of older releases omit
+    them."""
     line, _, bodies = message.partition(b"\n")
     pool, server, weight, length, http_method, target = line.decode("latin-1").split(" ", 5)
     status = int(headers.get("x-status", 0))
@@ -117,8 +120,10 @@ def inflated(sample: Sample) -> Sample:
 
 
 def decode(body: bytes, kind: str) -> Any:
-    """Parse a response's JSON, or return `UNREADABLE`. The parser is as lenient as clients are, so that a stray byte
-    cannot hide a lie."""
+    """Parse a node's JSON response, or return the sentinel `UNREADABLE` if it is malformed.
+
+    Like some clients' parsers, this one tolerates flaws such as trailing bytes. Otherwise a node could add a stray byte
+    to a false result, which clients would read but audits could not."""
     fold = str if audits_of(kind).is_case_sensitive else str.casefold
     decoder = json.JSONDecoder(
         strict=False, object_pairs_hook=partial(_normalise_names, _spellings(kind, fold), fold)
@@ -137,10 +142,11 @@ def _spellings(kind: str, fold: Callable[[str], str]) -> dict[str, str]:
 def _normalise_names(
     spellings: Mapping[str, str], fold: Callable[[str], str], pairs: list[tuple[str, Any]]
 ) -> dict[str, Any]:
-    """Build a JSON object in which the audited fields have their canonical spelling.
+    """Build a dict from a JSON object's fields, and normalise the case of the names that audits compare: for example,
+    `BLOCKHASH` becomes `blockHash`.
 
-    Raises ValueError if an audited field has two different values, because clients' parsers differ in which they
-    take."""
+    Raises ValueError if such a field occurs twice with different values, because a client might then read another value
+    than the audit."""
     record: dict[str, Any] = {}
     for name, value in pairs:
         audited = spellings.get(fold(name))
@@ -177,7 +183,7 @@ def _results(response: Any, calls: int) -> list[tuple[str | None, Any]]:
     """Return the id and result of each JSON-RPC response in a parsed body. If the body is malformed, or has more than
     twice as many results as there were calls, return `[(None, UNREADABLE)]`.
 
-    A list is accepted in place of a single response and vice versa, as clients accept them."""
+    A single call may get a list, and a batch a single object. Both are audited, because clients accept them too."""
     objects = response if isinstance(response, list) else [response]
     results = [each for each in objects if isinstance(each, dict) and "result" in each]
     if response is UNREADABLE or len(results) > 2 * calls:
@@ -199,8 +205,9 @@ def _batch_claims(calls: list[Any], response: Any) -> list[Claim]:
     counts = Counter(map(_id_of, calls))
     by_id: dict[str | None, Any] = {_id_of(call): call for call in calls if counts[_id_of(call)] == 1}
     results = _results(response, len(calls))
-    # If all calls have numeric ids, a result with an unknown id makes the whole response count as unreadable. No honest
-    # node changes a numeric id that much, and a client may still match the result to a call by its position.
+    # A result whose id matches no call could evade the audit, and still reach a client that matches results by
+    # position. So it makes the whole response count as malformed. This applies only if all calls have numeric ids,
+    # which honest nodes echo reliably.
     has_strays = all(map(str.isdecimal, counts)) and any(name not in counts for name, _ in results)
     if has_strays or response is UNREADABLE:
         return [claim for call in calls for claim in _call_claims(call, UNREADABLE)]
@@ -208,8 +215,10 @@ def _batch_claims(calls: list[Any], response: Any) -> list[Claim]:
 
 
 def _call_claims(call: Any, result: Any) -> list[Claim]:
-    """Pair one JSON-RPC call with its result for an audit, as a list of one. Return an empty list if the call has
-    non-standard fields, or is a notification with an unreadable response: honest nodes send an empty body for those."""
+    """Pair one JSON-RPC call with its result for an audit, as a list of one.
+
+    Return an empty list, so that nothing is audited, if the call has non-standard fields. Do the same for a call
+    without an id whose response is not JSON, because honest nodes respond to notifications with an empty body."""
     if not isinstance(call, dict) or not call.keys() <= _CALL_KEYS:
         return []
     if result is UNREADABLE and call.get("id") is None:

@@ -16,8 +16,8 @@ def as_lookup(claim: Claim, kind: str) -> Claim:
     """If an audited call executes a transaction, replace the call with a lookup of that transaction, which is safe to
     repeat on other nodes.
 
-    The transaction's digest is computed from the request, because in its result a node could name another, successful
-    transaction."""
+    The digest to look up is computed from the client's request. The digest in the node's result is not used, because a
+    lying node could name another, successful transaction there."""
     submission = audits_of(kind).submission
     if submission is None or claim.query.method != submission.method:
         return claim

@@ -1,7 +1,8 @@
 """Decides which responses enter the persistent cache, and has them confirmed in the background.
 
-A result is stored once a second node has returned the same. A pool that has no second node of its own stores only
-blocks that match the hashes in their headers. Nodes that differ are reported to the daemon.
+A result is stored once a second node has returned the same. Providers are not asked for that, because they may bill the
+call. Without a second node, the default is to store only blocks, after checking them against the hashes in their
+headers. Nodes whose results differ are reported to the daemon.
 
 During a sustained run of cache misses, only a sample is confirmed at once. The other results are stored but not served.
 A second node confirms them when a client repeats the call, or once the run is over (see `backlog.py`)."""
@@ -42,13 +43,14 @@ from nodegate.relay.tasks import BackgroundTasks
 log = logging.getLogger("nodegate.cache")
 
 MAX_PENDING = 10_000
-"""The most results that may await a second node's confirmation. Further ones are not cached, or stay unconfirmed."""
+"""The most results that a second node may be confirming for the cache at one time. Beyond this limit, a new result is
+not cached, and an already stored one stays unconfirmed."""
 
 MAX_PENDING_BYTES = 64 * 2**20
 
 MAX_GROUP_BYTES = 65_536
-"""The total size of results at which a batch of calls for a second node to confirm is full. Large results are thus
-confirmed one by one."""
+"""The size limit for a batch of results that a second node confirms with one request before they are cached. The batch
+is closed once its results reach this size, so large results are confirmed one by one."""
 
 MIN_LARGE_BYTES = 4096
 """The response size from which the cache slices the result out of its JSON-RPC envelope, instead of parsing first the
@@ -102,14 +104,15 @@ class Admission:
         self._directory = directory
         self._checks: defaultdict[tuple[str, str], roots.ChainChecks] = defaultdict(roots.ChainChecks)
         self._reported_at: dict[str, float] = {}
-        """When the relay last told the daemon that two nodes' results differ, by a hash of the pool, method and
+        """When the relay last reported to the daemon that two nodes' results differ, by a hash of the pool, method and
         nodes."""
         self._nodes = nodes
         self._witnesses = Witnesses(nodes)
         self._sample = unconfirmed.Sample()
         self._markers = markers
         self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()
-        """The heights of finalized blocks and transactions, by pool, chain identity and hash."""
+        """A memo of the heights that were looked up for finalized blocks and transactions. The key is the pool, a
+        digest that identifies its chain, and the block's or transaction's hash."""
         self._pending: dict[tuple[str, str], asyncio.Task[None]] = {}
         """The task that is confirming each result, by pool and cache key."""
         self._pending_bytes = 0
@@ -123,15 +126,17 @@ class Admission:
         return name in self._pending
 
     async def wait_for(self, cache: PoolCache, keys: Iterable[str], node_seconds: float = 0.0) -> None:
-        """Wait briefly for any running confirmations of these cache keys. `node_seconds`, a node's expected response
-        time, extends the timeout."""
+        """Wait briefly while a second node is confirming results for these cache keys, so that the caller can then find
+        them in the cache. `node_seconds`, a node's expected response time, is added to the timeout."""
         if tasks := self._tasks_of(cache, keys):
             await asyncio.wait(tasks, timeout=PENDING_WAIT + node_seconds)
 
     async def confirm(self, cache: PoolCache, keys: Sequence[str], *, for_client: bool = True) -> bool:
-        """Have a second node confirm the unconfirmed entries under these keys, and return whether there were any.
+        """Load the results that are stored for these cache keys but may not be served yet, and have a second node
+        confirm them. Return whether there were any.
 
-        If a client is waiting (`for_client`), wait only briefly for the outcome."""
+        With `for_client`, wait only briefly, and let slow confirmations finish in the background. Otherwise wait for
+        all."""
         if not cache.state.is_redundant:
             return False
         methods = set()
@@ -140,7 +145,8 @@ class Admission:
             methods |= {each.query.method for each in candidates}
             self._start(cache, node, candidates, is_stored=True)
             if not for_client and (tasks := self._tasks_of(cache, keys)):
-                # Finishing these confirmations before more entries are loaded bounds the memory in use.
+                # To bound memory, the background job waits until a second node has confirmed the results loaded so far,
+                # before it loads more.
                 await asyncio.wait(tasks)
         if methods:
             await self.wait_for(cache, keys, max(map(self._witnesses.usual_seconds, methods)))
@@ -156,8 +162,9 @@ class Admission:
     ) -> dict[str, int | None]:
         """Cache a node's response to a single call, if it is valid and about a finalized block.
 
-        If the call names a hash that is not finalized yet, return that hash with the height that must be finalized
-        first, or with None if the node does not know it. Otherwise return an empty dict."""
+        Normally return an empty dict. If the call names a block or transaction hash that cannot be cached yet, return
+        `{hash: height}`, so that HAProxy can bypass the cache for that hash until the height is finalized. The height
+        is None if the node has returned an error or `null`."""
         if (candidate := _block_candidate(cache, call, response)) is not None:
             self.submit(cache, node, [candidate])
             return {}
@@ -234,8 +241,8 @@ class Admission:
                     group = _Group(
                         cache=cache, node=node, method=method, witnesses=witnesses, is_stored=is_stored
                     )
-                    # The confirming task runs only after this method has returned, so this loop can still add results
-                    # to its group.
+                    # The new task has a second node confirm the group's results. It starts running only after this
+                    # method has returned, so the loop can still add results to the group.
                     groups[key] = group, self._tasks.start(self._admit(group))
                 group, self._pending[name] = groups[key]
                 group.candidates.append(candidate)
@@ -317,8 +324,9 @@ class Admission:
         ]
         if not proven:
             return
-        # While they wait for space in the write queue, these results still count against the limit on pending
-        # confirmations. So a slow cache drops new results early, before they have cost a call to a second node.
+        # Waiting for space in the write queue creates backpressure: these results keep counting against the limit on
+        # results that are being confirmed. So if the disk is slow, new results are dropped before the relay has spent a
+        # call to a second node on them.
         await cache.wait_for_room()
         method = proven[0].query.method
         spans = {each.span for each in proven}
@@ -328,8 +336,8 @@ class Admission:
             cache.put(nodes, max(span.last for span in trusted), entries)
 
     async def _is_empty_block(self, cache: PoolCache, node: str, height: int) -> bool:
-        """Whether the block at this height really has no transactions. An empty list of receipts or traces does not
-        show that, because nodes that have pruned them may all return one."""
+        """Whether the block at this height has no transactions, judging by the block itself. The cache checks this
+        before it stores an empty list of receipts or traces, which nodes may also return after pruning them."""
         block = await _cached(cache, height, roots.block_query(height, is_full=True))
         block = block or await self._fetch(cache, node, height, roots.block_query(height, is_full=False))
         return block is not None and evidence.transaction_count(block) == 0
@@ -441,10 +449,11 @@ def _height_of(cache: PoolCache, call: CacheableCall, result: Raw) -> int | Find
 
 
 def _is_storable(cache: PoolCache, call: CacheableCall, result: Raw) -> bool:
-    """Return False for an empty result that must not be cached, because the node may just lack the data.
+    """Whether a result may go on to the cache's further checks. A non-empty one always may. An empty one, such as `{}`,
+    normally may not, because the node may just lack the data.
 
-    Empty EVM lists and empty reads of state pass, because other checks cover them: the daemon probes which old logs and
-    state each node has, and any other list is cached empty only if its block has no transactions."""
+    Empty EVM logs and reads of state may, because the daemon probes which old logs and state each node has. So may
+    other empty EVM lists, such as receipts, which are later cached only if their block has no transactions."""
     if call.method in cache.state.state_methods or not is_empty(result):
         return True
     return bytes(result).startswith(b"[") and not _has_own_fields(cache, call)
@@ -475,15 +484,16 @@ def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | N
 
 def _block_candidate(cache: PoolCache, call: CacheableCall, response: bytes | bytearray) -> Candidate | None:
     """Prepare a large response for caching by slicing the result out of its JSON-RPC envelope, which saves one parse.
-    Return None if the caller must parse the response normally, as for a small one, logs, or a call that names a
-    hash."""
+
+    Return None if this shortcut does not apply, as for a small response, logs, or a call that names a hash. The caller
+    then parses the whole response."""
     if len(response) < MIN_LARGE_BYTES or not isinstance(call.block, int):
         return None
     if call.method == logs.METHOD or _has_own_fields(cache, call):
         return None
     result = unparsed_result(response, call.id)
-    # Only objects and arrays may skip the normal parse, because `height_of` below validates their JSON, but not a
-    # string's.
+    # The result was sliced out of the response without parsing, so it may be invalid JSON. The height check below
+    # parses only objects and arrays. For any other result, the caller must parse the whole response.
     if result is None or bytes(memoryview(result)[:1]) not in (b"{", b"[") or is_empty(result):
         return None
     if height_of(result, call.block) != call.block:

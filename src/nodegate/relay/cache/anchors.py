@@ -26,14 +26,15 @@ MAX_KNOWN_HASHES = 10_000
 """The most block hashes that are kept in memory, for checking that cache entries belong to a pool's chain."""
 
 MAX_LOOKUPS = 16
-"""The most concurrent lookups of block hashes. A cache entry that would need a further lookup counts as a miss."""
+"""The most concurrent requests to nodes for a block's hash, which the relay makes to check that a cache entry is from
+the pool's chain. An entry that would need one more request counts as a miss."""
 
 LOOKUP_WAIT = 2.0
-"""Seconds that a request waits for a node to return a block's hash. After that, the lookup continues in the
-background."""
+"""Seconds that a client's request waits while a node is asked for a block's hash, to check that a cache entry is from
+the pool's chain. After that, the entry counts as a miss, and the check finishes in the background."""
 
 _Height = tuple[str, str, int]
-"""A pool, its chain's identity, and a height."""
+"""The key under which a block's hash is remembered: the pool, a digest that identifies its chain, and the height."""
 
 
 class Anchors:
@@ -87,7 +88,8 @@ class Anchors:
         }
 
     async def _look_up(self, key: _Height, state: PoolState) -> None:
-        """Ask one node for the hash at a height. Nodes take turns, so that a failing one does not get the next try."""
+        """Ask one node for the hash of the block at the height in `key`, and remember it. Nodes are chosen round-robin,
+        so that after a failure the next attempt goes to another node."""
         pool, _, height = key
         try:
             nodes = [node for node in state.sources if state.has_data(node, "", Span(height, height))]

@@ -10,7 +10,8 @@ from msgspec import Struct
 
 MAX_REQUEST_CHARS = 2048
 """The maximum length of the call's arguments that are stored with a cache entry, so that an operator can purge entries
-by searching their arguments. Longer arguments are not stored, and their entry matches every such search."""
+by searching their arguments. Longer arguments are not stored. To be safe, their entry is purged whatever string the
+operator searches for."""
 
 
 class Origin(Struct, frozen=True, kw_only=True, gc=False):
@@ -20,7 +21,7 @@ class Origin(Struct, frozen=True, kw_only=True, gc=False):
     identity: str
     method: str
     request: str
-    """The call's arguments as lower-case text; empty if they are too long to record."""
+    """The call's arguments as a lower-case string, which a purge can search; empty if they are too long to store."""
     node: str
     """The nodes that returned the value, separated by spaces, each as its id and a hash of its URL (`ID@DIGEST`).
     Release 0.4.0 wrote a plain id."""
@@ -38,7 +39,8 @@ class Stored(Struct, frozen=True, gc=False):
     node: str
     anchor: str
     value: bytes | None
-    """The stored bytes, or None if they did not fit into the size limit of this read."""
+    """The entry's stored bytes. None if the read has reached its limit on loaded bytes, so that the caller must read
+    this entry again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +98,10 @@ class Backend(Protocol):
     """A bounded, ordered key-value store that evicts the least recently used entries. Processes may share it."""
 
     def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
-        """The entry for each key. Values are loaded until they add up to `max_bytes`; the first one always is."""
+        """Return the entry for each key, or None for a miss.
+
+        Once the loaded values add up to `max_bytes`, further entries come without their value. At least one value is
+        loaded, however large."""
 
     def get_nowait(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None] | None:
         """Read entries like `get`, but without blocking the event loop. Return None if the read might have to wait for
@@ -121,7 +126,7 @@ class Backend(Protocol):
         """Return the cache's size and hit statistics. This is cheap however large the cache is."""
 
     def shrink(self) -> None:
-        """Evict some entries if the limit has fallen below the size."""
+        """Evict some entries if the cache is over its size limit, as after the limit has been lowered."""
 
     def close(self) -> None:
         """Release all connections."""

@@ -84,7 +84,8 @@ class MethodRules(msgspec.Struct, frozen=True, kw_only=True):
     params: tuple[tuple[str, ...], ...] = ()
     """The accepted names of each positional argument, for calls that pass arguments by name."""
     conditions: dict[str, frozenset[str]] = {}
-    """The JSON values that arguments must have for the result to be cached, by position (the policy's `persist_if`)."""
+    """The JSON values that each argument, by position, must have for the call's result to be cached (the policy's
+    `persist_if`)."""
     depth: int = 0
     """The number of later blocks that must also be finalized before a result is cached (the policy's
     `persist_depth`)."""
@@ -115,8 +116,8 @@ def canonical(value: object) -> str:
 
 
 def final_block(argument: object, finalized: int) -> int | str | None:
-    """Return the finalized block number or the hash that an argument names. Return None for anything else, such as a
-    tag. Whether a hash is finalized is not known here."""
+    """Return the block number in a call's argument if it is at most `finalized`. Return a hash too, although its block
+    may not be finalized. Return None for anything else, such as `latest`."""
     block = parse_block(argument)
     if isinstance(block, int):
         return block if block <= finalized else None
@@ -171,8 +172,10 @@ def _final_block_under(rules: MethodRules, params: Any, path: str, finalized: in
 
 
 def has_distinct_ids(calls: Sequence[Call]) -> bool:
-    """Whether no node can confuse the ids of a batch, however it decodes them. Otherwise a client could have the result
-    of one call stored for another."""
+    """Whether a batch's ids are distinct, and so simple that they stay distinct however a node decodes them.
+
+    Other batches bypass the cache. With ids such as `1` and `1.0`, a client could get one call's result cached as
+    another's."""
     ids = {call.id for call in calls}
     return len(ids) == len(calls) and _PLAIN_IDS.fullmatch(",".join(ids)) is not None
 
@@ -190,8 +193,8 @@ def _argument(value: Any, path: str) -> Any:
 
 @cache
 def _steps(path: str) -> list[tuple[str, int | None]]:
-    """Split a dotted path into a call's arguments into pairs of field name and list index. For example, `0.toBlock`
-    gives `[("0", 0), ("toBlock", None)]`."""
+    """Parse a dotted path that locates a value in a call's arguments. Return each step both as a field name and, if it
+    is numeric, as a list index: `0.toBlock` gives `[("0", 0), ("toBlock", None)]`."""
     return [(part, int(part) if part.isdecimal() else None) for part in path.split(".")]
 
 
@@ -221,8 +224,8 @@ def height_of(result: Raw, block: int | str) -> int | Finding:
         return Finding.UNUSABLE
     elements = parsed if isinstance(parsed, list) else [parsed]
     items = [each for each in elements if isinstance(each, Item)]
-    # A block's trace is incomplete if the tracer timed out, which shows as an item with an error but no action. An
-    # error next to an action only means that the transaction failed.
+    # A list is not cached if it has a log that a reorg has removed, or a trace that timed out. A timeout shows as an
+    # item with `error` but no `action`. An item with both is just the trace of a failed transaction.
     if isinstance(parsed, list) and any(
         item.removed or (item.error != NULL and item.action == NULL) for item in items
     ):
@@ -255,8 +258,10 @@ def height_in_fields(result: Buffer | Raw, block: int | str, fields: str | None)
 
 @cache
 def _height_pattern(fields: str) -> re.Pattern[bytes]:
-    """Compile a pattern that finds a block height in JSON as the guard does: `PARENT.NAME` is the first `NAME` after
-    `PARENT`, and commas separate alternatives."""
+    """Compile a regular expression that finds a block's height in raw JSON, in the same way as the guard.
+
+    `fields` has alternative paths, separated by commas. For example, `header.height` matches the first `"height"` field
+    after `"header"`."""
     paths = ("".join(rf'(?>.*?"{name}"\s*:\s*)' for name in path.split(".")) for path in fields.split(","))
     return re.compile(
         rf'(?:{"|".join(paths)})"?(0x[0-9a-fA-F]{{1,15}}|[0-9]{{1,18}})[",}}\s]'.encode(), re.DOTALL
@@ -270,8 +275,8 @@ class _RestBody(msgspec.Struct):
 
 
 def is_final_document(body: Buffer, content_type: str, block: int | str) -> bool:
-    """Whether a beacon node's successful response may be cached. A response about a block root must be JSON, because
-    only JSON states whether the block is finalized."""
+    """Whether a beacon node's successful response is about a finalized block, and so may be cached. If the request
+    names the block by its root, the response must be JSON, because SSZ has no `finalized` flag."""
     if "json" not in content_type:
         return isinstance(block, int) and len(body) > 0 and "octet-stream" in content_type
     try:

@@ -8,14 +8,15 @@ from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.state import PoolState
 
 MAX_MEMOISED_RESULTS = 1000
-"""The most memoised answers to which nodes have a method's data for a block range. At this limit, all are forgotten."""
+"""The size limit for the memo of which nodes have a method's data for a block range. When the memo is full, it is
+cleared."""
 
 
 class Coverage:
     """A memoised lookup of the nodes that have the data for a method and a block range.
 
-    The set changes only at heights where some node's data begins or ends, so one result serves all heights in
-    between."""
+    The set of these nodes changes only at heights where some node's history begins or ends. So one memoised set serves
+    all blocks between two such heights."""
 
     def __init__(self, state: PoolState) -> None:
         self._state = state

@@ -1,8 +1,8 @@
 """Builds the envelope (the fields around the result) of cache hits in pools that speak JSON-RPC 1.0. Pure.
 
 An entry has only the result. Whether a response also has `"jsonrpc"` and `"error":null` depends on the node's software
-and on the request's version, and clients rely on it. So hits get the envelope of the last miss with the same
-version."""
+and on the request's version, and clients rely on it. So a hit copies these fields from a node's latest response to a
+call with the same JSON-RPC version."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ _MEMBERS = msgspec.json.Decoder(_Members)
 class Envelopes:
     def __init__(self) -> None:
         self._members: dict[tuple[str, bool], bytes] = {}
-        """The `jsonrpc` and `error` fields of the last successful response, by pool and by whether its call was 2.0."""
+        """The `jsonrpc` and `error` fields of a node's last successful response, which cache hits copy. The key is the
+        pool, and whether the call used JSON-RPC 2.0."""
 
     def learn(self, pool: str, call: Call, response: Buffer) -> None:
         """Remember the JSON-RPC envelope of a node's response for later cache hits. Error responses are ignored."""

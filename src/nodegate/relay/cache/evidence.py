@@ -18,11 +18,12 @@ from nodegate.relay.cache.logs import Span
 from nodegate.relay.jsonrpc import Buffer
 
 LIMIT_STEPS = (10, 64)
-"""Divisors that make a number of logs suspicious: nodes that silently truncate logs do so at a multiple of one of
-them."""
+"""An `eth_getLogs` result is suspected of truncation if its number of logs is a multiple of one of these. Nodes that
+silently truncate logs do so at a round limit, such as 10,000 or 1,024."""
 
 EXTRA_LOGS = 5
-"""The number of further logs to aim for on each side, when a block range is widened to test a result for truncation."""
+"""The number of extra logs to aim for at each end of a widened block range. To test whether a node has silently
+truncated its logs, the cache asks a second node for a slightly wider range, which should return more."""
 
 BLOCK_METHODS = frozenset({"eth_getBlockByNumber", "eth_getBlockByHash", "iota_getCheckpoint"})
 """The methods that return a block's header together with its body, so that the two can be checked against each
@@ -36,8 +37,8 @@ _DOCUMENT_HEADERS = ("content-type", "eth-")
 """Name prefixes of the response headers that are stored with a REST body."""
 
 _RECORD_IDS = frozenset({"hash", "transactionHash", "digest"})
-"""The fields that mark an object as a block, checkpoint, transaction, receipt or log. Node software may add fields of
-its own to these objects."""
+"""The fields that mark an object as a block, checkpoint, transaction, receipt or log. Two nodes' copies of such an
+object are compared leniently, because node software may add fields of its own."""
 
 ESSENTIAL = frozenset(
     {
@@ -136,7 +137,8 @@ def _common_names(one: _Object, other: _Object) -> set[str]:
 
 
 def _is_equivalent(query: Query, first: Buffer, second: Buffer, compared: _Compared) -> bool:
-    """Whether two results are equal in the fields that `compared` selects. Of a beacon response, only `data` counts."""
+    """Whether two results are equal in the fields that `compared` selects. For a beacon node's REST responses, only the
+    body's `data` field is compared."""
     if query.target:
         first = unpack_document(first)[1]
         second = unpack_document(second)[1]
@@ -176,16 +178,20 @@ def may_be_truncated(count: int) -> bool:
 
 
 def widened(span: Span, count: int, retained: Span) -> Span:
-    """Widen a block range that has `count` logs, so that it probably has a few more. The result stays within
-    `retained`, the blocks whose logs the node has."""
+    """Widen a block range that has `count` logs, so that it probably has a few more. If a node returns more for the
+    wider range, `count` is not a limit at which it truncates results.
+
+    The returned range stays within `retained`, the blocks whose logs that node has."""
     margin = -(-(span.last - span.first + 1) * EXTRA_LOGS // count)
     return Span(max(retained.first, span.first - margin), min(retained.last, span.last + margin))
 
 
 def confirms_complete(query: Query, span: Span, result: bytes, wider: bytes, known: Differences) -> bool:
-    """Whether a second node's logs for a wider block range prove that the logs for `span` were not silently truncated.
-    They must be the same within the span, and include more outside it: so the second node did not stop at the same
-    count."""
+    """Whether a second node's logs for a wider block range (`wider`) prove that `result`, the logs for `span`, was not
+    silently truncated.
+
+    The two must agree within `span`. `wider` must also have logs outside it, which rules out that both nodes stopped at
+    the same limit."""
     inside, has_more = logs_within(span, wider)
     return has_more and is_same(query, result, inside, known)
 
@@ -212,8 +218,9 @@ class _Block(msgspec.Struct, rename="camel"):
 
 
 def transaction_count(result: Buffer | Raw) -> int | None:
-    """The number of transactions in a block or checkpoint whose body fits its header; None for anything else. A node
-    that has pruned a block's body may return the header with an empty list."""
+    """Return the number of transactions in a block or checkpoint. Return None if it is malformed, or if its
+    transactions contradict its header. For example, a pruned node may return an empty list for a block that has used
+    gas."""
     try:
         block = msgspec.json.decode(result, type=_Block)
     except (ValueError, RecursionError):
@@ -221,7 +228,7 @@ def transaction_count(result: Buffer | Raw) -> int | None:
     if not block.hash and not block.digest:
         return None
     if not block.transactions:
-        # Some chains have no transaction trie, and put zeros in its place.
+        # Some chains have no transaction trie, so their `transactionsRoot` is all zeros even in an empty block.
         has_no_trie = not block.transactions_root.removeprefix("0x").strip("0")
         is_empty = has_no_trie or block.transactions_root == _EMPTY_TRIE
         if is_empty and not optional_quantity(block.gas_used):

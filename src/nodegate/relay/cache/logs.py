@@ -21,8 +21,8 @@ from nodegate.relay.jsonrpc import Buffer
 METHOD = "eth_getLogs"
 
 SEGMENT_BLOCKS = 500
-"""The most blocks in one cached segment of logs. Segments are cut at multiples of this number, which bounds both the
-scan of keys and the unwanted logs that a read loads."""
+"""The most blocks whose logs are stored in one cache entry. Longer ranges are split at multiples of this number. That
+bounds how many keys a read must scan, and how many logs outside its own range it loads."""
 
 _FIELDS = {"fromBlock", "toBlock", "address", "topics"}
 
@@ -59,7 +59,7 @@ class LogQuery:
 
 
 class Step(NamedTuple):
-    """A part of a requested block range, which one cached segment of logs covers, or none does."""
+    """A part of a requested block range whose logs come from one place: either one cache entry, or a node."""
 
     span: Span
     segment: Span | None
@@ -83,7 +83,8 @@ def parse_query(call: CacheableCall) -> LogQuery | None:
         return None
     if not isinstance(topics, list):
         return None
-    # A trailing wildcard topic stays in the key, because it only matches logs that have a topic at its position.
+    # A trailing `null` topic stays in the cache key, because it changes the result: `[A, null]` only matches logs with
+    # at least two topics, unlike `[A]`.
     parts = (_alternatives(each) for each in (criteria.get("address"), *topics))
     return LogQuery(series=key_of(METHOD, *parts), span=Span(first, call.block))
 
@@ -120,7 +121,8 @@ def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
 
 
 def heights_of(result: Buffer) -> list[int] | None:
-    """The block number of each log in a result. None unless all have one and are not removed."""
+    """Return the block number of each log in a result. Return None if the result is malformed, or if any log lacks a
+    block number or is marked as `removed`."""
     try:
         items = _LOGS.decode(result)
     except (ValueError, RecursionError):
@@ -132,7 +134,7 @@ def heights_of(result: Buffer) -> list[int] | None:
 
 
 def logs_of(result: Buffer) -> list[Raw]:
-    """Split a result into the raw JSON of each log. `heights_of` must have accepted the result."""
+    """Split a result into the raw JSON of each log. The caller must have validated the result as a list of logs."""
     return _RAW_LOGS.decode(result)
 
 
@@ -143,7 +145,8 @@ def is_within(heights: Sequence[int], span: Span) -> bool:
 
 
 def segments_of(result: Buffer, span: Span) -> list[tuple[Span, bytes]] | None:
-    """Split a node's logs for `span` into segments. None unless they are all in that span, and in order."""
+    """Split a node's logs for the block range `span` into cache entries, and return each entry's block range and value.
+    Return None if a log is invalid, outside `span` or out of order."""
     heights = heights_of(result)
     if heights is None or not is_within(heights, span):
         return None
@@ -157,8 +160,10 @@ def _aligned(span: Span) -> Iterator[Span]:
 
 
 def _encode(heights: list[int], logs: list[Raw], span: Span) -> bytes:
-    """Encode the logs within a block range as a cache segment: an index line with each block that has logs and the
-    offset of its first one, and then the logs, each followed by a comma."""
+    """Encode the logs within a block range as the value of one cache entry.
+
+    The first line is an index, `[[HEIGHT, …], [OFFSET, …]]`, of where each block's logs begin. The logs' JSON follows,
+    with a comma after each log."""
     start = bisect_left(heights, span.first)
     end = bisect_right(heights, span.last)
     offsets: dict[int, int] = {}

@@ -47,7 +47,8 @@ class Nodes:
     ) -> bytes | None:
         """Fetch a query's result from one node, in the form in which it is cached. Return None for an error or `null`.
 
-        `expected` is another node's result. It sets the size limit, and saves parsing an identical response."""
+        `expected` is the result that is being verified, if any. A response larger than three times its size plus
+        `spare_bytes` counts as an error. A response with exactly that result is accepted without being parsed."""
         max_bytes = 3 * len(expected) + spare_bytes
         if query.target:
             headers = server_headers(pool, state.sources[node].server)
@@ -90,7 +91,8 @@ class Nodes:
         with suppress(OSError):
             async with asyncio.timeout(EVIDENCE_TIMEOUT):
                 with await self._client.request(method, target, headers.items(), body, reuse=True) as reply:
-                    # The responder is checked, because HAProxy picks another node if the requested one has just left.
+                    # A response from another node counts as a failure. HAProxy picks another node if the requested one
+                    # has just left service.
                     if reply.status != HTTPStatus.OK or reply.headers.get(SOURCE) != node:
                         return None
                     chunks = []

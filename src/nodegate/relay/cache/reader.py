@@ -78,7 +78,8 @@ class Reader:
         try:
             group = await self._read_some(group)
             while group:
-                # Yielding lets the requests reserve memory for the loaded values, or drop them, before more are read.
+                # Yielding to the event loop lets the waiting requests count the values just read against the memory
+                # budget, or drop them, before more values are loaded.
                 await asyncio.sleep(0)
                 group = await self._read_some(group)
         finally:
@@ -87,7 +88,8 @@ class Reader:
                     waiter.set_result(None)
 
     async def _read_some(self, group: _Group) -> _Group:
-        """Read a batch of keys, and resolve their futures. Return the keys whose values did not fit into this read."""
+        """Read a batch of keys, and resolve their futures. Return the keys that must be read again, because their
+        values exceeded the size limit for one read."""
         rows = await self.get([key for key, _ in group])
         remaining = []
         for (key, waiter), row in zip(group, rows, strict=True):

@@ -1,4 +1,5 @@
-"""Compares a sample of the hits with the nodes, in the background. An entry that differs is deleted and reported."""
+"""Repeats a sample of cache hits on nodes, in the background. If a node's result differs, the cache entry is deleted
+and the daemon is notified."""
 
 from __future__ import annotations
 
@@ -91,8 +92,10 @@ class Rechecks:
     async def _differs(
         self, cache: PoolCache, node: str, query: Query, span: Span | None, value: bytes
     ) -> bool:
-        """Whether a node's current result differs from the cached value. An error does not count. Nor does an empty
-        result, which pruning may cause, except for logs that the node is known to retain."""
+        """Whether a node's current result differs from the cached value.
+
+        Return False if the node fails, or if its result is empty, because it may have pruned the data. Only an empty
+        list of logs for a block range is compared, because the node is known to have that range's logs."""
         result = await self._nodes.fetch(cache.name, cache.state, node, query, value)
         has_logs = query.method == LOGS and span is not None
         if result is None or (is_empty(result) and not has_logs):

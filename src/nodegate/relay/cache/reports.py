@@ -45,7 +45,7 @@ class Dispute(msgspec.Struct, frozen=True, kw_only=True):
 
     pool: str
     identity: str
-    """The identity of the pool's chain when the results were compared."""
+    """The digest that identified the pool's chain when the two nodes' results were compared."""
     nodes: frozenset[str]
     """The labels (`ID@DIGEST`) of the two nodes whose results differ."""
     query: Query
@@ -72,7 +72,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     """When the daemon last reproduced the difference between the nodes."""
     reviewed_at: float
     wrong: frozenset[str] = frozenset()
-    """The labels of the nodes whose result is proven wrong; empty if nothing shows which node is right."""
+    """The nodes, each as `ID@DIGEST`, whose result is proven wrong; empty if nothing shows which node is right."""
     evidence: str = ""
     """What has proven a node's result wrong, as a phrase that completes the message "its result contradicts …". For
     example: "the block's hashes"."""
@@ -93,8 +93,11 @@ Report = TypeVar("Report", Mismatch, Dispute)
 
 
 def write(directory: Path, report: Mismatch | Dispute) -> None:
-    """Tell the daemon that a node contradicts a cache entry or another node, by writing a file atomically. It replaces
-    any earlier file of this type about the same pool, method and nodes, which bounds their number. Raises OSError."""
+    """Report to the daemon that a node contradicts a cache entry or another node, by writing a file atomically. Raises
+    OSError.
+
+    A repeated report about the same pool, method and nodes overwrites the earlier file, so that files cannot pile
+    up."""
     draft = directory / f"report-{os.getpid()}-{id(report)}.new"
     try:
         draft.write_bytes(msgspec.json.encode(report))

@@ -94,8 +94,8 @@ def _block_matches(block: Mapping[str, Any], full: Mapping[str, Any]) -> Matches
             transactions,
             is_match=is_listed and evm_proofs.transactions_match(whole),
         )
-    # An empty list of withdrawals is checked only if the block's transactions could be checked as Ethereum's. That
-    # excludes OP Stack blocks, which have an empty list but use `withdrawalsRoot` for something else.
+    # OP Stack blocks have an empty list of withdrawals, but use `withdrawalsRoot` for something else. To exclude them,
+    # an empty list is checked against that root only if the block's transactions are in Ethereum's format.
     if block.get("withdrawals") or Part.TRANSACTIONS in matches:
         _add(
             matches, Part.WITHDRAWALS, block.get("withdrawals"), is_match=evm_proofs.withdrawals_match(block)
@@ -104,9 +104,10 @@ def _block_matches(block: Mapping[str, Any], full: Mapping[str, Any]) -> Matches
 
 
 def _add(matches: Matches, part: Part, items: object, *, is_match: bool) -> None:
-    """Record whether a block's transactions, withdrawals or receipts match their root in the header. A matching empty
-    list is not recorded: it also matches on chains that compute roots differently, such as Cronos, and so proves
-    nothing."""
+    """Record whether a block's transactions, withdrawals or receipts match their root in the header.
+
+    A recorded match is taken as proof that the check works on this chain. So an empty list's match is left out: it also
+    occurs on chains that compute roots differently, such as Cronos."""
     if items or not is_match:
         matches[part] = is_match
 
@@ -114,10 +115,12 @@ def _add(matches: Matches, part: Part, items: object, *, is_match: bool) -> None
 class ChainChecks:
     """Checks blocks and receipts that only one node has returned against their header's hashes, before they are cached.
 
-    Not every chain computes Merkle roots like Ethereum, so each instance learns which checks work on its chain. A wrong
-    root rejects a result if the same check has passed for another block. It also does so if the header hashes like
-    Ethereum's, because the first blocks seen may be the damaged ones, until the check has failed many times without
-    ever passing."""
+    Not every chain computes Merkle roots like Ethereum, so a mismatch alone proves nothing. A result with a mismatching
+    root is rejected in two cases:
+
+    - The same type of root has matched in another block of this chain.
+    - The header matches its block hash by Ethereum's rules, so the roots probably follow them too. This catches damage
+      in the first blocks seen. It stops applying once that type of root has failed many times and never matched."""
 
     def __init__(self) -> None:
         self._passed: set[Part] = set()
@@ -127,8 +130,10 @@ class ChainChecks:
         """The lowest and the highest height at which a header has matched its block hash."""
 
     async def accepts(self, method: str, height: int, value: bytes, fetch: Fetch | None) -> bool:
-        """Whether a result passes the hash checks that work on this chain. Without `fetch`, only what the result itself
-        contains is checked."""
+        """Whether a block, or a block's receipts, passes the hash checks that work on this chain.
+
+        `fetch` gets further data from a node, such as the header to check receipts against. If it is None, the checks
+        that need further data are skipped."""
         body = Part.RECEIPTS if method == RECEIPTS else Part.TRANSACTIONS
         responses: list[bytes | None] = []
 
@@ -157,7 +162,8 @@ class ChainChecks:
         if has_header:
             self._header_heights = min(low, height), max(high, height)
             return not any(map(self._may_apply, failed))
-        # A hard fork can change the header's format, so a mismatch counts only between heights whose headers matched.
+        # A header that does not match its block hash is rejected only if headers both below and above it have matched.
+        # Otherwise a hard fork may just have changed the header's format.
         if has_header is False and low < height < high:
             return False
         return self._passed.isdisjoint(failed)

@@ -45,20 +45,20 @@ ROWS_PER_TRANSACTION = 1000
 small."""
 
 MAX_EVICTIONS = 5000
-"""The number of entries after which one round of eviction stops: enough small ones to free space for several large
-ones."""
+"""The number of evicted entries at which one transaction stops evicting. It is high enough that evicting only small
+entries still frees space for several large ones."""
 
 ROWS_PER_STATEMENT = 90
 """The most rows in one SQL statement. Fewer statements are faster, because Python must reacquire the GIL after each,
 but old versions of SQLite allow only 999 parameters."""
 
 SLOW_READ = 0.005
-"""Seconds that a cache read may block the event loop. A longer read that has accessed the disk marks the disk as
-slow."""
+"""Seconds that a cache read may block the event loop. If a read takes longer and has accessed the disk, the following
+reads run in a thread for a while."""
 
 STALLED_READ = 0.25
-"""Seconds after which a read marks the disk as slow even if no disk access was counted: some file systems report
-none."""
+"""Seconds that a cache read may take even without measured disk I/O, which some file systems do not report. After a
+longer read, the following reads run in a thread for a while, instead of on the event loop."""
 
 SLOW_DISK_MEMORY = 30.0
 """Seconds after a slow read for which all cache reads run in a thread, instead of on the event loop."""
@@ -209,7 +209,8 @@ class SqliteBackend:
             with self._connection() as db:
                 cursor = db.execute(query, (last, ROWS_PER_TRANSACTION))
                 rows = _typed_rows(cursor, tuple[int, str, str, str, str, float, str])
-                # In a damaged file the ids may not increase, and this loop would never end.
+                # This loop pages through the rows by ascending id. In a damaged file the ids may not increase, and the
+                # loop would never end.
                 if rows and rows[-1][0] <= last:
                     raise sqlite3.OperationalError("the entries are out of order")
             if not rows:
@@ -259,7 +260,8 @@ class SqliteBackend:
             return _read(db, keys, max_bytes)
         finally:
             end = time.monotonic()
-            # Disk access is checked too, because the duration alone cannot tell a slow disk from a busy CPU.
+            # After a slow read, the following reads move off the event loop. A moderately slow one counts only if it
+            # has accessed the disk, because its duration alone does not distinguish a slow disk from a busy CPU.
             if end - start > STALLED_READ or (end - start > SLOW_READ and _blocks_read() > blocks):
                 self._slow_until = end + SLOW_DISK_MEMORY
 
@@ -402,7 +404,8 @@ def _row(columns: int) -> str:
 def _read(db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
     """Read the entry for each key, loading values until they add up to `max_bytes`.
 
-    Values within an equal share of that limit are read in bulk, and larger ones one by one."""
+    Values of up to `max_bytes / len(keys)` bytes are read in bulk, because together they cannot exceed the limit.
+    Larger ones follow one by one until it is reached. The remaining entries come without their value."""
     found: dict[str, Stored] = {}
     for part in _parts(keys):
         found.update(_select(db, part, max_bytes // len(keys)))
@@ -431,8 +434,9 @@ def _select(db: sqlite3.Connection, keys: Sequence[str], max_size: int) -> dict[
 def _select_statement(keys: int) -> str:
     """Return the SQL statement that reads the entries for this many keys.
 
-    `key IN (…)` would first build a temporary index. CROSS JOIN keeps the keys in the outer loop. The casts turn a
-    damaged row into a value that fails its checksum."""
+    The keys are joined as a `VALUES` table, because `key IN (…)` would first build a temporary index. CROSS JOIN makes
+    SQLite loop over the keys, not over all entries. Columns are cast to their expected types, so that a damaged row
+    just fails its checksum later."""
     return (
         "SELECT key, node, identity, "
         "CASE WHEN CAST(size AS INTEGER) > ? THEN NULL "
@@ -484,7 +488,8 @@ def _pragma(db: sqlite3.Connection, name: str) -> int:
 
 
 def _evict(db: sqlite3.Connection, limit: int) -> bool:
-    """Evict entries until the pages in use take at most `limit` bytes. False if one transaction is not enough."""
+    """Evict entries until the pages in use take at most `limit` bytes. Return False if the cache is still too large, as
+    when this transaction has reached its limit on evictions."""
     page_bytes = _pragma(db, "page_size")
     evicted = 0
     while (excess := (_pragma(db, "page_count") - _pragma(db, "freelist_count")) * page_bytes - limit) > 0:

@@ -87,7 +87,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
 
     kind: str
     identity: str
-    """The identity of the pool's chain. It is part of every cache key, so that chains never share entries."""
+    """A digest that identifies the pool's chain, and changes if a finalized block is replaced. Every cache key depends
+    on it, so that chains never share entries."""
     finalized: BlockRef | None
     """The pool's newest finalized block. While this is None, the cache is bypassed."""
     methods: dict[str, str]
@@ -118,7 +119,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
         return differences_of(self.kind, self.chain)
 
     def path_of(self, target: str) -> str:
-        """Return the URL path under which a call to this target is cached and repeated; empty for the default API."""
+        """Return the URL path of a request's target, for use in its cache key and in repeating the call on another
+        node. Return an empty string for any path that leads to the nodes' default API."""
         if self.usual_paths is None or target in self.usual_paths:
             return ""
         return target
@@ -163,9 +165,9 @@ class CacheState(msgspec.Struct, frozen=True, kw_only=True):
     location: Location
     pools: dict[str, PoolState]
     nodes: frozenset[str] = frozenset()
-    """The labels (`ID@DIGEST`) of the nodes of all cached pools."""
+    """All nodes of the pools that use the cache, each as its id and a hash of its pool and URL (`ID@DIGEST`)."""
     purging: frozenset[str] = frozenset()
-    """The labels of the nodes whose cache entries are about to be deleted, and are no longer served."""
+    """The nodes, each as `ID@DIGEST`, whose cache entries are about to be deleted, and are no longer served."""
     verdicts: tuple[Verdict, ...] = ()
     """The daemon's conclusions about nodes whose results differ, saved here so that they survive its restart."""
     trust_single_node: bool = False
@@ -213,8 +215,10 @@ class StateFile:
         return None
 
     def write(self, state: CacheState) -> None:
-        """Publish the state for the relay. An unchanged state only renews the heartbeat, which needs no disk space. On
-        failure, delete the old state and raise OSError."""
+        """Write the cache's state file for the relay. If the state is unchanged, only update the file's modification
+        time, which shows that the daemon is alive and works even on a full disk.
+
+        On failure, delete the file, so that the relay bypasses the cache, and raise OSError."""
         try:
             if self.read() == state:
                 self._path.touch()

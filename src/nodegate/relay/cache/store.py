@@ -24,8 +24,8 @@ from nodegate.relay.cache.writer import Writer
 from nodegate.relay.jsonrpc import Buffer
 
 MAX_KNOWN_SOURCES = 10_000
-"""The size limit for a pool's memo of which cache entries may be served. The memo has one item for each combination of
-supplying nodes and chain-identifying block, and is cleared when it exceeds the limit."""
+"""The size limit for a pool's memo of which cache entries come from trusted nodes and from the right chain. Entries
+with the same origin share one item. The memo is cleared when it exceeds the limit."""
 
 
 def open_backend(directory: Path, location: Location) -> Backend:
@@ -68,7 +68,8 @@ class Store:
         """Return a handle for reading and writing a pool's cache entries. Return None if requests must bypass the
         cache, for example because the daemon is down or a read has just failed."""
         now = self._clock()
-        # The state file is checked at most once per iteration of the event loop, in which uvloop's clock stands still.
+        # The daemon's state file for the cache is checked at most once per iteration of the event loop: uvloop's clock
+        # does not advance within an iteration.
         if now != self._state_read_at:
             self._state_read_at = now
             if (state := self._file.read()) is not self._state:
@@ -124,9 +125,10 @@ class PoolCache:
     """The height of the highest block whose data may be cached."""
     _prefix: str
     _servable: dict[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)
-    """A memo of which cache entries may be served. Each key is a pair that has passed the checks: the nodes that
-    supplied an entry, as one string, and the finalized block that identifies its chain. The value lists the same
-    nodes."""
+    """A memo of the origins whose cache entries may be served, so that each origin is checked only once.
+
+    An origin is two strings from an entry's metadata: the space-separated nodes that supplied the entry, and
+    `HEIGHT:HASH` of a finalized block on their chain. It maps to these nodes as a tuple."""
 
     async def get_one(self, key: str) -> Compressed | None:
         """Read one cache entry. Return None if it is missing, is from another fork, or came from nodes whose results
@@ -168,10 +170,11 @@ class PoolCache:
         return found
 
     async def read_unconfirmed(self, keys: Sequence[str]) -> AsyncIterator[tuple[str, list[Buffer]]]:
-        """Yield the values of unconfirmed entries, in lists with the id of the node that returned them.
+        """Read stored results that await a second node's confirmation, and so must not be served. Yield pairs of a
+        node's id and a list of results from that node.
 
-        Entries from another chain, or from a node that is no longer trusted, are skipped. The values are loaded in
-        portions to bound memory, and must not be served to clients."""
+        Results from another chain, or from a node that is no longer trusted, are skipped. To bound memory, only some
+        results are loaded at a time."""
         remaining = [self._prefix + key for key in keys]
         while remaining:
             rows = [
@@ -263,7 +266,8 @@ class PoolCache:
         return source is not None and source.label == label and label not in self.settings.purging
 
     async def _check_origins(self, origins: Collection[tuple[str, str]]) -> None:
-        """Work out which cache entries may be served, and memoise the answer in `_servable`.
+        """Check whether cache entries with these origins may be served, and add the origins that pass to the memo
+        `_servable`.
 
         Each origin is a pair from an entry's metadata: the nodes that supplied it, which must still be trusted, and a
         finalized block (`HEIGHT:HASH`), which must be on the pool's chain."""
@@ -277,9 +281,11 @@ class PoolCache:
                 self._servable[nodes, anchor] = tuple(nodes.split())
 
     def _is_trusted(self, labels: Set[str]) -> bool:
-        """Whether an entry that these nodes have returned may be served.
+        """Whether a cache entry that these nodes have supplied may be served. It may not if all of them are drained,
+        down or in doubt, if one's entries are being purged, or if it lacks a required second node's confirmation.
 
-        Unknown nodes count as trusted: they belong to other gateways, which delete their own bad entries."""
+        Nodes that this gateway does not know are accepted. They belong to other gateways that share the cache, and that
+        delete their own bad entries."""
         if labels <= self.state.inactive or labels & self.settings.purging:
             return False
         return len(labels) > 1 or self.settings.trust_single_node or not self.state.is_redundant

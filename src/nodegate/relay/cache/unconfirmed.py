@@ -24,15 +24,17 @@ KEYS_END = "@"
 """The exclusive upper bound for a scan of unconfirmed entries' keys: the character that follows their prefix."""
 
 QUIET_SECONDS = 1.0
-"""Seconds without a new result to cache, after which a backfill (a sustained run of misses) counts as finished."""
+"""Seconds without a new result to cache, after which a sustained run of cache misses counts as finished. A second node
+then confirms the results that were stored unconfirmed during the run."""
 
 FIRST_RESULTS = 16
-"""The number of results per method, at the start of a run of cache misses, that a second node confirms at once.
-Occasional reads are therefore never left unconfirmed."""
+"""The number of results per method, at the start of a run of cache misses, that a second node confirms immediately.
+Most later ones wait until the run ends. Occasional misses stay below this number, and so never wait."""
 
 RESULTS_PER_SAMPLE = 47
-"""In a long run of cache misses, a second node confirms one result in this many at once, which finds a node with gaps
-early. The number is prime, so that a client which cycles through a few calls has each of them checked."""
+"""In a long run of cache misses, a second node confirms one result in this many immediately, and the others after the
+run. This sample reveals early if a node returns incomplete data. The number is prime, so that a client which cycles
+through a few calls has each of them checked."""
 
 MARK_INTERVAL = 0.25
 """Minimum seconds between one process's updates of the file that marks a pool as having unconfirmed entries."""
@@ -86,7 +88,8 @@ class Markers:
         now = time.time()
         if abs(now - self._marked_at.get(pool, 0.0)) >= MARK_INTERVAL:
             self._marked_at[pool] = now
-            # Without the marker file, an entry is still confirmed when a client next asks for it.
+            # The marker file only triggers the background job that confirms cache entries, so failing to write it is
+            # harmless: an entry is also confirmed when a client next asks for it.
             with suppress(OSError):
                 stamp(self._path(pool), now)
 

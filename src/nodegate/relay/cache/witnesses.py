@@ -26,11 +26,12 @@ REQUESTS_PER_NODE = 8
 """The most concurrent requests that one node gets for confirming results before they are cached."""
 
 MAX_WITNESSES = 2
-"""The most nodes that are asked in turn to confirm one result, if they return errors. For logs, only one is asked."""
+"""The most nodes that are asked to confirm one result for the cache. The next node is asked only if the previous one
+has returned no result. For `eth_getLogs`, only one node is ever asked."""
 
 FAILURE_COOLDOWN = 60.0
-"""Seconds for which a node's failure affects requests for confirmation. After an error, the node is asked last for that
-method. After a failed batch, it gets single calls."""
+"""Seconds for which the relay remembers that a node has failed a request to confirm results for the cache. Meanwhile it
+prefers other nodes for that method or, if a batch has failed, sends that node single calls."""
 
 
 class Testimony(Enum):
@@ -64,16 +65,17 @@ class Witnesses:
             lambda: asyncio.Semaphore(REQUESTS_PER_NODE)
         )
         self._failed_at: dict[tuple[str, str], float] = {}
-        """When a request for confirmation last got no result, by node and method."""
+        """When each node last returned no result to a call that was to confirm a cache entry, by node and method."""
         self._batch_failed_at: dict[str, float] = {}
         """When each node last failed to respond to all calls of a batch."""
         self._seconds: dict[str, float] = {}
-        """The duration of the last successful request for confirmation, by method."""
+        """The seconds that a second node last took to confirm results for the cache, by method."""
         # Only one comparison runs at a time, because a parsed result takes many times its size in memory.
         self._comparing = asyncio.Lock()
 
     def choose(self, nodes: Iterable[str], method: str) -> list[str]:
-        """Choose the nodes to ask for a confirmation, in random order but with recently failed ones last."""
+        """Choose the nodes to ask, one after another, to confirm a result for the cache. The order is random, but nodes
+        that have recently failed for this method come last."""
         ordered = list(nodes)
         random.shuffle(ordered)
         forgotten = time.monotonic() - FAILURE_COOLDOWN
@@ -137,8 +139,9 @@ class Witnesses:
     async def _ask_alone(self, cache: PoolCache, node: str, candidate: Candidate) -> Testimony:
         query = candidate.query
         if evidence.may_be_truncated(candidate.log_count):
-            # A round number of logs may mean truncation, which is ruled out by asking a second node for a wider block
-            # range. A call that names a block hash has no range to widen, so its result stays unconfirmed.
+            # A round number of logs suggests that the first node has truncated them. To test that, the second node is
+            # asked for a wider block range, which should have more logs. A call that names a block hash has no range to
+            # widen, so its result stays unconfirmed.
             if candidate.log_query is None:
                 return Testimony.NO_RESULT
             source = cache.state.sources[node]

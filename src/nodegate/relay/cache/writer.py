@@ -28,8 +28,8 @@ MAX_GROUP_BYTES = 2**20
 """The size at which a batch of cache writes is full, so that writing it holds the lock only briefly."""
 
 MAX_PENDING_BYTES = 32 * 2**20
-"""The limit on the total size of the entries that wait to be written. One `put` may overshoot it; later ones are
-dropped."""
+"""The limit on the total size of the entries that wait to be written. The entries that cross the limit are still
+queued. Further ones are dropped until the queue has shrunk."""
 
 ENTRY_BYTES = 1000
 """The estimated memory for an entry in the write queue, besides its value and request."""
@@ -52,14 +52,15 @@ _DELETION_MARKER = "last-deletion"
 
 
 def stamp(marker: Path, now: float) -> None:
-    """Create a marker file if necessary, and set its modification time to `now`. The file system's own clock would be
-    too coarse. Raises OSError."""
+    """Create a marker file if necessary, and set its modification time to `now`. The time is set explicitly, because
+    the file system's own timestamps are too coarse. Raises OSError."""
     marker.touch()
     os.utime(marker, (now, now))
 
 
 def mark_deletion(directory: Path) -> None:
-    """Announce that entries are about to be deleted, so that the relay drops those that it has yet to write."""
+    """Record in a marker file that a purge of the cache begins now. The relay then drops the entries in its write
+    queue, which would otherwise escape the purge."""
     # Failing to write the marker file is harmless. If the directory is unwritable, the daemon cannot renew the cache's
     # state file either, so the relay bypasses the cache.
     with suppress(OSError):
@@ -136,7 +137,7 @@ class Writer:
             self._queue_entry(key, origin, value)
 
     def discard(self, keys: Iterable[str]) -> None:
-        """Queue the deletion of entries that have been written."""
+        """Queue the deletion of the stored cache entries with these keys."""
         self._open_group().discarded += keys
 
     def _open_group(self) -> _Group:
@@ -164,8 +165,10 @@ class Writer:
             self._urgent.set()
 
     async def flush(self, keys: Iterable[str]) -> None:
-        """Write these queued entries now, and wait briefly until they are stored. Hits thus always come from the
-        backend, where every process sees them and a purge finds them."""
+        """Write these queued entries now, and wait briefly until they are stored.
+
+        A reader calls this instead of taking an entry from the write queue. So every entry that has been served is in
+        the backend, where other processes see it and a purge finds it."""
         groups = [self._pending[key] for key in keys]
         self._urgent.set()
         with suppress(TimeoutError):
@@ -207,8 +210,8 @@ class Writer:
     def _write(self, group: _Group) -> None:
         """Write a batch to the backend, in the writer's thread.
 
-        Entries that were queued before the latest deletion began are dropped: the deletion may have been meant for
-        them, but could not find them."""
+        Entries that were already queued when the latest purge began are dropped. The purge could not see them, and
+        writing them now might restore data that it was meant to delete."""
         if group.discarded:
             self._backend.remove(group.discarded)
         deleted = set(self._older_than_deletion(group))

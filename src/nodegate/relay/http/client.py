@@ -28,7 +28,8 @@ from nodegate.relay.http.messages import (
 MAX_IDLE_CONNECTIONS = 64
 
 STREAM_READ_BYTES = 16_384
-"""The bytes that a `StreamClient` reads from its socket at a time. Other connections read up to 256 kB."""
+"""The bytes that the relay reads at a time from the socket of a long-lived stream. The size is small, because thousands
+of streams may each hold unread data. Other connections read up to 256 kB."""
 
 IDLE_CHECK_INTERVAL = 1.0
 """Seconds between checks for idle connections. A connection is closed once it has been idle for a whole interval: long
@@ -77,8 +78,8 @@ class Client:
         """Send a request, and return once the response's headers have arrived. Raises OSError.
 
         - `headers`: must include Host, but neither Content-Length nor Transfer-Encoding.
-        - `reuse`: allows an idle connection. If that connection closes, the request fails without a retry, because it
-          may already have reached a node."""
+        - `reuse`: whether the request may use an idle keep-alive connection instead of a new one. If that connection
+          closes, the request fails without a retry, because it may already have reached a node."""
         fields = [*headers, *self._OWN_HEADERS]
         if body or method not in {"GET", "HEAD"}:
             fields.append(("content-length", str(len(body))))
@@ -175,8 +176,9 @@ class _Connection(asyncio.BaseProtocol):
         try:
             reply = await waiter
         except asyncio.CancelledError:
-            # A cancelled request closes its connection, which makes HAProxy cancel the request to the node. But if the
-            # whole response has already arrived, the connection stays open, because another request may be using it.
+            # When a request is cancelled, its connection is closed, which makes HAProxy cancel the request to the node.
+            # But if the whole response has already arrived, the connection stays open: it is back in the connection
+            # pool, and another request may be using it.
             if waiter.cancelled():
                 self.transport.abort()
             elif (reply := waiter.result()) is not None:
@@ -200,7 +202,8 @@ class _Connection(asyncio.BaseProtocol):
         # Dropping the parser breaks its reference cycle with this connection.
         self._parser = None
         if self._waiter is not None and not self._waiter.done():
-            # None signals the failure, because an exception would keep the request in memory in a reference cycle.
+            # The waiting request learns of the lost connection from the result None. An exception in the future would
+            # create a reference cycle that keeps the request in memory.
             self._waiter.set_result(None)
         if self._reply is not None:
             self._reply.content.fail("the response was cut off")
@@ -269,8 +272,8 @@ class _Connection(asyncio.BaseProtocol):
 
 
 class _StreamConnection(_Connection, asyncio.BufferedProtocol):
-    """A connection that reads in small pieces, through a fixed buffer. uvloop uses that buffer only as long as the
-    class does not derive from `asyncio.Protocol`."""
+    """A connection that reads in small pieces, through a fixed buffer. It must not derive from `asyncio.Protocol`, or
+    uvloop would ignore the buffer."""
 
     _BUFFER = memoryview(bytearray(STREAM_READ_BYTES))
     """The read buffer. All streaming connections can share it, because each read is copied out at once."""

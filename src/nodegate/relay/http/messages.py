@@ -174,8 +174,8 @@ class Content:
         return [data[:max_bytes]]
 
     def _limit_unread(self) -> None:
-        """Pause the connection while too much of the body is unread, and resume it otherwise. A complete body never
-        pauses the connection, which is needed for the next message."""
+        """Pause the connection while too much of the body is unread, and resume it otherwise. Once the whole body has
+        arrived, always resume, so that the connection can receive its next message."""
         is_full = self._size > MAX_UNREAD_BYTES and not self._is_complete
         if is_full == self._paused or not self._transport or self._transport.is_closing():
             return

@@ -207,7 +207,8 @@ class _Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
-        # Writers must wait until the transport's write buffer is empty, because it is outside the memory budget.
+        # With a limit of 0, each write waits until the transport's buffer is empty. Data must not pile up in that
+        # buffer, because the relay's memory budget does not count it.
         self.transport.set_write_buffer_limits(0)
         self._server.connections.add(self)
 

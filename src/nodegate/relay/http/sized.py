@@ -14,8 +14,8 @@ from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import Reservation
 
 SPOOL_BYTES = 2 * 2**30
-"""The disk space in which one relay process may buffer responses to learn their Content-Length. The part that a single
-client may use is enough for a hundred raw Bitcoin blocks."""
+"""The disk space in which one relay process may buffer responses to learn their Content-Length. It is sized so that one
+client's share holds a hundred raw Bitcoin blocks."""
 
 _READ_BYTES = 65_536
 
@@ -24,8 +24,9 @@ class SizedRequest(Request):
     """Wraps a request so that its response gets a Content-Length, by buffering one of unknown length on disk.
 
     - `directory`: where the temporary file is created.
-    - `space`: the reservation that the file counts against. If it or the disk is full, the response is sent chunked.
-    - `resources`: closes the file, and releases the reservation."""
+    - `space`: the client's share of the disk space for such files. If that share or the disk is full, the response is
+      sent chunked instead.
+    - `resources`: the exit stack that closes the file, and releases its disk space."""
 
     __slots__ = ("_directory", "_file", "_held", "_request", "_resources", "_size", "_space")
 

@@ -20,18 +20,21 @@ With the default budget, a client with up to 80 KiB may fill it completely, one 
 75%, and one with 64 MiB to 60%. No client may hold more."""
 
 SPARE_SHARE, SPARE_FILL = 1 / 20, 0.25
-"""Limits for optional buffers, as fractions of the memory budget: how much the client may hold, and how full the budget
-may get. They keep most memory free for buffers that requests cannot do without."""
+"""Two limits for optional buffers, as fractions of the memory budget. Such a buffer is granted only if its client stays
+within `SPARE_SHARE`, and all clients together within `SPARE_FILL`. This keeps most memory free for buffers that
+requests cannot do without."""
 
 SCARCE_FILL = 0.5
-"""The fraction of the memory budget, reserved or waited for, above which memory counts as scarce, so that slow uploads
-time out sooner. It is low enough for that to happen before a full budget refuses any client."""
+"""The fraction of the memory budget above which memory counts as scarce, including the bytes that requests are waiting
+for. Slow uploads then time out sooner. The fraction is low, so that they free their memory before the relay has to
+refuse requests."""
 
 WAIT_TIMEOUT = 10.0
 """Seconds that a request waits for memory from the budget before it fails."""
 
 MAX_WAITERS, MAX_WAITERS_PER_CLIENT = 96, 32
-"""The most requests that may wait for memory, in total and per client. Each holds socket buffers outside the budget."""
+"""The most requests that may wait for memory, in total and per client. They are limited because each waiting request
+has socket buffers, which the memory budget does not count."""
 
 
 def total_for(memory: int) -> int:
@@ -75,8 +78,9 @@ class MemoryBudget:
         """Whether one client may hold `held` bytes while all together hold `used`."""
         for share, fill in TIERS:
             if held <= self.total * share:
-                # The smallest share that covers the client's bytes decides how full the budget may get. Larger shares
-                # allow less, so they need no check.
+                # The more memory a client holds, the emptier the budget must be for it to get more. The limits are
+                # sorted by the client's share, so the first one that covers this client is the most generous that
+                # applies.
                 return used <= self.total * fill
         return False
 
@@ -115,8 +119,8 @@ class MemoryBudget:
                 async with asyncio.timeout(within):
                     await waiter.granted.wait()
         except asyncio.CancelledError:
-            # Memory that was granted to a cancelled wait is returned here, because the reservation's owner may already
-            # have cleaned up.
+            # The request may have been granted its memory just as it was cancelled. That memory is released here,
+            # because the request's own cleanup may already have run.
             if waiter.granted.is_set():
                 reservation.release(size)
             raise
@@ -158,8 +162,9 @@ class Reservation:
     async def grow(self, size: int, within: float | None = None) -> None:
         """Reserve `size` more bytes, waiting until they are available.
 
-        Raises OverBudget after `within` seconds (by default `WAIT_TIMEOUT`), and at once if waiting cannot help or too
-        many requests wait."""
+        Raises OverBudget after `within` seconds (by default `WAIT_TIMEOUT`). It is raised immediately if too many
+        requests are waiting, or if the bytes would not fit even after all running requests had released their
+        memory."""
         if not self.try_grow(size):
             await self.budget._wait(self, size, WAIT_TIMEOUT if within is None else within)
 

@@ -13,15 +13,15 @@ MAX_BODY_BYTES = 4_194_304
 """The size limit for a message on a client's WebSocket, and for the body of a subscription or filter call."""
 
 UPLOAD_TIMEOUT = 30.0
-"""Seconds that a client may fall behind the minimum rate while it sends a request's body, before the request times
-out."""
+"""Seconds by which a client's upload of a request body may lag behind an upload at the minimum rate
+(`MIN_UPLOAD_RATE`), before the request times out."""
 
 MIN_UPLOAD_RATE = 64
 """The bytes per second that a client must sustain while it sends a request's body."""
 
 SCARCE_UPLOAD_TIMEOUT = 10.0
-"""Seconds that an upload may fall behind the higher minimum rate that applies while the relay is short of memory,
-before the request times out."""
+"""While the relay is short of memory: the seconds by which a client's upload may lag behind one at the required rate
+(`SCARCE_UPLOAD_RATE`), before the request times out."""
 
 SCARCE_UPLOAD_RATE = 16_384
 """The bytes per second that a client's upload must sustain while the relay is short of memory."""
