@@ -1,4 +1,5 @@
-"""Access control for the admin API, the dashboard and the owners' page. `docs/concepts/security.md` has it as a table."""
+"""Access control for the admin API, the dashboard and the owners' page. `docs/concepts/security.md` lists what each
+role may do."""
 
 from __future__ import annotations
 
@@ -12,7 +13,7 @@ from nodegate.common.model import Intent, Node
 
 
 class Right(Enum):
-    """A fleet-wide permission."""
+    """A permission that covers all nodes, as opposed to a volunteer's rights over their own node."""
 
     METRICS = "read the metrics"
     LOOK = "see nodes, clients, events and alerts"
@@ -21,7 +22,8 @@ class Right(Enum):
 
 
 class Role(StrEnum):
-    """A user's role, determined by the token or password."""
+    """A user's role, which determines their permissions. It follows from the API token or dashboard password that they
+    present."""
 
     OPERATOR = "operator"
     VIEWER = "viewer"
@@ -58,8 +60,8 @@ def api_right(path: str) -> Right:
     return Right.CHANGE
 
 
-# Owners can undo their own decisions. An operator's decision about a node holds until an operator undoes it:
-# neither the owner's page nor a new registration overrides it.
+# A volunteer may put a node back into service if they drained or removed it themselves. If an operator did, only an
+# operator can: neither the owner's page nor registering the node again overrides the operator's decision.
 
 
 def with_owner_intent(node: Node, intent: Intent) -> Node:

@@ -162,7 +162,9 @@ def _string(data: Mapping[str, Any], name: str) -> str | None:
 
 
 def _number(data: Mapping[str, Any], name: str) -> int | None:
-    """Parse an integer. HAProxy logs -1 for a stage never reached, and prefixes `+` to retries on another node."""
+    """Return an integer field of an access log line, or None if it has no value. HAProxy logs -1, which also gives
+    None, for the timer of a stage that the request never reached. The `+` with which HAProxy marks a retry count after
+    a redispatch is ignored."""
     value = data.get(name)
     if isinstance(value, str):
         text = value.removeprefix("+")

@@ -1,6 +1,6 @@
 """The stored form of API keys and customer plans, and the changes to a key, such as rotation and revocation. Pure.
 
-Only a hash of the secret is stored. A revoked key keeps its record for as long as its usage is kept.
+Only a hash of a key's secret is stored. A revoked key stays stored for as long as its usage statistics are kept.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from nodegate.common.model.api_keys import KEY_PREFIX, EnforcedKey
 MAX_KEYS = 50_000
 MAX_PLANS = 200
 RETENTION_MONTHS = 13
-"""Complete months of usage that are kept, besides the current one."""
+"""The number of complete months for which API keys' usage statistics are kept, besides the current month."""
 MAX_GRACE_SECONDS = 90 * 86_400
 QUOTA_WARNING = 0.8
 """The used share of a quota at which the operator is warned."""
@@ -159,8 +159,8 @@ class KeyRecord(BaseModel):
     format: Literal[1] = 1
     name: KeyName
     settings: KeySettings
-    """The key's effective settings. With a plan, its limits are a copy of the plan's, except for the overridden
-    ones."""
+    """The API key's effective settings. If the key is on a customer plan, they include a copy of the plan's limits,
+    except for the limits that the key sets itself."""
     hash: _Hash
     ends_with: str
     """The secret's last four characters, for display."""
@@ -170,7 +170,7 @@ class KeyRecord(BaseModel):
     """The hash of the secret before the last rotation, if that secret got a grace period."""
     previous_expires_at: float = 0
     generation: int = 1
-    """The number of secrets that the key has had."""
+    """The number of secrets that the API key has had: 1 for a new key, and one more with each rotation."""
     revision: int = 1
     """The record's version number, which grows with every change."""
     overrides: tuple[str, ...] = ()
@@ -193,16 +193,17 @@ class KeyRecord(BaseModel):
         return KeyRecord(**known | fields)
 
     def on_plan(self, plan: PlanRecord) -> KeyRecord:
-        """Return the record with the plan's limits, except where the key overrides them. The revision stays the
-        same."""
+        """Return this API key with its customer plan's limits filled in, except for the limits that the key sets
+        itself. The key's revision number does not change."""
         inherited = (name for name in LIMITS if name not in self.overrides)
         return self.with_settings({name: getattr(plan.settings, name) for name in inherited})
 
     def updated(self, changes: Mapping[str, Any], inherit: Collection[str] = ()) -> KeyRecord:
-        """Return the next revision with changed settings, or the record itself if nothing differs. The caller must
-        then apply the plan's limits with `on_plan`.
+        """Return the next revision of this API key with changed settings, or `self` if nothing differs. The caller must
+        then apply the limits of the key's customer plan with `on_plan`.
 
-        A key keeps its limits when it gets its first plan or leaves one, so neither lifts a restriction unnoticed.
+        When a key without a plan is put on one, its existing limits become overrides. When a key leaves its plan, it
+        keeps the limits that it has inherited. So neither change silently lifts a restriction.
 
         - `changes`: the new settings. A changed limit overrides the plan's.
         - `inherit`: the names of the limits that no longer override the plan's.
@@ -217,8 +218,8 @@ class KeyRecord(BaseModel):
         return self.changed(settings=settings, overrides=overrides)
 
     def rotated(self, *, hash: str, ends_with: str, now: float, grace: float) -> KeyRecord:
-        """Return the next revision with a new secret, which also ends a revocation. The old secret works for `grace`
-        more seconds, unless it was revoked."""
+        """Return the next revision of this API key, with a new secret. The old secret works for `grace` more seconds.
+        Rotating a revoked key makes it valid again, but its old secret gets no grace period."""
         keeps_old = grace > 0 and self.revoked_at is None
         return self.changed(
             hash=hash,
@@ -235,14 +236,16 @@ class KeyRecord(BaseModel):
         return "expired" if 0 < self.enforced.expires <= now else "active"
 
     def supersedes(self, other: KeyRecord) -> bool:
-        """True if this is a later version of the same key. Of concurrent changes, a revocation wins over new settings."""
+        """True if this is a later version of the same key. If one gateway has revoked the key while another has changed
+        its settings, the revoked version counts as the later one."""
         return self.created_at == other.created_at and self._order > other._order
 
     def restricts(self, older: KeyRecord) -> bool:
-        """True if this is a later version of the key that takes access away: it revokes or replaces a secret,
-        expires sooner, or allows fewer pools, methods, origins or nodes. Rate limits and quotas do not count.
+        """True if this is a later version of the key that takes access away: it revokes or replaces a secret, expires
+        sooner, or allows fewer pools, methods, origins or nodes. Rate limits and quotas do not count.
 
-        Copying or restoring state must not replace such a version with the older one.
+        When state is copied or restored from a backup, such a version must not be overwritten with `older`, which would
+        give the access back.
         """
         if not self.supersedes(older):
             return False

@@ -19,8 +19,8 @@ LOOPBACK = ("127.0.0.1", "::1")
 """The addresses from which a proxy on the same host connects."""
 
 MIN_REQUESTS = 50
-"""Requests needed to decide whether one address sends nearly all of them. It is half the number of refusals that
-lead to a ban by default."""
+"""The fewest recent requests from which to conclude that one address sends nearly all traffic, and so is probably a
+proxy. It is half the number of refused requests that get an address banned by default."""
 ENTER_SHARE = 0.9
 """Share of all requests at which one address starts to count as dominant, and so as a probable proxy."""
 LEAVE_SHARE = 0.5

@@ -32,14 +32,16 @@ _NO_ROUTING = Routing(config_hash="")
 class ReconcileFacts:
     """Everything that one reconciliation knows about the nodes and HAProxy. Each step returns an updated copy.
 
-    HAProxy's routing and the providers' allowances are filled in only after health has been evaluated.
+    The fields for HAProxy's running routing and the providers' remaining quotas are empty until the nodes' health has
+    been evaluated.
     """
 
     now: Instant
     settings: Settings
     inventory: Inventory
     health: FleetHealth
-    """The health of all nodes and pools. It is the previous reconciliation's until this one has evaluated it."""
+    """The health of all nodes and pools. Until this reconciliation has evaluated health, the field holds the previous
+    reconciliation's result."""
     observations: Mapping[str, Observation] = field(default_factory=dict)
     """The latest probe result, by node id. A node is left out if its entry in the registry has changed since the
     probe."""
@@ -49,7 +51,7 @@ class ReconcileFacts:
     """For rarely probed nodes, by id: the seconds for which a probe result stays valid. The value is infinite for a
     node that is not probed."""
     chains: Mapping[str, str] = field(default_factory=dict)
-    """By pool, the id of the chain that was determined for it earlier, and that its nodes are expected to be on."""
+    """By pool, the id of the chain that its nodes must be on, if an earlier reconciliation has determined it."""
     may_elect: bool = True
     """Whether a pool without a known chain may choose one from what its nodes report. False until the cluster's
     other gateways have been asked for their pools' chains."""
@@ -57,7 +59,7 @@ class ReconcileFacts:
     """Seconds by which the daemon's timestamps are ahead of the system clock, after the system clock was corrected."""
 
     running: Routing = _NO_ROUTING
-    """The whole routing that HAProxy runs now."""
+    """The servers and maps that HAProxy has now, in all lanes."""
     main: Routing = _NO_ROUTING
     """HAProxy's running routing, reduced to each pool's backend for ordinary reads. The backends of the other lanes
     hold only copies of these servers."""

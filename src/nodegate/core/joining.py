@@ -1,9 +1,10 @@
 """The messages between `nodegate join`, which offers a volunteer's gateway to a pool, and that pool's registration
 page. Pure.
 
-A membership is an API key of the volunteer's gateway: its note has the page's URL, and its rate limit the capacity.
-The gateway reveals a key's name to the key's holder, and only the gateway's operator can choose that name. So the
-name proves to the pool that the volunteer controls the gateway's address.
+To join, the volunteer's gateway issues an API key to the pool. The key's note holds the registration page's URL, and
+its rate limit is the capacity that the volunteer offers. The key's name contains a hash of the registration. The pool
+reads this name from the registered address. Only a gateway's operator can name its keys, so a match proves that the
+volunteer controls that address.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from nodegate.core.views.models import View
 DEFAULT_CAPACITY = 100
 """Calls per second that a volunteer offers to a pool by default."""
 MIN_CAPACITY = 10
-"""The fewest calls per second that a volunteer may offer. It still admits the costliest request of the shipped IOTA
-policies."""
+"""The fewest calls per second that a volunteer may offer. The resulting rate limit is still high enough for the most
+expensive request that the shipped IOTA policies allow."""
 MAX_CAPACITY = 100_000
 """The most calls per second that a volunteer may offer to a pool."""
 
@@ -28,8 +29,9 @@ UNITS_PER_CALL = 50
 
 
 def key_name_prefix(page: str, url: str, email: str) -> str:
-    """Return the start of the name of the API key that a volunteer issues to a pool. It binds the key to one
-    registration, so that its holder cannot use it for another pool, address or owner."""
+    """Return the start of the name of the API key that a volunteer issues to a pool. The prefix contains a hash of the
+    pool's registration page, the volunteer's URL and their email address, so that the key's holder cannot use it to
+    register with another pool, URL or owner."""
     digest = sha256(f"{page} {url} {email.lower()}".encode()).hexdigest()
     return f"{POOL_KEY_PREFIX}{digest[:24]}."
 
@@ -40,8 +42,9 @@ is the most keys that it lists; more would not fit into the registration form's 
 
 
 def membership_proof(name: str, secret_hash: str) -> str:
-    """Return a token that proves to a pool that a request comes from the gateway that issued an API key, even at a
-    new address. Only these two can compute it: the gateway has the secret's hash, and the pool the secret."""
+    """Return a token with which a volunteer's gateway proves to a pool that it has issued the API key `name`, even
+    after moving to a new address. Nobody else can compute the token, because it needs the hash of the key's secret: the
+    gateway stores that hash, and the pool has the secret."""
     return sha256(f"membership {name} {secret_hash}".encode()).hexdigest()
 
 
@@ -73,7 +76,7 @@ def capacity_of(per_10s: int | None) -> int:
 
 
 class Offer(View):
-    """What a pool's registration page tells `nodegate join` about itself."""
+    """The description of a pool that `nodegate join` fetches from the pool's registration page before it registers."""
 
     page: str
     title: str

@@ -34,8 +34,8 @@ class KeyNotice(NamedTuple):
 
 
 def due_notices(key: KeyRecord, totals: CallTotals, now: float) -> Iterator[KeyNotice]:
-    """Yield the quota and expiry notices that apply to an API key now, whether sent already or not. A quota or
-    expiry that an operator has changed gets notices with new ids."""
+    """Yield the quota and expiry notices that apply to an API key now, whether sent already or not. A notice's id
+    includes the quota's size or the expiry time, so the operator is notified again after changing either."""
     if key.state(now) != "active":
         return
     for quota in quotas_of(key.settings, totals):
@@ -54,8 +54,8 @@ def due_notices(key: KeyRecord, totals: CallTotals, now: float) -> Iterator[KeyN
 
 
 def _is_used_up(quota: Quota, totals: CallTotals) -> bool:
-    """True if the remaining quota is too small for the key's average call. A call that does not fit is refused, so a
-    quota in units may never be used in full."""
+    """True if an API key's quota counts as exhausted: less is left than the key's average call costs. A quota in
+    compute units may never reach exactly zero, because a call that costs more than the remainder is refused."""
     calls = totals.day if quota.period == "day" else totals.month
     return (quota.limit - quota.used) * calls < quota.used
 
@@ -81,6 +81,6 @@ def _expiry_notice(key: KeyRecord, lead: int, now: float) -> KeyNotice:
 
 
 def _mark(*parts: object) -> str:
-    """Hash the parts into a notice's id. It has only eight characters, because the ids for all keys are stored in
-    one value."""
+    """Hash `parts` into the id under which a notice about an API key is remembered as sent. The id has only eight
+    characters, because the ids for all API keys are stored together in one entry."""
     return b64encode(blake2b(" ".join(map(str, parts)).encode(), digest_size=6).digest()).decode()

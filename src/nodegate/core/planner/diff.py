@@ -21,19 +21,19 @@ _STATE_RANK = {ServerState.READY: 0, ServerState.DRAIN: 1, ServerState.MAINT: 2}
 
 
 def diff(running: Routing, wanted: Routing) -> tuple[Change, ...]:
-    """Return the changes that turn the running routing into the wanted one, in this order: reload, add, set
-    attributes, enable servers, disable servers, set maps, delete. Capacity therefore never dips, and no route points
-    to something that does not exist yet.
+    """Return the changes that turn the running routing into the wanted one, in this order: reload, add, set attributes,
+    enable servers, disable servers, set maps, delete. Capacity therefore never dips, and no route points to something
+    that does not exist yet.
 
-    Every change except `reload` and `add` sets one attribute of one server, so safety checks can withhold it alone.
-    A `reload` carries the desired config hash. It may be refused, so the plan continues as if there were none. The
-    driver writes the whole result (`applied`) to the configuration file before reloading, so a successful reload
-    includes the changes that follow it.
+    Every change except `reload` and `add` sets one attribute of one server, so safety checks can withhold it alone. A
+    `reload` carries the hash of the desired configuration. HAProxy may refuse to reload, so the remaining changes are
+    listed anyway, for the runtime API. Before a reload, the configuration file is written with all changes applied, so
+    a successful reload makes the remaining ones too.
 
-    TLS, SNI and certificate verification are fixed when a server is created. To change them, an idle server is
-    deleted and added again; for one in service that pair follows a reload, which swaps it without losing a request.
-    A different Host header makes a different HAProxy server: both exist until the next reconciliation removes the
-    old one. A server whose backup flag changes is drained and deleted, and the next reconciliation adds it again.
+    TLS, SNI and certificate verification are fixed when a server is created. To change them, an idle server is deleted
+    and added again; a server in service is replaced by a reload, which loses no request. A server's name is its Host
+    header, so a new header needs a new server: both exist until the next reconciliation removes the old one. A server
+    whose backup flag changes is drained and deleted, and the next reconciliation adds it again.
     """
     changes: list[Change] = []
     replaced: list[Change] = []
@@ -115,8 +115,9 @@ def _rank(change: Change) -> tuple[int, int, str, str]:
 
 
 def _host_changes(have: Server, want: Server) -> list[Change]:
-    """Return the changes that give a server another Host header, which takes a new HAProxy server. The new server
-    starts in the old one's state, so that disabling it is a separate change that safety checks see."""
+    """Return the changes that give a server another Host header. HAProxy sends a server's name as that header, so a new
+    server is created. It starts in the old one's state: if it must also be disabled, that is a separate change, which
+    safety checks can withhold."""
     why = f"Host header is now {want.host or 'passed through'}"
     renamed = replace(want, state=have.state)
     changes = [Change(kind=ChangeKind.SET_HOST, why=why, server=renamed)]

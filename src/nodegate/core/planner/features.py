@@ -1,9 +1,9 @@
 """Capability routing: chooses the nodes for requests that not every node can serve. These need an optional API such as
 tracing, or old state, blocks or receipts, or the node that issued the client's token (JWT).
 
-Historical reads go to the least-pruned nodes. While all nodes have the same history, the lane for these reads has no
-servers and the calls are routed normally. Once it has servers it keeps them, so that no call is lost when the
-histories become equal.
+Historical reads have a lane of their own, with the least-pruned nodes. While all nodes have the same history, that lane
+has no servers, and any node gets these reads. A lane that has servers is not emptied when the histories become equal
+again, because calls that are already in the lane would fail.
 """
 
 from __future__ import annotations
@@ -54,12 +54,13 @@ from nodegate.core.planner.third_parties import within_share
 from nodegate.core.planner.validators import validator_nodes
 
 MAX_LEAD_BLOCKS = 8
-"""Safety margin in blocks: a node may be this far ahead of the pool's height, and so have pruned this much more
-state."""
+"""Safety margin, in blocks, for deciding whether a read of state needs an archive node. A pruning node keeps only the
+state of its newest blocks. It may be this far ahead of the pool's known height, and so have pruned this much more."""
 
 MAX_LEAD_SECONDS = 5.0
-"""Seconds by which the nodes of a fast chain may be ahead of the height that HAProxy knows, and so have pruned more
-state. HAProxy's height is one probe interval and one update old."""
+"""Safety margin, in seconds, for deciding whether a read of state on a fast chain needs an archive node. HAProxy learns
+the pool's height from the daemon's probes, up to this much later. Meanwhile the nodes have advanced, and pruned more
+state."""
 
 _PARAMETER_RANKS = {BlockParameter.HONOURED: 0, BlockParameter.RECENT_ONLY: 1, BlockParameter.IGNORED: 2}
 
@@ -96,9 +97,9 @@ def nodes_with_history(
 
 
 def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
-    """Return the ids of a pool's trusted archive nodes if HAProxy has a server for none of its archives, as when they
-    have been down since HAProxy started. Their data then counts as temporarily unavailable instead of pruned. The
-    result is empty if no node is pruned.
+    """Return the ids of a pool's trusted archive nodes if all its archives are missing from HAProxy, as when they have
+    been down since HAProxy started. The old data that they keep then counts as temporarily unavailable instead of
+    pruned. The result is empty if HAProxy has a server for an archive, or if no node of the pool prunes.
 
     - `feature`: the type of history that an archive must keep in full: old state, blocks or receipts.
     """
@@ -115,8 +116,9 @@ def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) 
 
 
 def _confirmed(lacking: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
-    """Correct each node's claim of how much history it lacks, such as its pruning height. A third party is believed to
-    keep only as much as a trusted node or several owners do, unless the operator has declared it an archive."""
+    """Return how much history each node lacks, such as its pruning height, after discounting third parties' unconfirmed
+    claims. A third party is credited with no more history than a trusted node, or nodes of several owners, also report.
+    A node that the operator has declared an archive is always believed."""
     if not lacking or not (trust := facts.trust_of(nodes[0].pool)).owners:
         return lacking
     return confirmed(lacking, trust, {node.id for node in nodes if is_declared_archive(node)})
@@ -190,8 +192,9 @@ def heights_of_pools(
 def _retention(
     nodes: Sequence[Node], lane: str, head: int, facts: ReconcileFacts, outcome: Routing
 ) -> Retention:
-    """Return two heights for the type of history that a lane serves: below `old`, only some of the pool's nodes have
-    the data, and below `first`, none does."""
+    """Return how far back a pool keeps the type of history that `lane` serves: state, blocks or receipts. The result
+    has two heights. Below its field `old`, only some of the pool's nodes have the data, and below `first`, none
+    does."""
     feature = HISTORY_FEATURES[lane]
     pool = nodes[0].pool
     able = _honouring_block(nodes, facts) if feature == OLD_STATE else nodes
@@ -231,8 +234,9 @@ def _retention(
 def _extra_lead(pool: str, facts: ReconcileFacts) -> int:
     """Return an additional safety margin, in blocks, for routing reads of old state on a fast chain.
 
-    Its nodes may be further ahead of the height that HAProxy knows than the fixed margin (`MAX_LEAD_BLOCKS`) allows
-    for, and so have pruned more. Calls within the additional margin prefer archive nodes, but are never refused.
+    Pruning nodes keep only the state of their newest blocks. On a fast chain, they may be further ahead of the height
+    that HAProxy knows than the usual margin of 8 blocks, and so have pruned more than expected. Calls for blocks within
+    the additional margin go to archive nodes if the pool has any, and are not refused if it has none.
     """
     block_time = facts.health.pools[pool].step
     if block_time is None:
@@ -269,8 +273,9 @@ def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
 
 
 def _unindexed_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
-    """Return the height up to which a node has not indexed transactions and logs. The node still serves older
-    receipts by block and searches older logs, so this height only ranks nodes, and causes no refusal."""
+    """Return the height up to which a node has not indexed transactions and logs. Below that height, the node can still
+    return a block's receipts and search logs. So nodes with a longer index are preferred for old receipts, but no call
+    is refused for lack of an index."""
     if feature != OLD_RECEIPTS or (reading := facts.last_reading_of(node.id)) is None:
         return 0
     return max(0, (reading.first_indexed or 0) - 1)
@@ -302,9 +307,10 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
             elif len(members) < len(nodes):
                 eligible[backend] = frozenset(node.id for node in members)
             if trust.owners and lane == HISTORY_LANE:
-                # The lane for retries on nodes with more history already has its nodes, except for IRI, whose nodes do
-                # not report their history. For IRI, admit trusted nodes and third parties with a vote: the relay can
-                # have several owners confirm a transaction.
+                # Choose the nodes on which a call is retried if its first node lacks old data. Normally the
+                # least-pruned ones were chosen above, but IRI (legacy IOTA) nodes do not report their history. For
+                # them, admit trusted nodes and third parties that are past probation, since the relay can have several
+                # owners confirm a transaction.
                 eligible.setdefault(backend, trust.trusted | trust.voters)
             elif trust.owners and feature is not None and eligible[backend]:
                 declared = {node.id for node in members if feature in node.declared_features}
@@ -318,8 +324,8 @@ def _feature_lane(
     """Return the ids of the nodes that may serve a lane whose methods need an optional capability, such as tracing.
 
     A node whose last probe failed stays in the lane. Nodes with unknown capabilities qualify too. If no node qualifies,
-    all are returned, because a node's own error best explains what is missing. The policy key `feature_only` turns
-    these two fallbacks off.
+    all are returned, because a node's own error best explains what is missing. With the policy key `feature_only`, only
+    nodes that are known to have the capability are returned.
     """
     found = [node for node in nodes if _has_feature(node, config, lane, facts)]
     if found and not facts.trust_of(found[0].pool).confirms([node.id for node in found]):
@@ -350,7 +356,8 @@ def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) ->
             begins[node.id] = reading.pruned
             objects[node.id] = reading.first_object or 0
         elif reading.pruned is not None and is_meant_to_serve(node):
-            # The node stays in the lane while down, because HAProxy may bring it back without the daemon.
+            # The node is down. If it is in the lane of the least-pruned nodes, keep it there, because HAProxy's own
+            # health check may bring it back while the daemon is not running.
             lost.add(node.id)
     lost = (lost & members) - third_parties
     trusted = {name: first for name, first in begins.items() if name not in third_parties}
@@ -386,8 +393,8 @@ PEER_ID = "peer_id"
 
 
 def with_issuers(wanted: Routing, nodes: Iterable[Node]) -> Routing:
-    """Fill HAProxy's map from a token's issuer to the server of the node that issued it, if any method needs a
-    token."""
+    """Fill the HAProxy map that routes a request with a token (JWT) to the node that issued the token. The map exists
+    only if the policy has a method that needs such a token."""
     if ISSUERS not in wanted.maps:
         return wanted
     servers = {

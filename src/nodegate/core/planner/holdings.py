@@ -29,8 +29,8 @@ PRUNING_TOLERANCE_HEIGHTS = 20
 at different moments."""
 
 MAX_TOLERANCE_HEIGHTS = 1024
-"""Upper limit, in blocks, on the difference between pruning heights that count as equal. On a fast chain, these
-heights move far between two probes, so a hundredth of a node's history is tolerated, up to this limit."""
+"""Cap, in blocks, on the tolerance within which two nodes count as keeping the same history. The tolerance grows to 1%
+of the blocks that a node keeps, because on a fast chain its pruning height moves far between two probes."""
 
 _UNKNOWN = 2**62
 """Placeholder for the first height of a node's data if no probe has found it. It sorts after all real heights."""
@@ -48,13 +48,15 @@ _ARCHIVE_FEATURES = frozenset({HISTORY_FEATURE, ARCHIVE_FEATURE})
 PoolReadings = Mapping[str, Mapping[str, Reading]]
 """What each node has reported about its history, by pool and node id."""
 PoolHoldings = Mapping[str, Mapping[str, Holdings]]
-"""Each node's ranks by how much history it keeps, by pool and node id."""
+"""By pool and node id, a node's rank within its pool for each type of history, such as blocks or index entries. A lower
+rank means that the node keeps more."""
 
 
 def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> PoolReadings:
     """Return how much history each node keeps, for the pools whose calls may be retried on a node with more history.
 
-    A node that is down counts too: HAProxy may bring it back without the daemon.
+    Nodes that are down are included, because HAProxy's own health check may bring them back while the daemon is not
+    running.
     """
     pools: dict[str, dict[str, Reading]] = {}
     for pool, own in lanes.items():
@@ -195,8 +197,9 @@ def _presumed(reading: Reading) -> Reading:
 
 
 def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str]) -> Mapping[str, int]:
-    """Correct each node's claim of how much history it lacks. A third party is believed to keep only as much as a
-    trusted node or several owners do. Otherwise it could attract all historical reads by claiming to be an archive.
+    """Return how much history each node lacks, after discounting third parties' unconfirmed claims. A third party is
+    credited with no more history than a trusted node, or nodes of several owners, also report. Otherwise it could
+    attract all historical reads by claiming to be an archive.
 
     - `lacking`: by node id, how much the node claims to lack, such as its pruning height.
     - `declared`: the nodes that the operator has declared to be archives, whose claims stand.
@@ -209,8 +212,9 @@ def confirmed(lacking: Mapping[str, int], trust: Trust, declared: Collection[str
 
 
 def with_holdings(wanted: Routing, pools: PoolHoldings) -> Routing:
-    """Fill HAProxy's map of the nodes that have their pool's most complete history or state indexes. HAProxy accepts
-    these nodes' results without asking the relay."""
+    """Fill HAProxy's map of the nodes that have their pool's most complete history or state indexes. If one of these
+    nodes finds no data for a call, no other node would, so HAProxy returns its response without asking the relay about
+    a retry."""
     if HOLDINGS not in wanted.maps:
         return wanted
     entries = dict(wanted.maps[HOLDINGS])
@@ -235,9 +239,12 @@ def with_holdings(wanted: Routing, pools: PoolHoldings) -> Routing:
 def with_volunteer_archives(
     eligible: Mapping[str, frozenset[str]], pools: PoolHoldings, wanted: Routing
 ) -> dict[str, frozenset[str]]:
-    """Return the ids of the nodes that may serve each lane, changed for pools in which third parties keep older blocks
-    than every trusted node that is up. There, these third parties take over the lane for retries of calls for old
-    data."""
+    """Let third parties serve the retries of calls for old data, in pools where they keep older blocks than every
+    trusted node that is up.
+
+    `eligible` has the ids of the nodes that may serve each lane, by backend. The result is a copy in which these third
+    parties replace the members of the lane for such retries.
+    """
     lanes = dict(eligible)
     for pool, holdings in pools.items():
         serving = {
@@ -252,9 +259,12 @@ def with_volunteer_archives(
 
 
 def with_unequal_starts(heights: Heights, readings: Collection[Reading]) -> Heights:
-    """Return `heights` with the earliest and the latest height at which the pool's nodes' blocks begin, if the nodes
-    differ in that. The same pair for the nodes' indexes goes into the field `receipts`, which is otherwise unused for
-    the kinds that call this function."""
+    """Add to a pool's `heights` the range in which its nodes' histories begin, if they differ: for example, from block
+    1,000 on one node and from 5,000 on another.
+
+    The range for stored blocks goes into the field `blocks`. The range for indexes goes into the field `receipts`,
+    which is free because this function is only for pools without a lane for old receipts.
+    """
     indexes = [first for first in map(first_indexed, readings) if first < _UNKNOWN]
     blocks = [first for first in map(first_block, readings) if first < _UNKNOWN]
     # Nodes keep pruning after a probe has found their oldest block. So also estimate each node's oldest block now: its

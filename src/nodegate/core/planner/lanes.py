@@ -1,6 +1,6 @@
-"""Plans the servers of lanes (bulkheads), each of which is an HAProxy backend. Nodes are decided on in the pool's lane
-for ordinary reads, called its main lane. The other lanes get copies of these servers, so that health, intents and
-safety checks count each node once."""
+"""Plans the servers of lanes (bulkheads), each of which is an HAProxy backend. Each node's server is first planned in
+its pool's lane for ordinary reads, called the main lane. The other lanes get copies of these servers, so that health,
+intents and safety checks count each node once."""
 
 from __future__ import annotations
 
@@ -51,7 +51,8 @@ MAXCONN_POW = "maxconn_pow"
 
 SOLE_BACKUP_WEIGHT = 100
 """The HAProxy weight of a backup node in a lane that no node of a better tier can serve, such as the pool's only
-archive. It replaces the weight 0 that the node has while it waits behind other backups."""
+archive. A standby node has weight 0 while a more preferred backup tier exists, and with that weight the lane's requests
+would find no server."""
 
 
 def with_lanes(
@@ -119,8 +120,8 @@ def websocket_endpoint(node: Node, facts: ReconcileFacts) -> tuple[str, int] | N
 
 
 def websocket_port(node: Node, facts: ReconcileFacts) -> int | None:
-    """Return the configured or detected WebSocket port at the node's own address, or None. A node with a
-    `websocket_url` needs none, because HAProxy rewrites its WebSocket requests."""
+    """Return the configured or detected WebSocket port at the node's own address, or None. No port is detected for a
+    node with the option `websocket_url`, because HAProxy sends its WebSockets to that URL."""
     port = node.options.get("websocket_port")
     is_configured = "websocket_port" in node.options or WEBSOCKET_URL in node.options
     if not is_configured and (detected := websocket_endpoint(node, facts)):
@@ -187,8 +188,8 @@ def _trusted_servers(
 ) -> list[Server]:
     """Return the servers of a lane that also belong in its backend for trusted-only requests.
 
-    Backups are left out while all serving primaries are third parties. Otherwise any client could reach a paid
-    standby by sending a header.
+    Trusted backup nodes are left out while all serving primaries are third parties. Otherwise any client could run up
+    the bill of a paid standby provider, just by sending the header that asks for trusted nodes.
     """
     backend = backend_name(pool, lane)
     nodes = facts.index.trusted_nodes.get(pool, ())

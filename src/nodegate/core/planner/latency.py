@@ -1,9 +1,10 @@
 """Latency-aware routing: a node that is much slower than its peers is deprioritised while they can take its clients.
 
-Probes show a node that is slow for everyone. Real traffic shows one that passes its cheap probes but is slow with clients'
-calls. Only pools with sticky sessions need this: least-connections balancing avoids a slow node by itself.
+Probes show a node that is slow for everyone. Real traffic shows one that passes its cheap probes but is slow with
+clients' calls. Only pools with sticky sessions need this: least-connections balancing avoids a slow node by itself.
 
-Distance is not slowness, so each limit allows for the node's network round trip.
+A node must not count as slow just for being far away, so its network round-trip time is added to the latency that it is
+allowed.
 """
 
 from __future__ import annotations
@@ -23,29 +24,34 @@ PROBES = 3
 """Consecutive probes that must be slow for a node to count as slow, or fast for it to count as recovered."""
 
 SLOW_FACTOR = 3.0
-"""A probe is slow above this multiple of the pool's usual latency, plus `SLOW_MARGIN`."""
+"""A probe counts as slow if it takes longer than this multiple of the median latency in the node's tier, plus
+allowances for jitter and network distance."""
 SLOW_MARGIN = Seconds(0.05)
 """Seconds added to the latency limit for probes, so that jitter among fast nodes does not count as slowness."""
 
 PROBE_ROUND_TRIPS = 2
 """Network round trips that a node's distance may add to a probe without making the node count as slow."""
 CALL_ROUND_TRIPS = 3
-"""Network round trips that a node's distance may add to a client's call without making the node count as slow. A
-large response needs a second one, and the relay may ask for the node's head before it accepts a response."""
+"""Network round trips that a node's distance may add to a client's call without making the node count as slow. One is
+for the call, one for TCP to deliver a large response, and one for the relay, which may check the node's height before
+it accepts the response."""
 
 HANDSHAKE_ROUND_TRIPS = 3
-"""Network round trips of the TCP and TLS handshakes. They are added to the latency allowed for a call if HAProxy
-rewrites the node's requests, as for a provider, because only then does the measured time include them."""
+"""Network round trips of the TCP and TLS handshakes. A node whose requests HAProxy rewrites, such as a provider's, may
+take this many round trips longer before it counts as slow. Only for these nodes does a call's measured latency include
+the handshakes."""
 
 RECOVERED_SHARE = 0.67
 """Hysteresis: a slow node has recovered once its probes take less than this share of the latency limit."""
 
 MIN_CLIENTS = 4
-"""Clients that a node must have in one class of calls before their calls can show that it is slow."""
+"""The fewest clients that must have sent a node one class of calls, such as reads, before the latency of these calls
+can mark the node as slow."""
 SLOW_SHARE = 0.7
 """Minimum share of a node's clients whose calls must be slow for the node to count as slow."""
 PEER_SHARE = 0.25
-"""Maximum share of the other nodes' clients whose calls may be slow too. Above it, no single node is blamed."""
+"""A node counts as slow for its clients only if at most this share of the other nodes' clients have slow calls too.
+Above it, the cause is probably the calls or the overall load, and no node is deprioritised."""
 
 CONFIRM_AFTER = Seconds(3.0)
 """Seconds for which a node must stay slow before it is deprioritised. The same delay applies before a slow node is
@@ -59,7 +65,8 @@ MAX_HOLD = Seconds(960.0)
 this time has relapsed, which doubles its backoff."""
 
 MAX_LOAD_TO_TAKE = 0.5
-"""Nodes take over a slow node's clients only up to this share of their concurrency limit, in their busiest lane."""
+"""A slow node is deprioritised only if the nodes that would get its clients use at most this share of their concurrency
+limit, in their busiest lane."""
 MAX_LOAD_TO_KEEP = 0.9
 """A slow node gets its clients back once the other nodes exceed this share of their concurrency limit in any lane."""
 
@@ -82,7 +89,8 @@ class Slowness:
     hold: Seconds = MIN_HOLD
     """Seconds for which the node stays deprioritised even if it has recovered."""
     pending_since: Instant | None = None
-    """When a reason to deprioritise or restore the node appeared, while that reason has yet to be acted on."""
+    """Since when the node has met the condition for being deprioritised as slow, or for being restored early. The
+    condition must last a few seconds before the node's weight changes. None if no change is pending."""
     fastest: Seconds | None = field(init=False)
     """The lowest latency of the node's last probes."""
 
@@ -162,7 +170,8 @@ def _update_tier(
     # Each node is compared with the median probe latency of its tier, so at most half of the nodes can count as slow.
     usual = median_low(best.values())
     trust = facts.trust_of(nodes[0].pool)
-    # Each owner counts once, so that one owner's many fast nodes cannot make all others look slow.
+    # In a pool with third parties, take the median latency with one node per owner, so that one owner's many fast nodes
+    # cannot make all others look slow.
     if trust.owners:
         voters = trust.deciding(best, float) | trust.delegates(best, float)
         usual = max(usual, median_low((voters or best).values()))
@@ -267,9 +276,9 @@ def _deprioritise(state: Slowness, now: Instant, reason: str, is_safe: bool) -> 
 
 
 def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: float) -> Slowness:
-    """Keep a slow node deprioritised, or restore it: after its backoff if its probes have recovered, or earlier if
-    its peers are overloaded. A deprioritised node has too little traffic to be measured, so it gets its clients back
-    on trial."""
+    """Keep a slow node deprioritised, or restore it: after its backoff if its probes have recovered, or earlier if its
+    peers are overloaded. Recovery is judged by probes alone, because a deprioritised node gets too few calls from
+    clients to measure their latency."""
     assert state.changed_at is not None
     busy_since = None
     if load > MAX_LOAD_TO_KEEP:

@@ -1,4 +1,5 @@
-"""Routing by `provider.methods`: a call goes to the nodes that serve its method."""
+"""Routes each call to the nodes that offer its method, in pools where the setting `provider.methods` limits some nodes
+to certain methods."""
 
 from __future__ import annotations
 
@@ -10,7 +11,8 @@ from nodegate.common.model.lanes import LaneConfig, Lanes, backend_name
 from nodegate.common.model.runtime_maps import METHOD_SERVERS
 
 MAX_SERVERS = 32
-"""Maximum number of server names in one map entry, which must fit into a command on HAProxy's runtime socket."""
+"""Maximum number of servers that HAProxy's map lists as offering one method. The list must fit into one command on
+HAProxy's runtime socket."""
 
 
 def nodes_for_lane(nodes: Sequence[Node], config: LaneConfig) -> Sequence[Node]:
@@ -22,7 +24,8 @@ def nodes_for_lane(nodes: Sequence[Node], config: LaneConfig) -> Sequence[Node]:
 
 def method_entries(nodes: Iterable[Node], lanes: Lanes, outcome: Routing) -> dict[str, str]:
     """Return the HAProxy map entries that list, for a method, the servers whose providers offer it. A method gets an
-    entry only if at least two nodes of its lane do not offer it; with just one, a retry on another node is enough."""
+    entry only if at least two nodes of its lane do not offer it. If only one node lacks the method, a call that is
+    routed there is simply retried, and any other node can serve it."""
     entries = {}
     for pool, members in by_pool(nodes).items():
         if sum(node.provider is not None and bool(node.provider.methods) for node in members) <= 1:

@@ -1,7 +1,8 @@
 """The preference for near nodes (`prefer_near`): distant nodes are deprioritised while the near ones have capacity.
 
-The near nodes share the weight of their whole tier. The next nearest nodes join them if the near ones are full,
-unhealthy or throttled, or may not take that many clients: the shares of third parties and metered nodes are capped.
+The near nodes get all the clients of their tier. The next nearest nodes are added if the near ones are full, unhealthy
+or throttled. They are also added if the near ones are third parties or metered providers, which may get only a limited
+share of the clients.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from nodegate.core.planner.spillover import Spillover, update_spillover
 from nodegate.core.planner.third_parties import MAX_SHARE_FACTOR
 
 PROBES = 15
-"""Number of recent probes whose lowest latency is taken as a node's distance. The kernel's TCP round-trip time is
-not used, because it would end at a proxy or CDN."""
+"""Number of recent probes whose lowest latency is taken as a node's distance. The kernel's TCP round-trip time is not
+used, because for a node behind a proxy or CDN it measures only the distance to that proxy."""
 
 NEAR_EXCESS = 0.25
 """Latency tolerance of the setting `prefer_near`: a node counts as near if its latency is at most 25% above the nearest
@@ -55,8 +56,8 @@ NearnessByTier = Mapping[tuple[str, int], Nearness]
 
 
 def update_nearness(before: NearnessByTier, facts: ReconcileFacts) -> NearnessByTier:
-    """Decide which nodes are near and which distant, for each tier of the pools with `prefer_near`. Must follow the
-    other steps that deprioritise nodes."""
+    """Decide which nodes are near and which distant, for each tier of the pools with `prefer_near`. Call it after
+    lagging and slow nodes have been deprioritised, so that they are not chosen to take the distant nodes' clients."""
     return {
         (pool, tier): _update_tier(before.get((pool, tier), Nearness()), nodes, facts)
         for (pool, tier), nodes in facts.index.tiers.items()
@@ -102,10 +103,12 @@ def _update_tier(before: Nearness, tier: Sequence[Node], facts: ReconcileFacts) 
     fit = {node.id for node in nodes if _is_fit(node, facts)}
     unfit_at = _unfit_times(before, fit, facts)
     distances = {name: _distance(each) for name, each in probes.items()}
-    # Hysteresis: a node that is not near yet counts as further away than it is.
+    # Overstate the latency of the nodes that do not count as near yet. This hysteresis keeps jitter from moving clients
+    # back and forth between nodes at similar distances.
     ranks = {name: each if name in before.near else _reach(each) for name, each in distances.items()}
 
-    # Third parties on probation have no vote, and must not displace other nodes by being near.
+    # Consider only trusted nodes and third parties that are past probation. A newly registered third party must not
+    # take other nodes' clients just by being near.
     voters = [node for node in nodes if trust.has_vote(node.id)]
     candidates = [node for node in voters if node.id in fit and node.id not in unfit_at]
     candidates.sort(key=lambda node: ranks[node.id])
@@ -138,7 +141,7 @@ def _reach(distance: float) -> float:
 
 
 def _is_fit(node: Node, facts: ReconcileFacts) -> bool:
-    """Whether the node can take other nodes' clients."""
+    """Whether a node is in good enough condition for `prefer_near` to give it the clients of more distant nodes."""
     health = facts.health.nodes[node.id]
     server = server_of(node.id, node.pool, facts)
     has_full_weight = health.status is Status.UP and health.ramp == 1 and not health.reserve

@@ -25,15 +25,19 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.upstream import Hosts
 
 RESERVE_WEIGHT = 1
-"""The weight of a deprioritised node."""
+"""The HAProxy weight of a deprioritised node. The node gets hardly any clients, but unlike with weight 0 it takes over
+at once if all others fail."""
 
 MAX_WEIGHT = 256
 """The highest server weight that HAProxy accepts."""
 
 WEIGHT_DIVISORS = {1000: 50, 100: 10}
-"""Maps a pool size to the divisor for the weights in larger pools with sticky sessions: above 100 nodes, weights are
-divided by 10. HAProxy keeps 16 hash ring points per unit of weight, which costs 75 KB and 2 to 4 ms per node and lane;
-a large pool gets an even ring with fewer points."""
+"""Maps a number of nodes to the divisor for the server weights of any larger pool with sticky sessions: above 100
+nodes, weights are divided by 10.
+
+For consistent hashing, HAProxy builds 16 ring points per unit of weight. At full weight, that takes 75 KB and 2 to 4 ms
+per node and lane. A large pool is balanced evenly with fewer points per node.
+"""
 
 Key = tuple[str, str]
 """Identifies an HAProxy server: its backend's name and its own."""
@@ -67,8 +71,8 @@ def pool_of(backend: str) -> str:
 
 @fleet_cache
 def endpoint(url: str) -> Endpoint:
-    """Parse a node's URL into its endpoint. Raises ValueError for an invalid URL, which `settings.checked_url`
-    refuses."""
+    """Parse a node's URL into its host, port and TLS settings. Raises ValueError for an invalid URL, but nodes' URLs
+    have been validated when they were configured."""
     parts = urlsplit(url)
     tls = parts.scheme == "https"
     host = parts.hostname or ""
@@ -78,7 +82,8 @@ def endpoint(url: str) -> Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class _Pool:
-    """The pool-wide values from which each node's server is planned."""
+    """The settings that all HAProxy servers of one pool share, such as their backend and the policy's concurrency
+    limit. They are looked up once per pool, and used to plan each node's server."""
 
     backend: str
     settings: PoolSettings
@@ -156,7 +161,8 @@ def desired_routing(
             del settled[key]
     for key in strays:
         current = present[key]
-        # The planner does not manage HAProxy's other backends (the no-pool responses, the exporter).
+        # No node belongs to this server. Drain and remove it if it is in a pool's backend. Leave the servers of
+        # HAProxy's other backends, such as the metrics exporter's, unchanged.
         kept = retired(current) if key[0].startswith(BACKEND_PREFIX) else current
         if kept is not None:
             wanted[key] = kept
@@ -280,8 +286,8 @@ def _maxconn(node: Node, pool: _Pool) -> int | None:
 
 
 def _is_backup(standing: Standing, current: Server | None) -> bool:
-    # A node that serves in place of a failed tier keeps its current HAProxy backup flag. It gets requests either way,
-    # and changing the flag would interrupt its service.
+    # The node is a backup that serves in place of a failed tier. Leave its server's `backup` flag as it is: HAProxy
+    # sends it requests with or without the flag, and changing the flag means draining and recreating the server.
     if standing is Standing.REPLACES:
         return current is None or current.backup
     return standing in {Standing.STANDBY, Standing.WAITS}

@@ -34,11 +34,12 @@ from nodegate.core.planner.upstream import at_verified_url, host_header, key_for
 
 
 def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
-    """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, or
-    their calls are metered.
+    """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, or their
+    calls are metered.
 
-    Paths do not count in pools of discovered services, where the routes determine them. Nodes whose certificate
-    cannot be verified are left out: HAProxy then refuses their server with a reason.
+    In pools from service discovery, a path in a node's URL causes no rewriting, because the routes set the path there.
+    A node whose TLS certificate cannot be verified is left out, so that adding its server to HAProxy fails with an
+    explanation.
     """
     settings = facts.settings
     default_paths = {pool: _default_path(pool, settings, each) for pool, each in topology.traffic.items()}
@@ -81,8 +82,12 @@ def custom_header_names(
 
 
 def _is_rewritten(node: Node, url: str, path: str | None) -> bool:
-    """Whether requests to the node at `url` need rewriting. `path` is the pool's default path, which never has a final
-    slash; None if paths are not compared."""
+    """Whether HAProxy must rewrite the requests to the node at `url`: the node is a provider's, or needs its own key,
+    headers, query, path or WebSocket URL.
+
+    - `path`: the request path that the pool's nodes get without rewriting, with no trailing slash. With None, the URL's
+      path is ignored.
+    """
     special = node.is_provider or node.key is not None or bool(node.headers) or node.provider is not None
     special = special or "?" in url or WEBSOCKET_URL in node.options
     return special or (path is not None and (url_path(url) != path or has_final_slash(url)))
@@ -94,16 +99,18 @@ def _is_verifiable(node: Node, settings: Settings) -> bool:
 
 
 def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Plan:
-    """Add the change that updates HAProxy's map of rewritten nodes, which holds their addresses, paths, headers and
-    limits. The map is set before the servers that need it, and keeps a node as long as the node has a server."""
+    """Add to the plan an update of the HAProxy map that holds the address, path, headers and limits of each node whose
+    requests HAProxy rewrites, such as a provider's. The update precedes the changes to servers, and a node's entries
+    stay until its server is deleted, so that no request finds them missing."""
     outcome = applied(facts.running, plan.changes)
     servers = {server.node_id: server for server in outcome.servers.values() if server.rewritten}
     known = facts.running.maps.get(SECRETS, {})
     entries: dict[str, dict[str, str]] = {}
     for node in facts.inventory.nodes if servers else ():
         main = outcome.servers.get((backend_name(node.pool), node.id))
-        # A probe decides whether the final slash of a node's URL is sent. Until there is a probe result, as after a
-        # restart of the daemon, the node keeps the map entries that HAProxy already has.
+        # If a node's URL ends in a slash, a probe finds out whether requests to the node should keep that slash. Until
+        # there is a probe result, as after a restart of the daemon, the node keeps the map entries that HAProxy already
+        # has.
         awaits_probe = node.id in known and has_final_slash(node.url) and facts.reading_of(node.id) is None
         if main is not None and main.rewritten and not awaits_probe:
             # If the node's provider key is missing or cannot be sent, the node keeps its old map entries. Its probes
@@ -111,8 +118,9 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
             with suppress(Malformed):
                 upstream = upstream_of(node)
                 traffic = topology.traffic.get(node.pool, Traffic())
-                # With a policy's name in a node's map entries, HAProxy may take an HTML response as a sign that the
-                # provider has closed the endpoint. REST pools get no name, because HTML may be valid there.
+                # A provider that has shut down an endpoint may respond with an HTML page. HAProxy checks for that only
+                # if the node's map entries name a policy. Leave the name out in REST pools, where HTML may be a valid
+                # response.
                 policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
                 secrets = key_forms(node) if _may_echo_key(node, topology) else ()
                 entries[node.id] = {
@@ -145,9 +153,9 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
 def _may_echo_key(node: Node, topology: Topology) -> bool:
     """Whether the node's responses may contain its key, so that HAProxy must mask the key.
 
-    A provider's may, but an own Bitcoin node never repeats its password. Masking would slow down its large blocks,
-    and corrupt results that contain a weak password. A password without TLS indicates an own node: no provider
-    accepts one.
+    This is assumed of all nodes except the operator's own Bitcoin nodes, which never echo their password. Masking would
+    slow down their large blocks, and corrupt results that happen to contain a weak password. A node that takes a
+    password without TLS counts as the operator's own, because no provider does that.
     """
     if node.ownership in {Ownership.PROVIDER, Ownership.THIRD_PARTY}:
         return True
@@ -156,7 +164,8 @@ def _may_echo_key(node: Node, topology: Topology) -> bool:
 
 
 def with_key_errors(facts: ReconcileFacts) -> ReconcileFacts:
-    """Add a note to the health of each node whose key has become unreadable, and which still uses the last key read."""
+    """Add a warning to the health of each node whose provider key can no longer be read, for example because its file
+    is gone. The node keeps serving with the key that was last read."""
     updated = {
         node.id: replace(health, reasons=(*health.reasons, f"its last key stays in use: {node.secret.fault}"))
         for node in facts.index.with_key_faults

@@ -22,17 +22,19 @@ from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, T
 from nodegate.core.facts import ReconcileFacts
 
 SHORT_COOLDOWN_SECONDS = 5.0
-"""A node whose provider throttles it is drained only if the cooldown lasts longer than this many seconds. HAProxy
-handles shorter ones alone, because draining and restoring would take as long. With a backup tier every cooldown drains
-the node, because HAProxy uses no backup while it has a primary server."""
+"""A node whose provider throttles it is drained only if the cooldown lasts longer than this many seconds. During a
+shorter cooldown, HAProxy avoids the node without the daemon, which would need as long to drain and restore it. If the
+pool has a backup tier, the node is drained for any cooldown, because HAProxy uses no backup server while a primary one
+is enabled."""
 
 RATE_SUFFIX = "/rate"
 """Key suffix in `ProviderState.limits`: `<node id>/rate` is this gateway's share of the provider's requests per second."""
 
 MAX_RESERVED_CALLS = 40
-"""Calls of a provider's quota that each gateway holds back from clients, for the daemon's own requests. The daemon
-sends its probes and consensus checks directly, and HAProxy's limit reflects them only after the next reconciliation;
-by then clients may have used all that was left. This covers a full probe together with a round of checks."""
+"""Calls of a provider's quota that each gateway holds back from clients, for the daemon's own requests. The daemon's
+probes and consensus checks bypass HAProxy, so they are deducted from HAProxy's call limit only at the next
+reconciliation. Without a reserve, they could exceed the quota meanwhile. The number is enough for one full probe and
+one round of checks."""
 
 
 def granted(
@@ -92,9 +94,13 @@ def _usable_calls(quota: Quota, gateways: int) -> int:
 
 
 def round_limit(limit: int, counted: int) -> int:
-    """Round a node's call limit down by a small fraction of the remaining calls; `counted` is the number already
-    used. In a cluster the exact limit changes with every call on another gateway, and each change goes to HAProxy's
-    map, the disk and the log. The rounding gets finer as fewer calls are left, so that the whole quota is used."""
+    """Round down the number of calls that HAProxy may send to a provider's node, so that it rarely changes. `counted`
+    is the number of calls already sent.
+
+    In a cluster, the exact limit falls with every call on another gateway, and each change would be written to
+    HAProxy's map, the disk and the log. The rounding takes only a small fraction of the remaining calls, so the whole
+    quota can still be used.
+    """
     left = max(0, limit - counted)
     return limit - limit % (1 << max(0, left.bit_length() - 5))
 

@@ -1,10 +1,11 @@
-"""Deprioritised nodes (`reserve`): they still serve, but a sticky client that has to move should not land on them.
+"""Deprioritises unreliable nodes (`reserve` in the code). They still serve, but a client that needs a new sticky node
+should not get one of them.
 
 A node behind the pool would give the client older blocks than it has seen, and one whose last probe failed may not
 respond at all. Such nodes get the minimum weight while better ones serve: few clients hash to them, yet they take over
 immediately if all others fail. See docs/decisions/sticky-sessions.md.
 
-The same weight keeps calls from a node whose data is in doubt, with or without sticky sessions.
+A node whose data is in doubt gets the minimum weight too, with or without sticky sessions.
 """
 
 from __future__ import annotations
@@ -22,16 +23,17 @@ MAX_BLOCK_DELAY = Seconds(3.0)
 longer). Propagation and import take time."""
 
 CAUGHT_UP_DELAY = Seconds(1.5)
-"""A node has caught up if the pool got the node's newest block at most this many seconds ago. On a chain with
-several blocks per second, a node with an ordinary delay is never level with the pool."""
+"""A deprioritised node counts as caught up, and regains its weight, if its newest block reached the pool at most this
+many seconds ago. Requiring the pool's exact height would not work on a chain with several blocks per second, where
+ordinary propagation delay keeps a node a few blocks behind."""
 
 
 def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
     """Deprioritise the nodes that are behind or whose last probe failed, in pools with sticky sessions. Nodes are
     compared within their tier.
 
-    A node at full weight loses it when it is clearly late. Any other (deprioritised, new or recovering) gets it once
-    it has caught up. If most probes of a pool fail, the failures are ignored: this gateway's network may be the
+    To prevent flapping, a node at full weight is allowed more lag than a deprioritised, new or recovering node that has
+    yet to get that weight. If most probes of a pool fail, the failures are ignored: this gateway's network may be the
     cause.
     """
     if not facts.affine:
@@ -56,9 +58,9 @@ def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
 
 
 def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
-    """Deprioritise the nodes whose data is in doubt, if the rest of their tier can take their clients. This step
-    runs after lagging nodes are deprioritised (`with_reserve`), because doubtful data affects few calls, and a lag
-    affects all."""
+    """Deprioritise the nodes whose data is in doubt, if the rest of their tier can take their clients. Call it after
+    `with_reserve` has deprioritised the lagging nodes, so that clients are not moved to those: doubtful data affects
+    few calls, whereas a lag affects all."""
     outvoted = {
         name: text for view in facts.health.pools.values() for name, text in view.consensus.outvoted.items()
     }
@@ -69,8 +71,8 @@ def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
         healths = facts.healthy(nodes)
         trust = facts.trust_of(pool)
         voters = [each.node_id for each in healths if trust.has_vote(each.node_id)]
-        # If the data of most of the tier's voting nodes is in doubt, deprioritise none. One trusted node can outvote
-        # any number of third parties, but cannot carry their load.
+        # If most of the tier's nodes (not counting those on probation) have doubtful data, deprioritise none. One
+        # trusted node that disagrees puts any number of third parties in doubt, but cannot carry their load.
         if 2 * sum(name in outvoted for name in voters) > len(voters):
             continue
         if trust.confirms(

@@ -101,7 +101,8 @@ def may_be_out(total: int, panic_threshold: float) -> int:
 
 @dataclass(frozen=True, slots=True)
 class _Objection:
-    """Why a change is withheld, or why a down node serves."""
+    """The safety rule, such as the panic threshold, that withholds a change or keeps an unhealthy node in service, with
+    an explanation for the operator."""
 
     rule: str
     why: str
@@ -138,7 +139,8 @@ def _missing_node_check(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Outcome:
-    """The running servers, their health, and the states that the changes would set."""
+    """A preview of the servers' states if all planned changes were applied, with their nodes' health. Safety checks use
+    it to find pools that would have too few servers left."""
 
     running: Mapping[Key, Server]
     health: Mapping[str, NodeHealth]
@@ -149,7 +151,8 @@ class _Outcome:
         return self.states.get(key, server.state)
 
     def emptied(self) -> frozenset[str]:
-        """Backends left without a ready server. Servers still to be added do not count: HAProxy may refuse them."""
+        """Return the backends that the planned changes would leave without a ready server. Servers that the plan adds
+        do not count, because HAProxy may refuse them."""
         touched = {backend for backend, _ in self.states}
         if not touched:
             return frozenset()
@@ -164,7 +167,7 @@ class _Tally:
     """Counts of one pool's primary or backup servers, for the panic threshold."""
 
     total: int = 0
-    """The number of servers that should serve."""
+    """The number of servers that would serve if all their nodes were healthy. The panic threshold is a share of it."""
     stay: int = 0
     """The number of servers that are ready after the planned changes."""
     responding: int = 0
@@ -219,8 +222,12 @@ def _is_discredited(node: Node, health: NodeHealth) -> bool:
 
 
 def _responsible_group(primaries: _Tally, backups: _Tally, after: _Outcome) -> _Tally:
-    """Choose whether a pool's primaries or its backups must keep serving if no node is healthy. The primaries must,
-    unless there are none, backups have replaced them, or a backup is less unhealthy."""
+    """Choose whether the panic threshold keeps a pool's unhealthy primary servers or its unhealthy backup servers in
+    service.
+
+    Normally it keeps primaries. It keeps backups if the pool has no primaries, if only backups stay ready, or if no
+    healthy server is up and a backup is in better condition than every primary.
+    """
     if not primaries.total or (backups.stay and not primaries.stay):
         return backups
 
@@ -257,8 +264,8 @@ def _choose_kept(
 ) -> dict[Key, _Objection]:
     """Choose as many of a pool's least unhealthy servers as the safety rules require to keep serving.
 
-    If a chosen server has yet to be enabled, the candidates that still serve are kept too, until HAProxy has enabled
-    it.
+    If a chosen server is disabled now, the unhealthy servers that are still enabled are kept too. A later
+    reconciliation disables them, so that the pool is not left empty if HAProxy fails to enable the chosen one.
     """
     lacking = tally.total - may_be_out(tally.total, settings.panic_threshold) - tally.stay
     # A node that returns wrong data serves only if no other one responds.
@@ -290,8 +297,9 @@ def _choose_kept(
 def _badness(server: Server, health: NodeHealth) -> tuple[int, int, bool, str]:
     """Return a sort key that puts the least unhealthy node first.
 
-    Responding nodes precede those that are implausibly far ahead, and unresponsive ones come last. The rough size of
-    the lag decides next. A server that is already serving wins ties, and its lag counts as one bucket smaller.
+    Nodes that respond to probes come first, then nodes that claim an implausibly high block, then unresponsive ones.
+    Responding nodes are ordered by their lag, in steps of a factor of 8. To prevent flapping, a server that is already
+    serving gets an advantage of one step, and wins ties.
     """
     serves = server.state is ServerState.READY
     if not _PROBE_FAILURES.isdisjoint(health.rules):

@@ -1,9 +1,9 @@
-"""Routes shared by several services: the pools and weights that they need.
+"""Assigns pools and weights to the HTTP routes from service discovery, which several services may share.
 
 Each node belongs to its service's pool, which is enough for a route to all nodes of that pool. A route to nodes of
-several pools, to part of a pool, or to the same nodes with other weights gets an extra pool of guests: copies of
-those nodes with their own weights. Targets of one route with different route actions (treatments) cannot share a
-pool, so requests are then distributed randomly between pools.
+several pools, to part of a pool, or to the same nodes with other weights gets an extra pool, with copies of those nodes
+(guests) that have their own weights. If one route's targets need different actions, such as stripping a path prefix,
+they get separate pools, between which HAProxy distributes the route's requests randomly.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ class SharedRoutes:
 
 @dataclass(slots=True)
 class _Group:
-    """The targets of one route that can share a pool, because they have the same route actions and kind."""
+    """The nodes behind one route that can share a pool, because they are of the same kind and their requests need the
+    same actions, such as stripping a path prefix."""
 
     route: Route
     kind: str
@@ -40,7 +41,8 @@ class _Group:
     shared: dict[str, float]
     """Each node's current share of the route's requests, by id."""
     usual: dict[str, int]
-    """Each node's weight when all nodes serve, by id. The set of pools must not depend on which nodes serve now."""
+    """By node id, the weight that the route would give each node if all were serving. These weights, not the current
+    ones, decide whether the route needs a pool of its own, so that a failing node does not add or remove pools."""
     out: bool
     """True if none of the group's nodes is serving."""
     pool: str = ""
@@ -54,7 +56,8 @@ class _Pools:
     own: dict[str, set[str]] = field(default_factory=dict)
     """The node ids of each service's own pool."""
     usual: dict[str, dict[str, int]] = field(default_factory=dict)
-    """By pool and node id, the weights when all nodes serve. The first route to use a pool sets them."""
+    """By pool and node id, the weights that apply while all nodes serve. The first route that is assigned to a
+    service's pool sets them; a later route that needs other weights gets an extra pool."""
     weights: dict[str, dict[str, int]] = field(default_factory=dict)
     """The current weights, by pool and node id."""
     names: dict[tuple[object, ...], str] = field(default_factory=dict)
@@ -139,7 +142,8 @@ def _pool_for(group: _Group, pools: _Pools) -> str:
         if pools.own[owner] == members and pools.usual.setdefault(owner, group.usual) == group.usual:
             pools.weights.setdefault(owner, wanted)
             return owner
-    # The signature has everything that determines the weights, so groups with equal signatures can share a pool.
+    # Routes with the same nodes and weights reuse one extra pool. Look it up by everything that determines these
+    # weights.
     all_targets = frozenset((item.node_id, item.weight, item.part) for item in group.route.targets)
     signature = (frozenset(members), all_targets, group.kind)
     name = pools.names.get(signature)

@@ -45,8 +45,8 @@ def _by_holdings(
     """Return the data that a pool cannot serve, for a pool whose calls are retried on nodes with more history."""
     counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
     up = [node for node in counted if is_up(routing, pool, node)]
-    # Find the nodes that rank best for each type of data. They may include a third party whose claim to keep even more
-    # is unconfirmed, so the shortest history among them is reported as the pool's.
+    # Find the nodes that keep the most of each type of data. One of them may be a third party that claims more history
+    # than the others can confirm, so the pool is credited only with the shortest history among them.
     best = {data: _best(data, readings, counted) for data in Data}
     blocks = max(map(first_block, best[Data.BLOCKS]), default=0)
     starts = {

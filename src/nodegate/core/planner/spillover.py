@@ -23,7 +23,8 @@ class Spillover:
     """How far one tier's load has spilled over from its near nodes to distant ones."""
 
     steps: int = 0
-    """How often the number of serving nodes has been doubled by adding distant ones."""
+    """The number of times that distant nodes have been added to help the overloaded near ones. Each time doubles the
+    number of serving nodes."""
     hold: Seconds = MIN_HOLD
     """Seconds for which the load must stay low before the distant nodes that were added last are deprioritised
     again."""
@@ -33,7 +34,8 @@ class Spillover:
     """Since when the load has been low enough to do without the distant nodes that were added last; None while they are
     needed."""
     undone_at: Instant | None = None
-    """When distant nodes last stopped helping. If they are soon needed again, they stay twice as long."""
+    """When distant nodes were last deprioritised again because the load had fallen. If they are needed again soon
+    afterwards, the load must next stay low for twice as long, to prevent flapping."""
 
     def helpers(self, near: int) -> int:
         """Return the number of distant nodes that serve, given the number of near nodes."""

@@ -49,8 +49,12 @@ def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
 
 
 def _scaled(weights: Mapping[str, int], budget: int, trust: Trust) -> dict[str, int]:
-    """Scale weights down to integers whose sum is at most `budget`; empty if they fit already. What rounding leaves
-    over goes to nodes with weight 0, taking their owners in turn."""
+    """Scale the weights of third parties on probation down to integers whose sum is at most `budget`. Return an empty
+    dict if they fit already.
+
+    Rounding down may leave some of the budget unused. It goes to nodes that were rounded to 0, one unit each and
+    round-robin by owner, so that an owner with many nodes cannot take it all.
+    """
     total = sum(weights.values())
     if total <= budget:
         return {}
@@ -68,9 +72,9 @@ def _scaled(weights: Mapping[str, int], budget: int, trust: Trust) -> dict[str, 
 def within_share(members: frozenset[str], nodes: Sequence[Node], facts: ReconcileFacts) -> frozenset[str]:
     """Return a lane's members, without the third parties on probation if these would get too many clients.
 
-    If a client's sticky node is not in the lane, HAProxy picks a trusted member, or else any member. So nodes on
-    probation are removed from a lane that has under half of the pool's weight and no healthy trusted member, provided
-    that another healthy member remains.
+    Clients whose sticky node is not in the lane go to a trusted member, or to any member if none is trusted. In a small
+    lane, a node on probation could then get far more than its share. Such nodes are therefore removed if the lane has
+    under half of the pool's weight and no healthy trusted member, provided that another healthy member remains.
     """
     trust = facts.trust_of(nodes[0].pool)
     weights = {

@@ -1,9 +1,10 @@
 """Failover tiers: a worse tier gets requests only while the better ones have too few healthy nodes, have a queue, or
 are throttled by their providers.
 
-A tier that does not serve is on standby. Its nodes are HAProxy backups, which take over as soon as no other server
-can, even without nodegate. Recovered nodes must stay healthy for a while before they serve again, so that clients do
-not flap. Serving backups stay backups even if no better node is left in the pool: changing that would need a drain.
+A tier that does not serve is on standby. Its nodes are HAProxy backups, which take over as soon as no other server can,
+even without nodegate. Recovered nodes must stay healthy for a while before they serve again, so that clients do not
+flap. A serving node keeps HAProxy's `backup` flag even if all better nodes are removed, because its server would have
+to be drained to clear the flag.
 
 Overflow: HAProxy queues a request when all eligible nodes are at their concurrency limit, so a lane whose nodes are
 full in every reconciliation has a queue. The next tier then serves too, until the better nodes could have carried the
@@ -112,7 +113,8 @@ def _is_full(server: Server) -> bool:
 
 
 def _has_capacity(servers: Sequence[Server], tiers: Mapping[str, int]) -> bool:
-    """True if a lane could carry its load without its worst tier."""
+    """True if a lane's requests in flight would fit, with a margin, within the concurrency limits of its servers
+    without those of the least preferred tier."""
     worst = max(tiers[server.node_id] for server in servers)
     better = [server for server in servers if tiers[server.node_id] < worst] or servers
     capacity = sum(math.inf if server.maxconn is None else server.maxconn for server in better)
@@ -127,7 +129,8 @@ class _Member:
     health: NodeHealth
     server: Server | None
     is_proven: bool
-    """Whether the node's status has lasted for `tier_recovery` seconds, so that, if healthy, it may take over again."""
+    """Whether the node's health status has been unchanged for the pool's `tier_recovery` seconds. A recovered node
+    takes its traffic back from a backup tier only after that time."""
 
     @property
     def is_healthy(self) -> bool:
@@ -201,8 +204,8 @@ def with_tiers(facts: ReconcileFacts, overflow: Mapping[str, Overflow]) -> Recon
 
 
 def with_standby(wanted: Routing, running: Routing) -> Routing:
-    """Fill HAProxy's map of the pools that have backup servers, wanted or still running, if the configuration has
-    that map."""
+    """Fill the HAProxy map that lists the pools with backup servers, if the configuration uses it. A pool is listed if
+    it has a backup server in either the desired or the running routing."""
     if STANDBY not in wanted.maps:
         return wanted
     servers = (*wanted.servers.values(), *running.servers.values())
@@ -244,8 +247,8 @@ def _with_standings(members: Sequence[_Member], settings: PoolSettings, helping:
 
 
 def _worst_to_serve(members: Sequence[_Member], present: int, needed: int) -> int:
-    """Return the highest tier that must serve: the first that, with all better ones, has enough healthy nodes, or
-    else the last.
+    """Return the highest tier number that must serve. Tiers are added in order of preference until together they have
+    `needed` nodes that are not down; if they never do, all tiers serve.
 
     - `present`: the highest tier that serves now. It is dropped only after the better ones have been healthy for a
       while.

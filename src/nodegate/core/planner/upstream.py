@@ -36,12 +36,13 @@ def host_header(url: str) -> str:
 
 
 def spellings(url: str) -> Iterator[str]:
-    """Yield an endless series of HAProxy server names that are all valid Host headers for a URL, best first. They
-    differ by leading zeros in the port.
+    """Yield an endless series of HAProxy server names that are all valid Host headers for a URL, in order of
+    preference, such as `node:8545`, `node:08545`, `node:008545`. HAProxy sends a server's name as the Host header, but
+    nodes that share a host and port still need unique names.
 
     Letter case is not varied: host names should be case-insensitive, but geth compares them exactly. Server names
-    cannot contain brackets, so an IPv6 address is hashed to a loopback IPv4 address: nodes that check Host accept
-    any IP.
+    cannot contain brackets, so an IPv6 address is hashed to a loopback IPv4 address: nodes that check Host accept any
+    IP.
     """
     parts = urlsplit(url)
     host = parts.hostname or ""
@@ -54,7 +55,7 @@ def spellings(url: str) -> Iterator[str]:
         yield f"{host}:{'0' * zeros}{port}"
 
 
-# The result is cached because every reconciliation asks for it for every node.
+# The result is cached, because every reconciliation checks the server name of every node.
 @fleet_cache
 def is_spelling(name: str, url: str) -> bool:
     """Whether a server name denotes the URL's host and port, ignoring leading zeros in the port."""
@@ -77,11 +78,13 @@ class Hosts:
     """The running servers of all lanes. A server's name, which is its Host header, can go to another node only when no
     lane uses it any more."""
     rewritten: Set[str] = frozenset()
-    """The ids of the nodes whose requests HAProxy rewrites. Their Host header carries the node id."""
+    """The ids of the nodes whose requests HAProxy rewrites. Their servers are named after the node's id instead of its
+    host, so that HAProxy can look up how to rewrite each request."""
     _taken: dict[str, set[str]] | None = None
 
     def of(self, node: Node, current: Server | None) -> str | None:
-        """The Host header for `node`; None to pass on the client's. A running server keeps its name while it is valid."""
+        """Return the Host header for `node`, which is also its HAProxy server's name, or None to pass on the client's
+        header. The name of the running server (`current`) is reused if it still matches the node's URL."""
         if node.pool not in self.pools:
             return None
         if node.id in self.rewritten:
@@ -178,16 +181,17 @@ def _header(value: str, key: str) -> str:
 
 
 def key_forms(node: Node) -> tuple[str, ...]:
-    """Return the strings that would reveal the node's key if a response echoed the request, the most important
-    first: the key, the password of `USER:PASSWORD`, and their usual encodings. A key that could occur in data by
-    chance counts only together with the path or header around it, because masking it would corrupt results."""
+    """Return the strings that would reveal the node's key if a response echoed the request, the most important first:
+    the key, the password of `USER:PASSWORD`, and their usual encodings. A key that could occur in chain data by chance,
+    such as a short number, is returned only together with the path or header around it, because masking it alone would
+    corrupt results."""
     if not (key := node.secret.value):
         return ()
     url = urlsplit(without_final_slash(node.url))
     return _key_forms(key, (url.path, *url.query.split("&"), *node.headers.values()))
 
 
-# The result is cached because every reconciliation asks for it.
+# The result is cached, because every reconciliation needs the encodings of every provider's key.
 @lru_cache(maxsize=4096)
 def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
     secrets = [key]
@@ -199,7 +203,8 @@ def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
         secrets += [basic, basic.rstrip("="), password]
         if looks_secret(user):
             secrets.append(user)
-    # No encoding changes letters and digits, so long runs of them reveal the key in any encoding.
+    # Also mask each long run of letters and digits within the key. URL, JSON and HTML escaping leave these characters
+    # alone, so the runs match however a node escapes the rest.
     runs = [run for secret in secrets for run in _LONG_RUN.findall(secret) if looks_secret(run)]
     forms = (*secrets, *(form for secret in secrets for form in _encodings(secret)), *runs)
     return tuple(filter(_is_distinctive, dict.fromkeys(forms)))
@@ -232,8 +237,8 @@ def _encodings(text: str) -> Iterator[str]:
 
 
 def without_key(text: str, node: Node) -> str:
-    """Redact the node's key in a text: replace its encoded forms, and the key itself unless very short, with
-    `{key}`."""
+    """Replace the node's provider key in a string with the placeholder `{key}`, in plain and in encoded form. A very
+    short key is not replaced where it stands alone, because it would match unrelated words."""
     key = node.secret.value
     forms = list(key_forms(node))
     if len(key) >= MIN_KEY_CHARS:

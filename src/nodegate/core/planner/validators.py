@@ -13,8 +13,9 @@ def validator_nodes(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> l
     """Return the nodes of a pool that get validator registrations and build blocks: the operator's own, and those whose
     option `features` lists `validators`. In a pool without own nodes, the first tier's providers take their place.
 
-    A node of unknown ownership may be the operator's, and excluding it would cost proposals. It may also be a
-    provider's, so as a backup it learns nothing about the validators until it is needed.
+    A node of unknown ownership is included, because it may be the operator's, and excluding it could cost block
+    proposals. But it is left out while it is an unused backup and another chosen node can serve: it may be a
+    provider's, who should not learn of the operator's validators needlessly.
     """
     beacons = [node for node in pool if node.kind == "beacon" and not node.is_third_party]
     own = [node for node in beacons if node.effective_ownership is Ownership.OWN]

@@ -17,7 +17,8 @@ from nodegate.core.policy.document import LoadedPolicy
 
 
 class PolicyApplied(BaseModel):
-    """The result of applying a policy."""
+    """What activating a policy has changed: its old and new versions, their differences, any warnings, and whether
+    HAProxy had to be reloaded."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -30,8 +31,8 @@ class PolicyApplied(BaseModel):
 
 
 class PolicyRevision(BaseModel):
-    """One entry of a policy's history, as it is stored. A document that was applied before the history began has no
-    time or actor."""
+    """One entry of a policy's history, as it is stored. The time and actor are unknown for a document that was already
+    active when the gateway began to keep this history."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -53,13 +54,15 @@ class ActivePolicy:
     kind: str
     pools: tuple[str, ...]
     own: bool
-    """True if nodegate.toml names this policy's document for its pools, overriding the kind's policy."""
+    """True if nodegate.toml gives these pools a policy file of their own, instead of the policy that their kind
+    shares."""
     loaded: LoadedPolicy
     operator: Document | None
     """The operator's policy document; None while the shipped policy is active unchanged."""
     version: str
     key_required_pools: tuple[str, ...] = ()
-    """The policy's pools to which `gateway.key_required` applies."""
+    """The pools with this policy in which the setting `gateway.key_required` demands an API key, whatever the policy
+    says."""
 
 
 def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) -> ActivePolicy:
@@ -75,17 +78,19 @@ def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) 
 class Policies(Protocol):
     """Reads and replaces the active policies of all kinds.
 
-    A kind's policy is the one that its pools use unless they have their own document. If all of them have one, it is
-    the first pool's.
+    The pools of one kind share a policy, unless nodegate.toml gives a pool its own policy file. Methods that take a
+    kind refer to the shared policy. If every pool of the kind has its own file, they read the first pool's policy.
     """
 
     @property
     def faults(self) -> Sequence[str]:
-        """Errors in documents on disk; the last good versions stay active."""
+        """The errors in policy files that could not be loaded. The last valid version of each such policy stays
+        active."""
         ...
 
     def in_use(self) -> Sequence[ActivePolicy]:
-        """Each policy with its pools, sorted by kind, with the kind's own policy first."""
+        """Return each active policy with its pools, sorted by kind. The policy that a kind's pools share precedes those
+        configured for specific pools."""
         ...
 
     def kinds(self) -> Sequence[str]:
@@ -97,7 +102,8 @@ class Policies(Protocol):
         return of_kind(self.in_use(), kind).loaded
 
     def operator(self, kind: str) -> Document | None:
-        """The operator's document; None while the shipped policy is active unchanged."""
+        """Return the policy document with the operator's overrides for this kind; None if the shipped policy applies
+        unchanged."""
         return of_kind(self.in_use(), kind).operator
 
     def version(self, kind: str) -> str:
@@ -109,10 +115,11 @@ class Policies(Protocol):
         return ()
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
-        """Atomically activate a document (None: the shipped one) for the kind's pools that have none of their own.
+        """Atomically activate an operator's policy document for a kind, or the shipped policy if `document` is None.
+        Pools with their own policy file in nodegate.toml are not affected.
 
-        Raises BadDocument with all its errors, Conflict if nodegate.toml names documents for all those pools, NotFound
-        if no pool of the kind has a policy, and Refused or Unavailable if HAProxy does not apply it. The previous
-        policy then stays active, on disk too.
+        Raises BadDocument with all its errors, Conflict if every pool of the kind has its own file, NotFound if no pool
+        of the kind has a policy, and Refused or Unavailable if HAProxy does not apply it. The previous policy then
+        stays active, on disk too.
         """
         ...

@@ -21,8 +21,8 @@ KeyPath = tuple[str | int, ...]
 RawFinding = tuple["Level", KeyPath, str]
 
 MAX_WEBSOCKET_BATCH = 1000
-"""The highest `body.max_batch` of a policy that allows WebSockets. The relay matches all responses to one batch in
-memory."""
+"""The most calls per batch (`body.max_batch`) that a policy with WebSockets may allow. The relay must hold all
+responses to a WebSocket's batch in memory, to match them to its calls."""
 
 _NUMBERS = frozenset({"integer", "quantity"})
 _TYPES_WITH_BOUNDS = _NUMBERS | {"any", "block", "decimal", "duration"}
@@ -169,8 +169,8 @@ def _error_table(policy: Policy) -> Iterable[RawFinding]:
 
 
 def _is_number(rule: ArgRule | None) -> bool:
-    """True if the policy constrains an argument to numbers: by its type, or by a min or max on the type `any`. The
-    latter counts although it also admits block tags such as `latest`."""
+    """True if the policy treats an argument as a number: it has a numeric type, or the type `any` with a `min` or
+    `max`."""
     if rule is None:
         return False
     bounded = rule.min is not None or rule.max is not None

@@ -11,8 +11,8 @@ from nodegate.core.policy.patterns import parse_path
 from nodegate.core.policy.values import Method, Policy
 
 _NOT_INHERITED = frozenset({"path", "restricted", "part_of", UNSET})
-"""When a release splits a new method off a shipped one (`part_of`), the operator's settings for the old method are
-copied to the new one, except for these keys."""
+"""The keys of a method's policy table that a method split off from it does not inherit. When a nodegate release splits
+a shipped method in two (`part_of`), the operator's other overrides for the old method apply to the new one too."""
 
 
 def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
@@ -32,8 +32,9 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
 
 
 def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Drop the shipped `one_of` of each argument for which the operator gives a `pattern`. The pattern says which
-    strings to allow, and the shipped list must not narrow it."""
+    """Return a method's shipped settings without the list of allowed strings (`one_of`) of each argument for which the
+    operator's `overrides` set a `pattern`. Otherwise both would apply, and refuse strings that the operator means to
+    allow."""
     own_args = _table(overrides, "args")
     replaced = {
         path: {UNSET: ["one_of"]} for path in _table(method, "args") if "pattern" in _table(own_args, path)
@@ -68,10 +69,11 @@ def _table(data: Mapping[str, Any], key: str) -> Mapping[str, Any]:
 
 
 def prefer_own_routes(policy: Policy, shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Policy:
-    """Let the REST methods that the operator's document (`own`) adds take precedence over open shipped methods that
-    would shadow them.
+    """Reorder a policy's REST methods so that those added by the operator's document (`own`) match before unrestricted
+    shipped methods that cover the same paths.
 
-    An operator may have added a route before a release did. A shipped method with the same paths is dropped.
+    If a new nodegate release ships a route that the operator has added already, this keeps the operator's rules in
+    effect. A shipped method that could no longer match any request is dropped.
     """
     if policy.form != "rest":
         return policy

@@ -1,6 +1,8 @@
-"""Node control methods and routes, and which of them a policy exposes. Pure.
+"""Lists the methods and REST routes that administer a node, such as `admin_addPeer`, and finds those that a policy
+opens to clients. Pure.
 
-The tables follow the node software's sources and references. They only cause warnings; the policy decides.
+The lists are taken from each node software's source code and manual. They are used to warn the operator, who may still
+allow these methods.
 """
 
 from __future__ import annotations
@@ -198,8 +200,9 @@ def reserved_methods(policy: Policy) -> tuple[str, ...]:
     """Return the allowed methods that control a node, such as `admin_addPeer`, which the guard must refuse unless the
     caller's API key lists them by name.
 
-    The result is empty unless all API keys in the policy list their methods. Validation then does not warn about these
-    methods, so a key created later with `nodegate keys` must not get them by default.
+    The result is empty unless the policy requires an API key, and every key in it has a method allowlist. Such a policy
+    may allow control methods without a warning, because only chosen keys can call them. A key created later with
+    `nodegate keys`, and without an allowlist, must not gain them.
     """
     if not _keys_name_methods(policy):
         return ()

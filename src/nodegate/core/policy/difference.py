@@ -149,8 +149,9 @@ def _open_method(before: Policy, after: Policy, old: Method, new: Method) -> Ite
 
 
 def _format_concurrency(policy: Policy, method: Method) -> str:
-    """Format a method's own concurrency limit. An inherited limit is shown by its class's name, so that a change to
-    it is reported only once."""
+    """Format a method's concurrency limit for a policy diff. A method that inherits the limit gets a phrase such as "as
+    the class read" instead of the number, so that a change to the class's limit is not repeated for each of its
+    methods."""
     if method.concurrency is None:
         return f"as the class {method.class_}"
     return str(policy.lane_concurrency(method))
@@ -244,7 +245,8 @@ def _format_value(value: Any) -> str:
 
 
 Measure = Sequence[float]
-"""How permissive a setting is, as one number per limit; infinity means unlimited."""
+"""A policy setting as numbers that a diff can compare: greater is more permissive, and infinity means unlimited. A rate
+limit, for example, has one number per window."""
 
 
 def _compare(label: str, old: str, new: str, was: Measure = (), now: Measure = ()) -> Iterable[Entry]:
@@ -267,8 +269,8 @@ def _rates(label: str, old: Rate, new: Rate) -> Iterable[Entry]:
 
 
 def _prices(old: Price, new: Price) -> tuple[Measure, Measure]:
-    """Return two costs as tuples of numbers in which greater means cheaper; both are empty if the costs are not
-    comparable."""
+    """Convert a method's old and new cost to numbers in which greater means cheaper, so that a policy diff can say
+    whether the change is stricter or looser. Both results are empty if the costs cannot be compared."""
     was, now = ({**price.per_item, **price.per_value} for price in (old, new))
     if was.keys() != now.keys() or (old.per_blocks is None) != (new.per_blocks is None):
         return (), ()

@@ -1,8 +1,8 @@
 """Policy documents: the operator's document, merged over the kind's shipped default.
 
-Tables merge key by key at any depth; lists and scalars replace. So `deny = true` is enough to close a method.
-The list `unset` in any table removes keys of the shipped table first.
-Every error points to the document that has the key.
+Tables merge key by key at any depth; lists and scalars replace. So `deny = true` is enough to close a method. The list
+`unset` in any table removes keys of the shipped table first. A validation error names the file that sets the offending
+key: the operator's or the shipped one.
 """
 
 from __future__ import annotations
@@ -28,8 +28,11 @@ class Layered(Document):
     base: Document
 
     def fault(self, key: Sequence[str | int], message: str) -> Fault:
-        """Return an error that points to a key's file and line. It names the operator's file, unless the shipped one
-        defines a longer prefix of the key, such as `methods.eth_call.cost` against only `methods`."""
+        """Return an error about a policy key, with the file and line that define the key.
+
+        Normally this is the operator's file. It is the shipped file if that has more of the key's path: for
+        `methods.eth_call.cost`, if only the shipped file has a table for `eth_call`.
+        """
         if len(self.base.known_prefix(key)) > len(self.known_prefix(key)):
             return self.base.fault(key, message)
         return Fault(
@@ -92,7 +95,8 @@ def removals(before: Document | None, after: Document | None) -> list[str]:
     for path, table in _tables(old):
         kept = _at(new, path)
         if not isinstance(kept, Mapping):
-            # A removed table has already been reported as a key of its parent.
+            # The new document lacks this whole table. That was reported with its parent table, so do not list its keys
+            # too.
             continue
         for key, value in table.items():
             if key not in kept and (*path, key) != ("kind",):

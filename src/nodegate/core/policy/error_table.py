@@ -28,8 +28,8 @@ MAX_PATTERN_BYTES = 200
 runtime socket."""
 
 MIN_FLOATING_CHARS = 3
-"""Minimum number of letters and digits in a pattern that begins and ends with `*`, and so may match anywhere in a
-text."""
+"""Minimum number of letters and digits in an error pattern such as `*timeout*`, which matches anywhere in a node's
+error message. A shorter pattern would match unrelated errors."""
 
 _PLACEHOLDER = re.compile(r"\{[A-Za-z_]+\}")
 
@@ -71,11 +71,11 @@ class ErrorSample(Section):
     refused if the table classifies the example differently than that entry says."""
 
     code: Code | None = None
-    """The error's `code`."""
+    """JSON-RPC error code that the node has returned, such as `-32000`."""
     message: str = Field("", max_length=2000)
-    """The error's `message`."""
+    """Error message exactly as the node has returned it."""
     data: str | None = Field(None, max_length=2000)
-    """The error's `data`."""
+    """Details that the node has returned in the JSON-RPC error's field `data`, if any."""
     status: int = Field(200, ge=200, le=599)
     """The HTTP status of the response."""
 
@@ -93,16 +93,17 @@ class ErrorRule(Section):
     class_: ErrorClass = Field(alias="class")
     """[Meaning](reference/node-errors.md#classes) of the error."""
     code: Annotated[tuple[Code, ...], BeforeValidator(_as_list)] = Field((), max_length=16)
-    """The error's code, or a list of alternatives."""
+    """JSON-RPC error code that an error must have to match this entry, or a list of alternatives."""
     status: int | None = Field(None, ge=400, le=599)
-    """HTTP status of the response."""
+    """HTTP status that the node's response must have to match this entry."""
     message: Patterns = Field((), max_length=16)
     """[Pattern](reference/node-errors.md#patterns) for the whole message, or a list of alternatives."""
     data: Patterns = Field((), max_length=16)
     """Pattern for the error's `data`, or a list of alternatives, written like `message`."""
     quotes_client: bool = False
-    """The error may quote text that the client controls, like a revert reason. Such entries are checked before all
-    others. Only for the class `client`."""
+    """Set it if the error may quote text that the client controls, like a revert reason. Such entries are checked
+    before all others, so that a client cannot make the error look like a node's failure. Only for the class
+    `client`."""
     catch_all: bool = False
     """Makes the entry a fallback that is checked after all others. Errors that match only a fallback are still reported
     to the operator as missing from the error table."""

@@ -30,7 +30,8 @@ class Limit:
 
 
 def limit_of(policy: Policy, rule: str, *, method: str | None, key: str | None) -> Limit | None:
-    """Describe the rule that refused or failed a call of `method`; None for an unknown rule."""
+    """Describe the rule that refused or failed a call of `method`; None for an unknown rule. `key` is the name of the
+    client's API key."""
     if rule in GATEWAY_RULES:
         name = method or "the method"
         return _gateway_limit(policy, rule, name, policy.method(name), key)
@@ -141,8 +142,12 @@ CLIENT_RULES = frozenset(
 
 
 def remedy(policy: Policy, rule: str, *, method: str | None, client: str) -> Mapping[str, Any] | None:
-    """Return the policy values that would allow a refused request; None if that would affect more than this method
-    or client. `client` is an address, or the first address of an IPv6 /64."""
+    """Suggest a policy change that would allow a refused request, as a fragment of a policy document: it allows the
+    method, or exempts the client from limits. Return None if neither applies.
+
+    - `rule`: the name of the rule that refused the request.
+    - `client`: the client's IP address; for IPv6, the first address of its /64.
+    """
     if rule in CLOSED_METHOD_RULES and method:
         known = policy.methods.get(method)
         if known is not None and known.class_ == "admin":

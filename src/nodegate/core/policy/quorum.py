@@ -1,4 +1,4 @@
-"""The methods to which an API key's quorum applies."""
+"""Decides which methods are read from several nodes and compared when a client's API key demands quorum reads."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ NODE_SPECIFIC = (
 
 
 def is_comparable(name: str, method: Method) -> bool:
-    """True if several nodes may get a call of this method, and should return the same."""
+    """True if a method is suitable for quorum reads: its calls are safe to send to several nodes, and healthy nodes
+    return equal results."""
     is_specific = any(fnmatchcase(name, pattern) for pattern in NODE_SPECIFIC)
     return method.idempotent and not method.subscription and not is_specific

@@ -33,8 +33,9 @@ class Rule(NamedTuple):
     code: int = SERVER_ERROR
     """The JSON-RPC error code."""
     of_call: bool = False
-    """True if the rule refuses a call within a valid HTTP request. JSON-RPC then uses status 200, as nodes do:
-    client libraries treat any other status as a network error and never read the code."""
+    """True if the rule refuses a call, as for a bad argument, in an otherwise valid HTTP request. A JSON-RPC client
+    then gets the error with HTTP status 200, as from a node, because client libraries treat any other status as a
+    network error and never read the error's code."""
     key: str = ""
     """The policy key that configures the rule; empty if there is none."""
 
@@ -71,7 +72,8 @@ RULES: Mapping[str, Rule] = {
     "key-expired": Rule(401, "the API key has expired"),
     "key-pool": Rule(403, "the API key is not valid for this pool"),
     "key-origin": Rule(403, "the API key is not valid for this origin"),
-    # The wording matters: after "the method ... does not exist", ethers.js polls for logs instead of using a filter.
+    # This refuses subscriptions and filters to clients that demand trusted nodes. Keep the words "the method ... does
+    # not exist": ethers.js recognises them, and falls back to polling for logs.
     "trusted-only": _call(
         403,
         "the method for a subscription or filter does not exist with trusted nodes only, poll instead",
@@ -135,11 +137,13 @@ RULES: Mapping[str, Rule] = {
     ),
     "range-size": _call(403, "{}", INVALID_PARAMS, "methods.METHOD.range.max"),
     "old-state": _call(404, "no node here has the state of blocks before {}", SERVER_ERROR),
-    # The status is not 404, because the beacon API returns that for a slot without a block.
+    # Pruned blocks are refused with 503 instead of 404, which a beacon API client would take for a slot without a
+    # block.
     "old-blocks": _call(503, "no node here has blocks before {}", SERVER_ERROR),
     "old-receipts": _call(404, "no node here has receipts and logs of blocks before {}", SERVER_ERROR),
     "cost": _call(403, "the request costs more than {} units", INVALID_PARAMS, "body.max_cost"),
-    # This refusal uses neither status 429 nor the code LIMIT_EXCEEDED, because client libraries retry both.
+    # A request that costs more than the client's whole rate limit can never succeed. So it gets neither status 429 nor
+    # the JSON-RPC code for an exceeded limit, both of which client libraries retry.
     "cost-over-limit": _call(
         413, "the request costs {}, so a retry cannot succeed", INVALID_PARAMS, "budget"
     ),
@@ -177,7 +181,8 @@ except while most of the client's requests are valid: thousands of other devices
 
 
 def bannable_rules(policy: Policy) -> tuple[str, ...]:
-    """The refusals that count towards a ban under this policy. Hitting the default concurrency limit does not."""
+    """Return the names of the rules whose refusals count towards banning a client. Too many concurrent requests count
+    only if the operator has set that limit (`client.max_concurrent`), not with its default."""
     if policy.client.max_concurrent is not None:
         return BANNABLE_RULES
     return tuple(rule for rule in BANNABLE_RULES if rule != "concurrent")

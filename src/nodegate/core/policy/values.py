@@ -47,7 +47,8 @@ CLASS_ORDER: tuple[Class, ...] = ("read", "heavy", "write", "pow", "admin")
 """The classes of methods, from harmless to dangerous. A batch has the class of its most dangerous call."""
 
 UNLISTED = "unlisted"
-"""The name under which all unlisted methods are counted, so that clients cannot create counters."""
+"""The method name under which statistics count all methods that the policy does not list. With their real names, a
+client could create any number of counters by inventing methods."""
 
 MAX_INTEGER = 2**53
 """The largest integer that a policy may use as a bound. Larger JSON integers lose digits in nodes that read numbers
@@ -69,7 +70,8 @@ _PRINTABLE = re.compile(r"[\x20-\x7e]{1,200}")
 class Rate(Section):
     """A rate limit in two sliding windows, one against bursts and one against crawling; None: unlimited.
 
-    HAProxy's counters have fixed window lengths. Both always exist, so that any limit can change without a reload.
+    The windows are always 10 seconds and one minute long, because HAProxy can change a counter's window only by a
+    reload. HAProxy counts both even if one has no limit, so that setting a limit needs no reload either.
     """
 
     per_10s: int | None = Field(None, ge=1)
@@ -149,8 +151,9 @@ class ItemRule(Section):
 
     type: ArgType = "any"
     """Type of the value. A `quantity` is a hex number such as `"0x1a"`, a `block` is a quantity or a tag such as
-    `"latest"`, and a `duration` is written as in Go, such as `"1m30s"`. A `decimal` is a number that is not negative, such
-    as `"26"` or `26`. A `text` is a string that may have JSON escapes, which count towards its length as written."""
+    `"latest"`, and a `duration` is written as in Go, such as `"1m30s"`. A `decimal` is a number that is not negative,
+    such as `"26"` or `26`. A `text` is a string that may have JSON escapes, whose length is measured before they are
+    decoded."""
     min_length: int | None = Field(None, ge=0)
     """Minimum length of a string in bytes."""
     max_length: int | None = Field(None, ge=0)
@@ -168,14 +171,15 @@ class ArgRule(ItemRule):
     """
 
     required: bool = False
-    """The argument must be given."""
+    """Refuse calls that omit this argument."""
     forbidden: bool = False
-    """The argument must not be given."""
+    """Refuse calls that give this argument."""
     min: int | None = Field(None, ge=-MAX_INTEGER, le=MAX_INTEGER)
-    """Minimum of an integer or a quantity, or of a duration in seconds. With the type `any`, it allows only integers
-    and quantities."""
+    """Minimum of an integer or a quantity, or of a duration in seconds. If the argument's `type` is `any`, setting this
+    also limits it to integers and quantities."""
     max: int | None = Field(None, ge=-MAX_INTEGER, le=MAX_INTEGER)
-    """Maximum of an integer or a quantity, or of a duration in seconds. It restricts the type `any` as `min` does."""
+    """Maximum of an integer or a quantity, or of a duration in seconds. If the argument's `type` is `any`, setting this
+    also limits it to integers and quantities."""
     one_of: tuple[Glob, ...] | None = None
     """The only strings that are allowed."""
     fields: tuple[FieldName, ...] | None = None
@@ -204,11 +208,13 @@ class BlockRange(Section):
     end: ArgPath
     """Argument that names the last block."""
     max: int = Field(ge=0, le=MAX_INTEGER)
-    """Maximum number of blocks."""
+    """Maximum number of blocks that a call's range may span. Calls for more are refused."""
     unless: ArgPath | None = None
-    """Argument that makes the range irrelevant when it is given, such as `"0.blockHash"`."""
+    """Argument that replaces the block range, such as `"0.blockHash"` in `eth_getLogs`. If a call gives it, the range
+    is not checked."""
     split: int | None = Field(None, ge=0)
-    """A range of more blocks than this is requested in parts if a node or provider refuses it as a whole."""
+    """If a node or provider refuses a call whose range has more blocks than this, the gateway requests the range in
+    smaller parts and merges the results."""
 
 
 class Price(Section):
@@ -221,7 +227,8 @@ class Price(Section):
     per_value: Mapping[ArgPath, Annotated[int, Field(ge=1, le=100_000)]] = Field(default_factory=dict)
     """Units that are multiplied by the value of a numeric argument, such as `{ depth = 10 }`."""
     per_blocks: int | None = Field(None, ge=1)
-    """Number of blocks of the method's `range` that cost one unit."""
+    """Number of blocks that cost one more compute unit, for a method with a block `range`. With 100, a range of 1,000
+    blocks adds 10 units."""
 
 
 def _parse_price(value: Any) -> Any:
@@ -247,12 +254,13 @@ class Partial(Section):
     """For a paginated result, the argument that names the item before the page. A page that may begin before a
     node's oldest data is requested from the least-pruned nodes first."""
     cursor_is_height: bool = False
-    """The pagination cursor is a block height. Otherwise it is an id, and the list comes from the node's indexes."""
+    """Set it if the pagination cursor is a block height. Otherwise the cursor is taken for an item's id, and the pages
+    are assumed to come from the node's indexes."""
     descending: ArgPath | None = None
     """Argument that is `true` if the page lists newer items first."""
     last_page: Text | None = None
-    """String that marks a result as a list's last page. A descending list may end early because the node has pruned
-    older items."""
+    """String in a result that marks the last page of a list, such as `'"hasNextPage":false'`. A newest-first list may
+    end too early on a pruned node, so its last page may be retried on a node with more history."""
     current: bool = False
     """Set it if the result changes with new blocks. An incomplete result is then retried on a node with more history
     only once that node has the newest block that the client has seen."""
@@ -262,8 +270,8 @@ class Partial(Section):
 
 
 class Fill(Section):
-    """How to complete the result of a transaction that a `resend` method has submitted again. A node that knows the
-    transaction already may omit parts of its result, which the relay then
+    """How to complete a transaction's result after the gateway has resent the transaction to another node (`resend`). A
+    node that knows the transaction already may omit parts of its result, which the relay then
     [fetches](concepts/failover.md#transactions)."""
 
     method: MethodName
@@ -286,7 +294,7 @@ class Method(Section):
     the notation of [`args`](#methodsnameargsname)."""
 
     deny: bool = False
-    """Refuse the method."""
+    """Refuse all calls of this method, even if the shipped policy allows it."""
     restricted: bool = False
     """Allow the method only for [certain clients](concepts/firewall.md#restricted-methods): those with an API key,
     and those in `client.trusted` or `client.local` that do not use a browser. Use it for methods that change a
@@ -320,12 +328,14 @@ class Method(Section):
     (`resend`) and the next node already has it, the client gets this hash as the result. If unset, the client gets the
     node's error."""
     transaction_result: Mapping[FieldName, int | str] = Field(default_factory=dict)
-    """The fields of the result that the client gets if a node already has a resent transaction, for results that are
-    objects. The value `"{hash}"` stands for the hash."""
+    """Template for the result that the client gets if the gateway resends a transaction and the next node already has
+    it. Set it if the method returns an object instead of a bare hash. The value `"{hash}"` stands for the transaction's
+    hash."""
     transaction_lookup: MethodName | None = None
-    """The method that finds a transaction by its hash, such as `eth_getTransactionByHash`. The relay calls it to learn
-    whether a node has a transaction: one that was resent and got an ambiguous error (class `maybe-known`), or the one
-    with which a read's data begins (`since`)."""
+    """The method that finds a transaction by its hash, such as `eth_getTransactionByHash`. If resending a transaction
+    fails with an ambiguous error such as "nonce too low" (class `maybe-known`), the relay calls it to learn whether the
+    node has the transaction already. It also checks with it that a node has not pruned a transaction that a read refers
+    to (`since`)."""
     fill: Fill | None = None
     null_is_missing: Literal["always", "known-block"] | None = None
     """When to take a `null` result as missing data, and retry the call on another node: `always`, or with `known-block`
@@ -361,9 +371,9 @@ class Method(Section):
     from above it expires all older cache entries."""
     hash: HeightFields | None = None
     """Field of the response that holds a block's hash, in the notation of `height`. Together with `height`, it lets the
-    gateway detect a reorg at the same height. Alone, as for `getbestblockhash`, it tells the gateway that the node may
-    be ahead, so that a "not found" from another node is retried there. `evm` needs none, because its fields `blockHash`
-    and `hash` are known."""
+    gateway detect a reorg at the same height. If the response has only a hash, as for `getbestblockhash`, the gateway
+    assumes that the responding node may be ahead, and retries other nodes' "not found" there. Not needed for `evm`,
+    where the gateway reads `blockHash` and `hash` by default."""
     block: ArgPath | None = None
     """Argument that names a block. Only calls for the `latest` block, or without this argument, are then served from
     the response cache. For REST, give the number of the path segment instead; there, `head` means the latest block."""
@@ -375,8 +385,8 @@ class Method(Section):
     new that some nodes lack them, go to nodes that have them. For REST, it is the number of the path segment, counted
     from 0, and only old blocks that are given by number are routed."""
     epoch_length: int = Field(1, ge=1, le=100_000)
-    """Number of slots in an epoch. Set it if the path segment in `blocks` names an epoch instead of a block. REST
-    only."""
+    """Number of slots in an epoch, for a route whose path names an epoch instead of a block. The gateway multiplies the
+    path segment that `blocks` selects by it, to find nodes that keep that epoch. REST only."""
     receipts: ArgPath | None = None
     """Argument that names the transaction or block whose receipts, logs or transactions are read. Calls for old or very
     new blocks go to nodes that have this data, as with `blocks`."""
@@ -389,9 +399,9 @@ class Method(Section):
     also satisfies the variant's `args` gets the variant's cost, limits and routing, and is never sent in a batch.
     Clients cannot call the variant by its own name. JSON-RPC only."""
     persist: ArgPath | Literal[False] = False
-    """Argument that names the block, the last block of a range, or the transaction; for REST, the number of the path
-    segment, counted from 0. Once that is finalized, the result is stored in the [persistent
-    cache](guides/caching.md)."""
+    """Enables the [persistent cache](guides/caching.md) for this method. Give the argument that names the call's block,
+    the last block of its range, or its transaction; for REST, the number of the path segment, counted from 0. A result
+    is stored once that block or transaction is finalized."""
     persist_if: Mapping[ArgPath, tuple[bool | int | FieldName, ...]] = Field(default_factory=dict)
     """Store the result in the persistent cache only if each of these arguments is given with one of these values.
     With `{ 1 = [0, false] }`, Bitcoin's raw blocks are stored, but not the verbose ones, whose `confirmations`
@@ -418,7 +428,8 @@ class Method(Section):
     """Allow a query string. REST only."""
     encoded_slash: bool = False
     """Allow `%2F` within a variable of `path` that has no pattern, as in `ibc%2F…`. The request is still refused if it
-    would match another method once that is decoded. Set it only if the node has no other routes below this one. REST only."""
+    would match another method with `%2F` read as `/`. Set it only if the node has no other routes below this one. REST
+    only."""
     types: tuple[ContentType, ...] = ()
     """Allowed content types of the body. If empty, any type is allowed. REST only."""
     without_pow: MethodName | None = None
@@ -430,22 +441,23 @@ class Method(Section):
     `peer_id`. REST only."""
     lookup: bool | ArgPath | tuple[ArgPath, ...] = False
     """The call asks for something that a node may not have yet. A `null`, status 404 or a "not found" error is then
-    [retried on a node that is ahead](concepts/failover.md#lookups). Instead of `true`, name the arguments (for REST, the
-    path segment) that hold ids which a write creates: the node that took the write is then tried too."""
+    [retried on a node that is ahead](concepts/failover.md#lookups). Instead of `true`, you can name the arguments (for
+    REST, the path segment) that hold the id being looked up, such as a transaction hash. The node to which that
+    transaction was submitted is then tried too."""
     not_found: tuple[Text, ...] = ()
-    """Strings in a response that mean "not found", such as `'"notExists"'`. With `lookup`, the call is then retried as
-    after a `null`. One `*` may stand for the rest of a JSON string."""
+    """Strings in a response that mean "not found", such as `'"notExists"'`. If the method sets `lookup`, such a
+    response is retried on a node that is ahead. One `*` may stand for the rest of a JSON string."""
     compare_heads: bool = False
-    """After a "not found", ask the nodes for their heads, and retry on the highest. Set it if clients can learn of a
-    new block or transaction without the gateway seeing its height, as through Bitcoin's ZeroMQ, so that the gateway
-    cannot know which node is ahead."""
+    """If a node responds "not found", ask the pool's nodes for their latest blocks, and retry the call on the node that
+    is furthest ahead. Set it if clients can learn of a new block or transaction without the gateway seeing its height,
+    as through Bitcoin's ZeroMQ, so that the gateway cannot know which node is ahead."""
     history: bool = False
     """The call may read data that some nodes have pruned. A "not found" from such a node is retried on one that [has
     the old data](concepts/missing-data.md). While that node is down, the call fails."""
     since: tuple[ArgPath, ...] = ()
-    """Arguments (for REST, the path segment) that name the height or the transaction with which the requested data
-    begins. An empty result from a node that has this height or transaction is accepted, without the retry on a less
-    pruned node that `history` would cause."""
+    """Arguments (for REST, the path segment) that name the oldest block height or transaction that the call reads, such
+    as the transaction whose events it lists. With `history`, a pruned node's empty result is normally retried on a node
+    with more history. If the node still has this height or transaction, its result is accepted instead."""
     live: bool = False
     """The call reads current objects, which no node prunes. Any node's "not found" is then accepted, without the retry
     on a less pruned node that `history` would cause."""
@@ -455,10 +467,10 @@ class Method(Section):
     partial: Partial | None = None
     oldest_first: tuple[FieldName, ...] = ()
     """Words that mark a request as a query for old data, such as `events` in GraphQL. A request whose body has one goes
-    to the least-pruned nodes first. It needs `history`. REST only."""
+    to the least-pruned nodes first. The method must also set `history`. REST only."""
     retry_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = ()
-    """HTTP statuses, such as `[400, 404]`, after which an idempotent call is retried on other nodes. Those below 500
-    do not count against the first node, which may simply lack the data."""
+    """HTTP statuses, such as `[400, 404]`, after which an idempotent call is retried on other nodes. A status below 500
+    does not count as a failure of the node that returned it, which may simply lack the data."""
     feature: Feature | None = None
     """An optional capability that the method needs, such as `trace`, as `nodegate nodes show` lists it. The call goes
     to nodes that offer it, or whose capabilities are unknown. If no node qualifies, any may get it. The node option
@@ -468,14 +480,15 @@ class Method(Section):
     there is none. It has no effect in pools of more than 1,000 nodes."""
 
     registrations: bool = False
-    """The gateway stores the method's [validator registrations](reference/validator-registrations.md) and sends them
-    to all nodes, or to the node that is asked for a block. Beacon API only."""
+    """Set it for the methods with which validators register or request a block to propose. The gateway stores
+    [validator registrations](reference/validator-registrations.md) and sends them to all nodes; a node that is asked to
+    build a block gets them first. Beacon API only."""
     subscription: bool = False
     """The method starts or ends a [subscription](concepts/subscriptions.md), or uses a filter. The gateway then terminates
     clients' WebSockets, and validates each message."""
     unsubscribe: MethodName | None = None
-    """The method that ends this method's subscription, given its id as the first argument. Both need `subscription`.
-    For [kind files](reference/kind-files.md#subscriptions)."""
+    """The method that ends this method's subscription, given the subscription's id as its first argument. Both methods
+    must set `subscription`. Used for kinds defined in [kind files](reference/kind-files.md#subscriptions)."""
     once: bool = False
     """The node ends the subscription itself after a notification, so it then no longer counts for
     `client.max_subscriptions`."""
@@ -503,8 +516,8 @@ class Method(Section):
 
     @property
     def takes_names(self) -> bool:
-        """Whether a call may give its arguments by name. It may not if the method's rules know only positions,
-        because named arguments would bypass them."""
+        """Whether a call may give its arguments by name. False if the policy constrains the arguments only by position
+        and does not know their names, because named arguments would bypass these constraints."""
         if self.params or not self.args or not all(path[0].isdigit() for path in self.args):
             return True
         restricts_values = any(rule != ArgRule() for rule in self.args.values())
@@ -512,8 +525,11 @@ class Method(Section):
 
     @property
     def held_if(self) -> tuple[str, ...] | None:
-        """The arguments of which one must be `true` for the relay to check the whole response for missing parts.
-        Empty means that the relay always checks, and None that it never does."""
+        """The boolean arguments, such as IOTA's `showObjectChanges`, that request parts of the result which a pruned
+        node may silently omit. If a call sets one, the relay buffers the response and checks it for missing parts.
+
+        An empty tuple means that the relay checks every response of this method. None means that it checks none.
+        """
         if self.fill is not None:
             return tuple(f"{self.fill.options}.{option}" for option in self.fill.fields)
         if self.partial is None:
@@ -576,7 +592,8 @@ class HeaderRule(Section):
     max_length: int = Field(1024, ge=1, le=16_384)
     """Maximum length of the value in bytes."""
     except_methods: tuple[Token, ...] = ("options",)
-    """HTTP methods to which `required` does not apply."""
+    """HTTP methods whose requests may omit the header even if it is `required`, such as a browser's preflight
+    `OPTIONS`."""
 
 
 class HeadRules(Section):
@@ -599,7 +616,8 @@ class HeadRules(Section):
     [subscriptions](concepts/subscriptions.md)."""
     url_calls: bool = False
     """Also accept JSON-RPC calls as `GET /METHOD?NAME=VALUE`, [as CometBFT does](guides/cometbft.md#calls-in-a-url).
-    The gateway translates them, by the methods' `params` and `args`, and sends them to `/`."""
+    The gateway converts them to JSON, using each method's `params` and `args` for the arguments' names and types, and
+    sends them to `/`."""
     basic_auth: bool = False
     """The nodes require Basic authentication, as Bitcoin's do, so their clients always send a
     password. The gateway then removes the client's `Authorization` header, which would otherwise reach the nodes and
@@ -621,9 +639,9 @@ class BodyRules(Section):
     """Limits on the request body as a whole."""
 
     max_bytes: int = Field(65_536, ge=64, le=268_435_456)
-    """Maximum size in bytes. It can exceed 16 MiB only in a REST policy without `denied`, because the guard inspects
-    all other bodies. A body without `Content-Length` is always limited to 32 MiB, except that gRPC calls are streamed
-    and not counted."""
+    """Maximum size of a request body in bytes. The guard can inspect at most 16 MiB, so more is allowed only where it
+    need not read the body: in a REST policy without `body.denied` patterns. A body without `Content-Length` is always
+    limited to 32 MiB, except that gRPC calls are streamed and not counted."""
     max_depth: int = Field(8, ge=1, le=64)
     """Maximum nesting depth of the JSON."""
     max_values: int = Field(2500, ge=16, le=1_000_000)
@@ -635,13 +653,15 @@ class BodyRules(Section):
     jsonrpc_1: bool = False
     """Also allow JSON-RPC 1.0 and 1.1: calls whose field `jsonrpc` has one of these versions, or is missing."""
     max_batch: int = Field(0, ge=0, le=100_000)
-    """Maximum number of calls in a batch; 0 forbids batches. One of more than 1,000 is always split."""
+    """Maximum number of calls in a batch; 0 forbids batches. A batch of more than 1,000 calls is always sent to the
+    nodes in parts."""
     split_batches: bool | Annotated[int, Field(ge=1, le=1000)] = False
     """Maximum number of calls of a batch that are sent to a node together. `true` sends them one by one, for nodes
     that accept no batches. With `false`, a node gets [as many as it
     accepts](concepts/failover.md#large-batches)."""
     max_cost: int = Field(10_000, ge=1, le=1_000_000_000)
-    """Maximum cost of one call in compute units. A batch that costs more is split into parts that do not."""
+    """Maximum cost of one call in compute units. A batch that costs more is split into smaller batches within this
+    limit."""
 
 
 class CacheRules(Section):
@@ -655,7 +675,7 @@ class CacheRules(Section):
 
 
 class MonotonicRules(Section):
-    """Keeps a client's reads from going back when it changes nodes, for [kinds other than
+    """Monotonic reads: keeps a client from seeing older blocks than before when it changes nodes, for [kinds other than
     EVM](reference/node-kinds.md#consistency). It applies to idempotent methods that are not `final`; for REST, only to
     those with `height`, `block` or `lookup`. Without this table, only sticky sessions keep reads in order."""
 
@@ -669,7 +689,7 @@ class MonotonicRules(Section):
     and the request for a node's head (`ask`) is sent with an empty message."""
     hash: HeightFields | None = None
     """Field that holds the block hash in a node's response to the request for its head (`ask`), written like a method's
-    `hash`. Without it, the blocks of a kind that is defined in a file are told apart by height alone."""
+    `hash`. If a kind file omits it, the gateway cannot distinguish two forks' blocks at the same height."""
 
     @model_validator(mode="after")
     def _has_one_source(self) -> Self:
@@ -696,8 +716,9 @@ class BlockRequest(Section):
 
 
 class HeaderRequest(Section):
-    """The JSON-RPC call for a block's header by its hash. On a chain with decimal heights, the persistent cache
-    needs it for results that do not state their height, such as raw blocks."""
+    """The JSON-RPC call for a block's header by its hash. If a result does not state its block's height, as with
+    Bitcoin's raw blocks, the persistent cache makes this call to learn whether the block is finalized. Needed only on
+    chains with decimal heights."""
 
     method: MethodName
     """JSON-RPC method that returns a block's header, given the block's hash."""
@@ -708,9 +729,10 @@ class HeaderRequest(Section):
 
 
 class TypeEntries(Section):
-    """Describes metadata that nodes look up in their indexes by an object's type, such as IOTA's display. A result
-    without the metadata (`partial.index_texts`) is normally retried on a node with the longest index. Once that node
-    has found none for a type either, such results for this type are accepted from any node."""
+    """Avoids needless retries for objects whose type has no metadata, such as IOTA's Display templates. Nodes look this
+    metadata up in an index, so a result without it (`partial.index_texts`) is normally retried on the node whose index
+    reaches back furthest. If that node finds none either, later results without metadata for the same type are accepted
+    from any node."""
 
     field: FieldName
     """Field of an object that holds its type's metadata. All its values are `null` if the node has found none."""
@@ -719,28 +741,30 @@ class TypeEntries(Section):
     type: FieldName
     """Field of an object that holds its type."""
     option: FieldName
-    """The request option that makes a node return each object's type, such as `showType`. It belongs to the same
-    argument as the options in `partial.options`."""
+    """The request option that makes a node return each object's type, such as `showType`. It must be a field of the
+    same argument as the options that `partial.options` lists."""
     never: tuple[Text, ...] = ()
     """Prefixes of the object types that never have metadata in the index."""
 
 
 class ChainRules(Section):
-    """How a JSON-RPC chain names its blocks, for routing and caching. A JSON-RPC policy of a plug-in that lacks this
-    table gets that of `evm`."""
+    """How a JSON-RPC chain names its blocks, for routing and caching. If a plug-in's JSON-RPC policy lacks this table,
+    the values for `evm` apply."""
 
     heights: Literal["hex", "decimal"] = "hex"
     """With `hex`, a height in an argument is a string such as `"0x1a"`, and a hash has `0x` and 64 digits. With
-    `decimal`, a height is a JSON number or a decimal string, and any string of 32 characters or more is a hash. Height 0
-    is then neither routed nor stored, because some methods take it for the latest block."""
+    `decimal`, a height is a JSON number or a decimal string, and any string of 32 characters or more is a hash. Calls
+    for the decimal height 0 are neither routed by height nor stored in the persistent cache, because some methods take
+    0 for the latest block."""
     block_request: BlockRequest | None = None
     header_request: HeaderRequest | None = None
     type_entries: TypeEntries | None = None
     logs_method: MethodName | None = None
     """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/consistency.md#complete-logs)."""
     pruned_results: tuple[Text, ...] = Field((), max_length=8)
-    """Strings near the start of a result which mean that the node has pruned the data, for nodes that report this without a
-    JSON-RPC error. For REST, they apply to responses with status 500. The call is then retried as after an error of the class `pruned`."""
+    """Strings near the start of a result which mean that the node has pruned the data, for nodes that report this
+    without a JSON-RPC error. For REST, they apply to responses with status 500. The call is then retried on a node with
+    more history, as after an error of the class `pruned`."""
     id_methods: tuple[MethodName, ...] = ()
     """Methods whose result is the numeric chain id. The head cache does not store a result with another chain's id."""
     subject_fields: Mapping[MethodName, FieldName] = Field(default_factory=dict)
@@ -790,8 +814,8 @@ class ClientRules(Section):
     """Maximum number of concurrent [connections](concepts/firewall.md#connections) per address. If unset, it is half of
     `gateway.maxconn`, and 300 while the gateway is nearly full."""
     max_concurrent: int | None = Field(None, ge=1)
-    """Maximum number of concurrent requests per client. If unset, it is 2,000, and exceeding that does not lead to a
-    ban."""
+    """Maximum number of concurrent requests per client. If unset, the limit is 2,000. Refusals count towards a ban only
+    if you set this key."""
     max_subscriptions: int = Field(100, ge=0)
     """Maximum number of [subscriptions and filters](concepts/subscriptions.md) per client."""
 
@@ -801,8 +825,8 @@ class ClientRules(Section):
 
     @property
     def max_in_flight(self) -> int:
-        """The effective limit on one client's concurrent requests. The default bounds memory: a queued request uses
-        9 KiB, up to 67 with its body."""
+        """The effective limit on one client's concurrent requests. It is finite even if the policy sets none, to bound
+        HAProxy's memory: a queued request uses 9 KiB, or up to 67 KiB with its body."""
         return self.max_concurrent or DEFAULT_MAX_CONCURRENT
 
 
@@ -842,7 +866,7 @@ class ApiKey(Rate):
     """Send the key's calls [only to trusted nodes](concepts/trust.md#trusted-nodes-only), and fail with `no-node` if none
     serves."""
     disabled: bool = False
-    """Refuse the key."""
+    """Suspend the key: requests that present it are refused, but its settings stay in the policy for later use."""
 
 
 KEY_HEADER = "x-api-key"
@@ -878,7 +902,8 @@ class Policy(Section):
     methods: Mapping[MethodName, Method] = Field(default_factory=dict)
     errors: tuple[ErrorRule, ...] = Field((), max_length=1000)
 
-    # Hash by identity: equal policies are rarely different objects, and hashing all fields is slower than a guard decision.
+    # Policies serve as cache keys. Hash them by identity, because hashing all fields takes longer than validating a
+    # request, and equal policies are rarely different objects.
     __hash__ = object.__hash__
 
     @model_validator(mode="after")
@@ -901,8 +926,9 @@ class Policy(Section):
 
     @property
     def hash_lookups(self) -> tuple[str, ...]:
-        """The methods whose lookups by hash start at any node, and are retried on a least-pruned node after a "not
-        found". The kind `evm` has none, because its nodes may silently omit pruned data."""
+        """The methods that look up a block or transaction by hash, which does not reveal how old it is. Any node gets
+        such a call, and a "not found" is retried on a least-pruned node. Empty for `evm`, whose pruned nodes may return
+        an incomplete result instead of "not found"."""
         if not self.describes_blocks:
             return ()
         return tuple(
@@ -957,8 +983,9 @@ class Policy(Section):
         return 0
 
     def persisted(self, method: Method) -> str | None:
-        """Return the argument whose block must be finalized before a result enters the persistent cache, or None if
-        the method is not stored there. Only idempotent reads from one node are."""
+        """Return the argument whose block must be finalized before a result enters the persistent cache, or None if the
+        method is not stored there. A method is stored only if it sets `persist`, is an idempotent read, and is not
+        broadcast to several nodes."""
         is_plain = self.is_read(method) and method.idempotent and method.nodes == 1
         if method.persist and is_plain:
             return method.persist

@@ -127,7 +127,8 @@ class LimitSimulator:
         return None
 
     def refused(self, at: Instant, client: str, key: str | None, rule: str) -> None:
-        """Count a request that the guard refused: it has a cost, and some rules lead to bans."""
+        """Simulate the consequences of a request that the guard refused: charge the client a fixed number of compute
+        units, and count the refusal towards a ban if `rule` is one that leads to bans."""
         account = _account(client, key)
         self._counter(("budget", account)).add(at, REFUSED_UNITS)
         self._count_towards_ban(at, account, rule)

@@ -33,7 +33,8 @@ margin prevents flapping."""
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Situation:
-    """A pool's state as the scaling rules read it."""
+    """A pool's healthy, starting and broken nodes and its target size, computed once for all steps of an autoscaling
+    decision."""
 
     facts: ScalingFacts
     ledger: Ledger
@@ -59,8 +60,8 @@ class _Situation:
 
 
 def decide(facts: ScalingFacts, ledger: Ledger) -> ScalingDecision:
-    """Decide the pool's next scaling action. The caller must first update the stored autoscaling state (`ledger`) with
-    `settle`."""
+    """Decide the pool's next scaling action. The caller must first call `settle`, which updates the stored list of
+    autoscaled nodes (`ledger`) from the registry."""
     situation = _situation(facts, ledger)
     for rule in _RULES:
         if (decision := rule(situation)) is not None:
@@ -151,8 +152,9 @@ def _backoff(situation: _Situation) -> ScalingDecision | None:
 
 
 def _pending_command(situation: _Situation) -> ScalingDecision | None:
-    """Return a decision to run a start or stop command that is still due, starts first; None if none is. A failed or
-    interrupted start is retried under the same node id, so that no node is leaked."""
+    """Return a decision to run an outstanding start or stop command for a node, or None if there is none. Starts take
+    priority. A failed or interrupted start is repeated with the same node id, so that a machine that the first attempt
+    has created is not orphaned."""
     own = sorted(situation.ledger.own.values(), key=lambda own: own.phase is not Phase.STARTING)
     for each in own:
         if each.phase is Phase.STARTING:
@@ -211,8 +213,8 @@ def _surplus(situation: _Situation) -> ScalingDecision | None:
 
 
 def _stoppable(situation: _Situation) -> list[Member]:
-    """Return the candidates for scaling down: the healthy nodes that nodegate started, if the pool has more than
-    enough. The last healthy node is never one, because the minimum size is 1."""
+    """Return the candidates for scaling down: the healthy nodes that nodegate started, if the pool has more healthy
+    nodes than its minimum size and its load require."""
     running = {own.id for own in situation.ledger.own.values() if own.phase is Phase.RUNNING}
     candidates = [member for member in situation.healthy if member.id in running]
     if len(situation.healthy) > situation.enough:
@@ -264,7 +266,8 @@ class RateMeter:
         self._samples: deque[tuple[Instant, int]] = deque()
 
     def add(self, at: Instant, counts: Mapping[str, int]) -> None:
-        """Record the servers' request counters. One that decreased was reset (new HAProxy process) and counts from 0."""
+        """Record a sample of HAProxy's request counter for each server. If a counter has decreased, a new HAProxy
+        process has reset it, so its whole value counts as new requests."""
         if self._samples:
             for name, count in counts.items():
                 last = self._last.get(name, 0)

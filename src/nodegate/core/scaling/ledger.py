@@ -18,7 +18,8 @@ from nodegate.core.scaling.values import Ledger, ManagedNode, Member, Phase, Sca
 _FORMAT = 1
 _LEDGERS = TypeAdapter(dict[str, Ledger])
 RECORD_TIMEOUT = Seconds(15.0)
-"""Seconds that a drained node's registry record may remain before the node is stopped anyway."""
+"""Seconds that autoscaling waits for a drained node to disappear from the registry, before it runs the node's stop
+command anyway."""
 _MAX_POOL_CHARS = 46
 """Characters of the pool name used in a node id, to stay within the maximum id length."""
 
@@ -29,16 +30,17 @@ def own_id(pool: str, suffix: str) -> str:
 
 
 def is_own(pool: str, node_id: str) -> bool:
-    """True if the id has the form that autoscaling gives to the pool's nodes. This works with any registry."""
+    """True if the id has the form that autoscaling gives to the pool's nodes. Recognising autoscaled nodes by their ids
+    needs no extra data in the registry."""
     return re.fullmatch(rf"{re.escape(pool[:_MAX_POOL_CHARS])}-auto-[a-z0-9]{{6}}", node_id) is not None
 
 
 def settle(ledger: Ledger, facts: ScalingFacts) -> Ledger:
     """Update the lifecycle phases of the nodes that autoscaling has started, after a successful registry read.
 
-    Nodes that another gateway has started are adopted. A node's stop command becomes due when it has left the registry
-    after draining, or has been missing from it for `replace_after` seconds. A node whose intent is reset to serve
-    stays.
+    Nodes that another gateway's autoscaling has started are added, so that this gateway can stop them. A node is marked
+    for stopping when it has left the registry after draining, or has been missing from it for `replace_after` seconds.
+    If an operator sets a draining node's intent back to `serve`, it is not stopped.
     """
     now = facts.now
     timeout = Seconds(facts.rules.replace_after)

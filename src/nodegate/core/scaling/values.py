@@ -14,7 +14,8 @@ class Action(StrEnum):
     START = "start"
     """Run the configured command that starts a node."""
     DRAIN = "drain"
-    """Set a node's intent to `remove`. The stop command follows when its registry record is gone."""
+    """Begin to scale down by setting a node's intent to `remove`. The node is stopped later, once it has drained and
+    left the registry."""
     STOP = "stop"
     """Run the configured command that stops a node."""
     NOTHING = "nothing"
@@ -100,7 +101,7 @@ class Ledger:
     failure: str = ""
     """The error of the latest failed scaling action."""
     surplus_since: Instant | None = None
-    """Since when the pool has had a node too many; None if it has none."""
+    """Since when the pool has had more nodes than it needs; None if it has no node to spare."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,7 +13,7 @@ from nodegate.core.api_keys import KeyRecord, KeySettings, Limits, State
 from nodegate.core.views.formats import iso
 
 
-# This repeats `models.View`, so that the commands for API keys need not load that large module.
+# This base class duplicates `models.View`, because importing that large module would slow the start of `nodegate keys`.
 class _View(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -76,7 +76,8 @@ class KeyRow(KeySettings):
 
     @property
     def status(self) -> str:
-        """The state, or `exhausted` for an active key whose quota is used up."""
+        """The API key's state for display, such as `active` or `revoked`. An active key whose quota is used up is
+        `exhausted`."""
         if self.state == "active" and (self.quota_used or 0) >= 1:
             return "exhausted"
         return self.state
@@ -89,7 +90,8 @@ class KeysDocument(_View):
 
 
 class IssuedKey(_View):
-    """A key with its new secret, which cannot be shown again."""
+    """An API key that was just created or rotated, with its secret. Only a hash is stored, so the secret cannot be
+    shown again."""
 
     secret: str
     key: KeyRow

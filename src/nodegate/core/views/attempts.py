@@ -1,8 +1,9 @@
 """Reconstructs a request's attempts at nodes from the access log. Pure.
 
 HAProxy's own retries share one log line. Each attempt of the relay has its own line, with the same id as the other
-calls of its batch or WebSocket. Nothing marks a discarded attempt's line, so it is found from the `tried` field of a
-later line."""
+calls of its batch or WebSocket. The line of an attempt that the relay has discarded looks like any other. It is
+recognised only because the retry's line names its node in the field `tried`.
+"""
 
 from __future__ import annotations
 
@@ -50,9 +51,9 @@ class Attempt(View):
 def earlier_attempts(line: AccessLine) -> Attempts:
     """Return (node, reason) for each attempt that came before the one that a log line records.
 
-    If HAProxy rejected a response but could not retry, the line lists its final attempt among the discarded ones too.
-    That duplicate is left out, unless the reason is that the node was behind: such a node may really have been tried
-    twice.
+    These are the attempts that the line lists as discarded. If HAProxy rejected a response but could not retry, that
+    list ends with the line's own attempt. So a last entry for the line's own node is left out, unless its reason is
+    that the node was behind: a lagging node may really be tried again once it has caught up.
     """
     tried = line.discarded
     if tried and tried[-1][1] in {RetryReason.BEHIND, RetryReason.OLDER}:
@@ -78,8 +79,8 @@ def superseded(lines: Sequence[AccessLine]) -> set[int]:
     found = set[int]()
     for position, line in sorted(enumerate(lines), key=lambda each: (each[1].at, len(_before_node(each[1])))):
         tried = earlier_attempts(line)
-        # The latest discarded attempts may be HAProxy's own retries, which have no log line. So the search goes
-        # backwards until an attempt has one.
+        # Find the log line of the attempt that this line has retried. Go through its discarded attempts from the last
+        # to the first, because those that HAProxy retried by itself have no line of their own.
         for number in reversed(range(len(tried))):
             similar = earlier[line.id, line.method, tried[:number], tried[number][0]]
             candidates = [
@@ -109,8 +110,9 @@ def _may_be_attempt(earlier: AccessLine, line: AccessLine, tried: Attempts) -> b
     if line.at - earlier.at - (earlier.total_ms or 0) / 1000 > MAX_PAUSE:
         return False
     is_failure = tried[0][1] in {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID}
-    # HAProxy's own retries have no log lines. If it retried often enough to account for this attempt, the earlier line
-    # probably belongs to another call, so match it only if both the line and the attempt show a failure.
+    # The later line counts so many retries by HAProxy that the discarded attempt may be one of them, and have no log
+    # line of its own. The earlier line would then belong to another call. So accept it only on stronger evidence: the
+    # attempt was discarded as a failure, and the earlier line records a failure too.
     if len(tried) <= (line.retries or 0):
         return is_failure and _has_failed(earlier)
     return is_failure or earlier.verdict == "served"

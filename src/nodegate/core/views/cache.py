@@ -31,7 +31,7 @@ class PersistentFigures:
     finalized: Mapping[str, int | None] = field(default_factory=dict)
     """The highest cacheable block of each pool; None while its nodes do not agree on one."""
     mismatches: Mapping[str, int] = field(default_factory=dict)
-    """How often a recheck has found an entry that differs from a node's result, by pool."""
+    """By pool, how often a cached result was fetched again from a node for verification, and turned out to differ."""
 
 
 class PoolCacheRow(View):

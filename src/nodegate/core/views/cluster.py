@@ -1,4 +1,4 @@
-"""The gateways of a cluster as documents."""
+"""The admin API's JSON documents about the gateways of a cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Events, alerts, silences and channels as documents."""
+"""The admin API's JSON documents about events, alerts, silences and notification channels."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class EventRow(View):
 
 
 class EventsDocument(View):
-    """Events, oldest first."""
+    """Entries of the gateway's event log, such as a node going down, oldest first."""
 
     events: tuple[EventRow, ...]
     last: int = Field(description="the response is complete up to this id: pass it as `after` next time")
@@ -101,7 +101,8 @@ class ChannelRow(View):
 
 
 class AlertsDocument(View):
-    """Alerts, rules, silences and channels."""
+    """The state of alerting: the current alerts, the rules that raise them, the silences, and the notification
+    channels."""
 
     alerts: tuple[AlertRow, ...]
     silences: tuple[SilenceRow, ...]

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 
 
 def iso(instant: Instant | None) -> str | None:
-    """Format a time as ISO 8601 in UTC with milliseconds. Return None if it is missing or out of range, as a node's may
-    be."""
+    """Format a time as ISO 8601 in UTC with milliseconds. Return None if it is missing or out of range, as a timestamp
+    that a node reports may be."""
     if instant is None:
         return None
     try:
@@ -95,7 +95,7 @@ RETRY_CAUSES = {
     "older": "a possibly stale response",
     "elsewhere": "a status in retry_statuses",
 }
-"""For each reason to retry a call, a phrase that completes a text such as "4 retries after …"."""
+"""For each reason to retry a call, a phrase that completes a message such as "4 retries after …"."""
 
 
 def retry_cause(reason: str) -> str:

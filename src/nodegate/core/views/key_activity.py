@@ -34,7 +34,8 @@ class ActivityStep(RequestCounts):
 
 
 class KeyActivityDocument(View):
-    """A key's requests at this gateway. The lists are newest first, and may reach back further than the period."""
+    """An API key's recent requests at this gateway: counts over a period, and lists of the latest refused, failed and
+    slow requests. These lists are newest first, and may include requests from before the period."""
 
     key: str
     pool: str | None = Field(description="null: all pools")

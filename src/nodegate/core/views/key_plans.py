@@ -15,7 +15,7 @@ class KeyPlanRow(PlanSettings):
 
 
 class KeyPlansDocument(BaseModel):
-    """All plans, by name."""
+    """All customer plans for API keys, sorted by name."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 

@@ -78,7 +78,8 @@ def _rate_limit(key: KeyRow, setting: str, measure: str) -> KeyRemedy:
 
 
 def _smallest_rate_limit(key: KeyRow) -> KeyRemedy:
-    """Explain the refusal of a request that costs more than a whole rate limit, by naming the key's smallest one."""
+    """Explain the refusal of a single request that costs more compute units than the API key may use in a whole window.
+    The explanation names the key's lowest rate limit."""
     limits = [each for each in _RATE_LIMITS.values() if getattr(key, each[0])]
     smallest = min(limits, key=lambda each: getattr(key, each[0]), default=_RATE_LIMITS["budget-10s"])
     limit, advice = _rate_limit(key, *smallest)
@@ -88,8 +89,9 @@ def _smallest_rate_limit(key: KeyRow) -> KeyRemedy:
 def _quota(key: KeyRow, periods: tuple[str, ...], *, is_exhausted: bool) -> KeyRemedy | None:
     """Explain a refusal by one of a key's quotas for these periods; None if it has no such quota.
 
-    - `is_exhausted`: name the quota with the highest used share. Otherwise the request was too large, and the smallest
-      quota is named."""
+    - `is_exhausted`: true if a quota was used up; the explanation then names the one with the highest used share. False
+      if the request alone exceeds a quota; it then names the smallest.
+    """
     quotas = [quota for quota in key.quotas if quota.period in periods]
     if not quotas:
         return None

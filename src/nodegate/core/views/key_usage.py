@@ -28,7 +28,7 @@ LAST_MONTH = "last"
 _MONTH = re.compile(r"[1-9][0-9]{3}-(0[1-9]|1[0-2])")
 
 
-# This repeats `models.View`, so that the commands for API keys need not load that large module.
+# This base class duplicates `models.View`, because importing that large module would slow the start of `nodegate keys`.
 class _View(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -73,10 +73,12 @@ def month_period(text: str, today: date) -> tuple[date, date]:
 
 
 def usage_csv(usage: UsageDocument, *, notifications: bool = False) -> str:
-    """Format a usage report as CSV. It has a column for notifications on request, or if it is grouped by pool.
+    """Format a usage report as CSV. A column with the number of subscription notifications is added if `notifications`
+    is true, or if the report is grouped by pool.
 
-    Names that a spreadsheet would convert, such as `007`, `TRUE` or `mar-1`, get a leading apostrophe. No name can
-    start a formula."""
+    Names of keys, pools and methods that a spreadsheet would convert, such as `007`, `TRUE` or `mar-1`, get a leading
+    apostrophe. Formulas need no escaping, because no valid name begins like one.
+    """
     columns = [*usage.by, "calls", "units"]
     rows = usage.rows
     if notifications or "pool" in usage.by:

@@ -70,7 +70,8 @@ class ProjectionView(View):
 
 
 class UsageView(CallsView):
-    """All gateways' usage of a node behind a provider. Probes and each call of a batch count."""
+    """The calls that all gateways together have sent to a provider's node, with their cost and quotas. Probes are
+    included, and a batch counts as the number of its calls."""
 
     quotas: tuple[QuotaView, ...]
     clients: CallsView | None = Field(None, description="the calls that clients have sent")
@@ -229,17 +230,16 @@ class MethodErrors(View):
 
 
 class RescuesView(View):
-    """Requests that succeeded after an attempt was discarded, since nodegate started. A batch counts once.
-    Retries after a refused connection are not included."""
+    """Counts of the requests that succeeded only after a retry, since nodegate started. A batch counts once. Retries
+    after a refused connection are not included."""
 
     total: int
     reasons: Mapping[str, int] = Field(description="by the first discarded attempt, most frequent first")
 
     @property
     def text(self) -> str | None:
-        """A summary of the successful retries, or None if none was counted.
-
-        Saying "none" could be false, because retries after a refused connection are not counted."""
+        """A one-line summary of the requests that succeeded after a retry. If the count is zero, the result is None
+        instead of "no retries", which could be false: retries after a refused connection are not counted."""
         if not self.total:
             return None
         causes = ", ".join(f"{count:,} after {retry_cause(reason)}" for reason, count in self.reasons.items())
@@ -248,7 +248,7 @@ class RescuesView(View):
 
 class FailedAttempts(View):
     """The number of attempts that failed at nodes, whether retried or not. It comes from HAProxy's counters, so it
-    includes refused connections, which the statistics by method and of successful retries lack."""
+    includes refused connections, unlike the per-method error counts and the count of successful retries."""
 
     total: int
     nodes: Mapping[str, int] = Field(description="the nodes with the most, in that order")
@@ -282,7 +282,8 @@ class SuspensionView(View):
 
     @property
     def evidence(self) -> dict[str, str]:
-        """The proof of the false result, as texts by their headings. The suspended owner may see all of it."""
+        """The evidence for a volunteer's suspension, as a mapping from heading to content: the request, the false
+        response and another node's response. All of it may be shown to the suspended volunteer."""
         return {
             "suspended": f"{self.at}, for a false result from {self.node}",
             "request": self.request,
@@ -337,7 +338,8 @@ class PlanDocument(View):
 
 
 class RegistryView(View):
-    """The state of the registry. If `ok` is false, the last good inventory stays in use and its age grows."""
+    """The state of the registry. If `ok` is false, the gateway keeps using the list of nodes that it last read
+    successfully."""
 
     ok: bool
     text: str
@@ -350,8 +352,8 @@ class RegistryView(View):
 
 
 class SourceView(View):
-    """The state of one service discovery source in `[[sources]]`. If `ok` is false, its last good list stays in use and
-    its age grows."""
+    """The state of one service discovery source in `[[sources]]`. If `ok` is false, the gateway keeps using the list of
+    nodes that it last read from this source."""
 
     url: str
     ok: bool
@@ -361,7 +363,8 @@ class SourceView(View):
 
 
 class LossSettled(View):
-    """The result of restoring or confirming the nodes that the registry had lost."""
+    """The result of an operator's decision about nodes that have vanished from the registry in a data loss: to restore
+    them, or to confirm that they are gone."""
 
     nodes: tuple[str, ...] = Field(description="those that were restored or dropped")
     left: tuple[str, ...] = Field(

@@ -153,7 +153,7 @@ def suspension_of(node: Node, snapshot: Snapshot) -> Suspension | None:
 
 
 def describe_change(change: Change) -> str:
-    """Describe a change in one line."""
+    """Describe a planned change to HAProxy's routing, such as draining a server, in one line for the operator."""
     server = change.server
     kind = change.kind
     if server is None:
@@ -199,7 +199,8 @@ def change_row(change: Change) -> ChangeRow:
 
 
 def servers_by_node(snapshot: Snapshot, only: str | None = None) -> defaultdict[str, NodeServers]:
-    """Each node's servers in all backends, by node id."""
+    """Return each node's HAProxy servers in all lanes and their summed traffic, by node id. `only` limits the result to
+    the node with that id."""
     by_node: defaultdict[str, NodeServers] = defaultdict(NodeServers)
     if snapshot.running is None:
         return by_node
@@ -278,7 +279,9 @@ def gets_requests(servers: Collection[Server], status: Status) -> bool:
     """Return whether HAProxy sends new requests to any of a node's servers, or would if the node were not on standby.
 
     A node has one server per lane. In a lane with little traffic, HAProxy may take minutes to notice refused
-    connections. So for a node that is down, one server that is marked down counts for all."""
+    connections. So if probes find the node down and HAProxy has marked any of its servers down, the result is False
+    even though its other servers still look up.
+    """
     if status is Status.DOWN and any(server.marked_down for server in servers):
         return False
     return any(server.is_up and server.weight > 0 for server in servers)

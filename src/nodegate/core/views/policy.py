@@ -39,7 +39,7 @@ class PoliciesDocument(View):
 
 
 class PolicyDetail(PolicyRow):
-    """One policy in full."""
+    """One policy with the operator's document, and the effective values after merging it over the shipped policy."""
 
     document: Mapping[str, Any] | None = Field(
         description="the operator's document; null while the shipped policy is active unchanged"
@@ -151,7 +151,7 @@ class BanRow(View):
 
 
 class ClientsDocument(View):
-    """The clients that cost most, and all bans."""
+    """The clients that use the most compute units, and all active bans."""
 
     seen: int = Field(description="clients that HAProxy is tracking, or that have something open")
     clients: tuple[ClientRow, ...]

@@ -32,7 +32,7 @@ class RegistrationRow(View):
 
 
 class MailsView(View):
-    """The portal's mail delivery status."""
+    """The delivery status of the e-mails that the registration page sends."""
 
     waiting: int = Field(description="mails that the server has not accepted yet")
     oldest_seconds: float | None = Field(description="how long the oldest has waited")
@@ -77,7 +77,7 @@ class RegistrationBanRow(View):
 
 
 class RegistrationBansDocument(View):
-    """All bans of the portal."""
+    """All bans that keep e-mail addresses, domains or networks from registering nodes."""
 
     bans: tuple[RegistrationBanRow, ...]
 

@@ -8,7 +8,7 @@ from nodegate.core.views.models import View
 
 
 class ReloadDocument(View):
-    """What a reload changed. Values that may be secret are left out."""
+    """The settings that a reload of nodegate.toml has changed. Values that may be secret are left out."""
 
     file: str
     changes: tuple[str, ...] = Field(

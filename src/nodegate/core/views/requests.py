@@ -40,7 +40,7 @@ class RequestRow(View):
 
 
 class RequestsDocument(View):
-    """Requests, the newest first."""
+    """Recent requests from the access log, newest first."""
 
     requests: tuple[RequestRow, ...]
 
@@ -92,7 +92,9 @@ def method_or_path(line: AccessLine) -> str:
 def request_filter(subject: str) -> tuple[str, Callable[[AccessLine], bool]]:
     """Build a filter for the log lines about a client, key, node, method, rule or trace.
 
-    Returns a substring that preselects raw lines, and the exact predicate for parsed ones."""
+    Returns a substring that every matching line contains, so that most lines need not be parsed, and a predicate that
+    decides for each parsed line.
+    """
     if subject.startswith(KEY_PREFIX):
         return json.dumps(subject.removeprefix(KEY_PREFIX)), lambda line: account_of(line) == subject
     account = normalise_client(subject)
@@ -107,7 +109,7 @@ MINUTE = Seconds(60.0)
 
 
 def recent_use(lines: Iterable[AccessLine], now: Instant) -> Mapping[Account, RecentUse]:
-    """Summarise each client's last minute; `lines` are newest first."""
+    """Summarise each client's requests of the last minute, from access log lines that are given newest first."""
     uses: defaultdict[Account, list[AccessLine]] = defaultdict(list)
     for line in takewhile(lambda line: line.at >= now - MINUTE, lines):
         uses[line.kind or "", account_of(line)].append(line)

@@ -197,7 +197,7 @@ class PointRow(View):
 
 
 class SeriesRow(View):
-    """One series, oldest point first. Steps without data are left out, not reported as zero."""
+    """One metric's time series, oldest point first. Time steps without data are left out, not reported as zero."""
 
     name: str
     node: str | None = Field(description="its node; null for a gateway-wide series")

@@ -67,7 +67,8 @@ COMBINED: Mapping[str, str] = {
     "CD": "the client disconnected before the response was complete",
     "cD": "the client did not read the response in time",
 }
-"""Descriptions of whole termination codes, where they are clearer than those of the two letters."""
+"""Descriptions of common two-letter HAProxy termination codes. Any other code is described letter by letter: who ended
+the request, and at which stage."""
 
 
 class Termination(View):
@@ -206,8 +207,8 @@ def outage_notes(line: AccessLine, outages: Iterable[Outage]) -> tuple[str, ...]
 
 
 def _batch_outcomes(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
-    """Describe the outcome of each call of a batch or WebSocket. A WebSocket may have thousands, so its equal ones are
-    grouped."""
+    """Describe the outcome of each call of a batch or WebSocket. A WebSocket may carry thousands of calls, so only its
+    most frequent outcomes are listed, each with a count."""
     calls = [line for line in lines if line.status != UPGRADED]
     outcomes = [f"{line.method or 'a call'}: {_summary(line)}" for line in calls]
     if not any(line.websocket for line in calls):
@@ -303,7 +304,8 @@ UPGRADED = 101
 """The status of a request that opened a WebSocket."""
 
 MAX_OTHER_OUTCOMES = 10
-"""Distinct outcomes shown for the calls of a WebSocket, and requests shown for a trace."""
+"""The most related entries that `nodegate why` lists with a request: distinct outcomes of other calls on its WebSocket,
+or other requests of its trace."""
 
 OUTAGE_MARGIN = Seconds(30.0)
 """Seconds after a request's end within which a node that is found to be down still counts as a probable cause of the
@@ -338,4 +340,5 @@ _WITHOUT_POLICY: Mapping[str, str] = {
     "sQ": "all nodes were at capacity: add nodes, or raise pools.NAME.maxconn or pools.NAME.queue_timeout",
     "sH": "the node did not respond within pools.NAME.server_timeout: check the node, or raise the timeout",
 }
-"""Advice by termination code for pools without a policy, where the pool's settings apply. It overrides `_ADVICE`."""
+"""Advice for the operator about timeouts in a pool without a policy, by HAProxy's termination code. It names the pool's
+settings, where the usual advice would name policy keys."""
