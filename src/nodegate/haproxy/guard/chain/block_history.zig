@@ -5,7 +5,8 @@ const assert = @import("../assertions.zig").assert;
 const is_fuzzing = @import("../assertions.zig").is_fuzzing;
 const verify = @import("../assertions.zig").verify;
 
-/// A point in time that orders events of the same millisecond: `stamps_per_ms` times the ms, plus a sequence number.
+/// A monotonic timestamp that also orders events within one millisecond: the time in ms, times 1024, plus a sequence
+/// number.
 pub const Stamp = u64;
 const stamps_per_ms = 1024;
 
@@ -69,14 +70,15 @@ const no_ceiling = std.math.maxInt(u64);
 pub const History = struct {
     slots: [max_records]Record = undefined,
     count: usize = 0,
-    /// When the node was last found to have dropped blocks, by a reorg or a rewind.
+    /// When the guard last found that the node had lost blocks: a reorg had replaced them, or the node's head had
+    /// fallen.
     reorg_at: Stamp = 0,
     /// The height of the node's highest block before its last reorg.
     dropped_height: u64 = 0,
     /// The height that the node was known to have just after its last reorg.
     kept_height: u64 = 0,
-    /// The height above which the guard already suspected the node of having lost its blocks, just before the node's
-    /// last reorg was noticed; `no_ceiling` if there was no suspicion.
+    /// The height above which the node was expected to lose its blocks, just before its last reorg was noticed. For
+    /// example, it is 100 if another node's head had already fallen to 100. The largest u64 if no loss was expected.
     dropped_ceiling: u64 = no_ceiling,
     /// When the node was last found to have rewound, that is, to have a lower head than before.
     rewound_at: Stamp = 0,
@@ -84,7 +86,8 @@ pub const History = struct {
     /// may have lost them. Normally there is no limit. One is set when another node's head falls, or when one of
     /// several backends behind this node's address turns out to lag.
     ceiling: u64 = no_ceiling,
-    /// When the guard last found a sign that the node may have lost its newest blocks, such as another node's rewind.
+    /// When the guard last found a sign that the node may have lost its newest blocks, such as a fall of another node's
+    /// head.
     doubted_at: Stamp = 0,
 
     pub fn records(self: *const History) []const Record {
@@ -121,7 +124,8 @@ pub const History = struct {
         return is_reorg;
     }
 
-    /// Assert that the records describe one chain: no block is there twice, and no height has two different hashes.
+    /// Assert that the node's stored blocks form one chain: no block is there twice, and no height has two different
+    /// hashes.
     fn verifyOneBranch(self: *const History) void {
         for (self.records(), 0..) |record, index| {
             for (self.records()[0..index]) |earlier| {
@@ -156,22 +160,26 @@ pub const History = struct {
         return self.ceiling != no_ceiling;
     }
 
-    /// True if the node may have lost its block at `height` since the time `at`: it has had a reorg since, and had
-    /// reached `height` before. The second condition excludes a lagging node that goes through an old reorg late.
+    /// True if the node may have lost its block at `height` in a reorg after the time `at`. A reorg does not count if
+    /// the node had not reached `height` yet, as when a lagging node goes through an old reorg late.
     pub fn hasDropped(self: *const History, height: u64, at: Stamp) bool {
         return self.reorg_at > at and self.dropped_height >= height;
     }
 
-    /// True if the loss of the node's block at `height` in its last reorg was already expected before the time `at`,
-    /// because another node had rewound below that height. The reorg is then just that earlier rewind, which in a large
-    /// pool the guard may notice on this node much later.
+    /// True if, before the time `at`, the guard already expected the node to lose its block at `height`, as it did in
+    /// its last reorg.
+    ///
+    /// For example, all nodes go back from block 105 to 100. The guard notices this on one node at once, and on this
+    /// node only at its next probe. The second observation must not count as a new reorg.
     pub fn hasDroppedOnlyDoubted(self: *const History, height: u64, at: Stamp) bool {
         return self.doubted_at < at and self.dropped_ceiling < height;
     }
 
-    /// The node's first head that was observed after the time `at`, or null. No earlier response of the node can have
-    /// reflected a newer block. If `with_hash` is set, heads without a hash are skipped, since they can hide a reorg at
-    /// the same height.
+    /// The node's first head that was observed after the time `at`, or null. It is the newest block that the node can
+    /// have used for any response up to `at`.
+    ///
+    /// If `with_hash` is set, heads whose hash is unknown are skipped: a height alone does not reveal that a reorg has
+    /// replaced the block.
     pub fn headAfter(self: *const History, at: Stamp, with_hash: bool) ?Head {
         var first: ?*const Record = null;
         for (self.records()) |*record| {
@@ -182,7 +190,8 @@ pub const History = struct {
         return .{ .block = found.block, .at = found.head_at, .since = found.since };
     }
 
-    /// The node's highest known block, even if another node's rewind suggests that this node has lost it.
+    /// The highest block that the node has recently returned, even if the guard suspects that the node has lost it
+    /// since.
     pub fn top(self: *const History) Block {
         var found: Block = .{};
         for (self.records()) |record| found = found.max(record.block);

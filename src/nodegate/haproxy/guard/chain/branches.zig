@@ -1,8 +1,9 @@
 //! Which of a pool's competing blocks is the newer one. Pure.
 //!
-//! Only the nodes know their fork choice. A block has lost once a node has *replaced* it with another of its height. Of
-//! the others, the one that appeared last counts as the winner, and all the rest as orphans. That is a guess, since a
-//! node that lags may return an orphan late. The fork is *decided* once all blocks but one have been replaced.
+//! The guard cannot see the nodes' fork choice, so it infers it. If a node returns block A and later block B of the
+//! same height, A has been *replaced*, and is an orphan. Among the blocks that no node has replaced, the one that
+//! appeared last counts as canonical (the *winner*). That is a guess, since a lagging node may return an orphan late.
+//! The fork is *decided* once all blocks but one have been replaced.
 
 const std = @import("std");
 const Block = @import("block_history.zig").Block;
@@ -18,14 +19,15 @@ const Rivals = struct {
     height: u64 = 0,
     /// The blocks' hashes, the last to appear first. Unused slots are 0.
     hashes: [max_rivals]u64 = @splat(0),
-    /// For each block, whether a node has replaced it or gone back below it. True for unused slots.
+    /// For each competing block, whether some node has dropped it in a reorg. True for unused slots.
     is_replaced: [max_rivals]bool = @splat(true),
 
     fn indexOf(self: *const Rivals, hash: u64) ?usize {
         return if (hash == 0) null else std.mem.findScalar(u64, &self.hashes, hash);
     }
 
-    /// The hash of the last block to appear that no node has replaced; 0 if none is left, as after a rewind.
+    /// The hash of the block that counts as canonical at this height: the last to appear, among those that no node has
+    /// dropped in a reorg. 0 if all were dropped, as when the chain has gone back below this height.
     fn winner(self: *const Rivals) u64 {
         const index = std.mem.findScalar(bool, &self.is_replaced, false) orelse return 0;
         return self.hashes[index];
@@ -45,8 +47,9 @@ const Rivals = struct {
             if (self.indexOf(previous)) |index| self.is_replaced[index] = true;
         }
         if (self.indexOf(hash)) |index| {
-            // A block that was reorged out counts as canonical again only if no competitor is left. Otherwise the node
-            // that still has it is just late with the reorg.
+            // A node may return a block that another node has dropped in a reorg. Normally it is just late with that
+            // reorg, and the block stays an orphan. The block becomes canonical again only if all its competitors were
+            // dropped too.
             if (self.winner() == 0) self.is_replaced[index] = false;
             return;
         }
@@ -71,7 +74,8 @@ pub const Branches = struct {
     pub fn add(self: *Branches, block: Block, previous: u64) void {
         if (block.hash == 0) return;
         const rivals = &self.slots[block.height % max_heights];
-        // An old block, such as the genesis block, must not take the slot of a recent one.
+        // Heights share the slots of a ring buffer. An old block, such as the genesis block, is ignored so that it does
+        // not evict a recent one.
         if (block.height < rivals.height and rivals.winner() != 0) return;
         if (rivals.height != block.height) rivals.* = .{ .height = block.height };
         const has_rival = rivals.winner() != 0 and rivals.winner() != block.hash;
@@ -80,7 +84,8 @@ pub const Branches = struct {
         if (is_fuzzing) assert(self.isWinner(block) != self.isOrphan(block));
     }
 
-    /// Record that the chain has gone back to `height`: all higher blocks count as replaced. Lower forks remain.
+    /// Record that the chain has gone back to `height`: all higher blocks become orphans. Forks at or below `height`
+    /// are still remembered.
     pub fn rewind(self: *Branches, height: u64) void {
         self.fork_height = 0;
         for (&self.slots) |*rivals| {
@@ -108,8 +113,7 @@ pub const Branches = struct {
         return rivals.indexOf(block.hash) != null and rivals.winner() != block.hash;
     }
 
-    /// True if a rewind has removed `block`: a node's head has fallen below it, and no node has returned a block of its
-    /// height since.
+    /// True if the chain has gone back below `block`, and has no replacement at that height yet.
     pub fn isRewound(self: *const Branches, block: Block) bool {
         return self.isOrphan(block) and self.winnerAt(block.height).hash == 0;
     }
@@ -136,13 +140,14 @@ pub const Branches = struct {
         return rivals.isDecided();
     }
 
-    /// True if it is known which of two competing blocks of one height is the newer: nodes have reorged away from all
-    /// blocks of that height but at most one, and the two have not both lost to a third block.
+    /// True if it is known which of two competing blocks of one height is the newer. It is unknown while several blocks
+    /// of that height may still be canonical, and if reorgs have replaced both blocks with a third.
     pub fn areOrdered(self: *const Branches, block: Block, other: Block) bool {
         return self.isDecided(block.height) and !(self.hasLost(block) and self.hasLost(other));
     }
 
-    /// True if a node with the head `block` is known to be further than one with the head `other`.
+    /// True if a node with the head `block` is known to be ahead of one with the head `other`: `block` is higher, or
+    /// has replaced `other` in a reorg.
     pub fn isNewer(self: *const Branches, block: Block, other: Block) bool {
         if (block.height != other.height) return block.height > other.height;
         return self.isWinner(block) and self.isOrphan(other) and self.isDecided(block.height);

@@ -1,7 +1,8 @@
 //! Recognises calls about finalized blocks, which the relay serves from its persistent cache.
 //!
-//! A hash does not say whether its block is final. So the first call for one goes to the relay, which reports the
-//! hashes that are not (`recent_hashes.zig`). Further calls for those go straight to nodes, until they are final.
+//! A call that names a block or transaction by hash does not reveal whether it is finalized, so the first such call
+//! goes to the relay. If the block turns out to be too new, the relay reports its height to the guard
+//! (`recent_hashes.zig`). Further calls for that hash go straight to nodes until the block is finalized.
 
 const std = @import("std");
 const blocks = @import("../validation/blocks.zig");
@@ -57,8 +58,8 @@ fn isBlock(self: *const Validator, text: []const u8) bool {
     return mayBeFinal(self, text);
 }
 
-/// True if the hash may belong to a finalized block: the pool has not just received it, and the relay has not reported
-/// it in a block that is too new for the persistent cache.
+/// True if the block or transaction with this hash may be old enough for the persistent cache. That is assumed unless
+/// the hash has appeared on the chain in the last minutes, or the relay has found its block to be too new.
 fn mayBeFinal(self: *const Validator, hash: []const u8) bool {
     const find = self.find_recent orelse return true;
     const recent = find(self.pool, hash);

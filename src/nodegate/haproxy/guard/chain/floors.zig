@@ -6,9 +6,9 @@
 //! - Its *open reads*: responses that did not name their block, such as a balance. Each is no newer than the next head
 //!   that the responding node reports.
 //!
-//! A further response, cached or not, must be at least as new as each of them. It is, if its request started later at
-//! the same node, or at a node that was known to have the block in question. A provider with several backends can go
-//! back in time between requests, so its response must also not name a lower block.
+//! Every later response to the client, cached or not, must be at least as new as both. A response qualifies if the same
+//! node served it afterwards, or if its node was known to have the block that the client has seen. At a provider, a
+//! later request may reach a lagging backend, so a provider's response is also rejected if it names a lower head.
 //!
 //! Everything here needs the lock of `shared.zig`. See docs/decisions/monotonic-reads.md.
 
@@ -26,7 +26,8 @@ const verify = @import("../assertions.zig").verify;
 /// One request to a node: the node's server id, and when the request started and ended.
 pub const Read = struct { node: u64 = 0, started: Stamp = 0, ended: Stamp = 0 };
 
-/// A block that a response names, and what the response proves about it.
+/// A block that a node's response names, and whether the response proves that the node has it, or that it is the node's
+/// head.
 pub const Shown = struct { block: Block, evidence: history.Evidence };
 
 /// A special hash for the newest block that a client has seen, meaning "whichever block wins the fork at this height".
@@ -59,13 +60,12 @@ pub const Floor = struct {
         verify(self.block.height == @max(height, other.block.height));
     }
 
-    /// Lower the client's requirement when no node has the newest block that the client has seen, so that it can be
-    /// served again. Each call takes the first step that applies:
+    /// Relax monotonic reads for a client whose newest seen block no node has, so that the client can be served again.
+    /// Each call takes the first step that applies:
     ///
-    /// - Require only the height, not the hash. If the block is an orphan, nodes that have passed it are still newer
-    ///   than one that has stalled.
-    /// - Require only the greatest height of any reachable, trusted node. The client may have seen that block too.
-    /// - Require nothing.
+    /// - Accept any node that has reached the block's height, whatever its hash, since the block may be an orphan.
+    /// - Accept any node that is level with the highest reachable, trusted node.
+    /// - Accept any node.
     pub fn release(self: *Floor, pool: *Pool, now: i64) void {
         const available = pool.greatestReachableHeight(now);
         if (self.block.hash != 0) {
@@ -78,15 +78,16 @@ pub const Floor = struct {
     }
 
     /// True if the chain is known to have reached the greatest height that the client has seen. False if only a third
-    /// party has claimed that height, or if the nodes may have rewound below it.
+    /// party has claimed that height, or if the nodes may have gone back below it.
     pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
         if (self.mayPredateRewind(pool, now)) return pool.greatestReachableHeight(now) >= self.block.height;
         if (pool.trust.includes(self.node)) return true;
         return self.block.height <= (pool.height orelse 0) or pool.hasReached(self.block.height, now);
     }
 
-    /// True if a recent rewind may have removed the newest block that the client has seen, and there is no node to ask:
-    /// the block's height was only estimated, or the node that supplied it is unavailable.
+    /// True if the chain has recently gone back, and may have lost the newest block that the client has seen. This
+    /// covers only blocks that cannot be checked on the node that supplied them, because that node is unknown or
+    /// unavailable.
     fn mayPredateRewind(self: Floor, pool: *Pool, now: i64) bool {
         if (!pool.hasRecentRewind(now)) return false;
         if (self.node == 0) return self.block.hash == 0;
@@ -118,8 +119,11 @@ pub const Floor = struct {
         return node.history.hasDropped(self.block.height, self.at);
     }
 
-    /// True if node `id` may have lost the newest block that the client has seen, in a reorg that happened afterwards.
-    /// Unlike in `isDroppedBy`, it does not count if the node has only caught up with an earlier rewind of other nodes.
+    /// True if node `id` may have lost the newest block that the client has seen, in a reorg that happened after the
+    /// client saw it.
+    ///
+    /// When all nodes go back to a lower height, the guard may notice it on some of them much later. Unlike
+    /// `isDroppedBy`, this function does not take such a late observation for a new reorg.
     fn isLeftBy(self: Floor, pool: *Pool, id: u64) bool {
         const node = pool.byId(id) orelse return false;
         const is_late = !node.has_backends and node.history.hasDroppedOnlyDoubted(self.block.height, self.at);
@@ -133,13 +137,17 @@ pub const Floor = struct {
         return pool.branches.isNewer(self.block, node.history.blockAt(self.block.height));
     }
 
-    /// Record that the client has seen `head`, which the node that served `read` had as its head at the time
-    /// `observed_at`. Normally the client's height only rises, but it may follow a node down after a reorg.
+    /// Record `head` as seen by the client. It was the head, at the time `observed_at`, of the node that served the
+    /// request `read`.
+    ///
+    /// Normally the height that the client requires of nodes only rises. It can fall here if a reorg has shortened that
+    /// node's chain.
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
         if (self.isAboveBackend(pool, read.node, head.height)) return;
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
-        // A lower head is normally ignored, since the responding node may just be late. It lowers the client's height
-        // only if this node supplied the client's newest block, or has since dropped that block in a reorg.
+        // A head below the newest block that the client has seen is normally ignored, since the responding node may
+        // just lag. But if this node once had the client's block, the chain has become shorter, and the lower head
+        // replaces that block.
         const is_lower_branch = head.height < self.block.height and !pool.branches.hasLost(head);
         const has_gone_back = is_lower_branch and self.isLeftBy(pool, read.node);
         const replaces = observed_at > self.at and (read.node == self.node or has_gone_back);
@@ -153,7 +161,7 @@ pub const Floor = struct {
         if (pool.branches.isOrphan(block)) {
             if (!pool.branches.isDecided(block.height)) return self.advance(pool, other);
             // The client has fetched a known orphan by its hash, so from now on it needs the block that has replaced
-            // the orphan. After a rewind there may be no replacement yet, and nothing changes.
+            // the orphan. If the chain has only gone back, and has no replacement yet, the orphan is ignored.
             const is_replaced = pool.branches.winnerAt(block.height).hash != 0;
             if (!is_replaced or std.meta.eql(block, self.block) or self.hasWinnerAt(pool, block.height)) return;
             self.advance(pool, .{ .block = .{ .height = block.height, .hash = either_branch }, .at = read.ended });
@@ -162,8 +170,8 @@ pub const Floor = struct {
         if (!pool.branches.isWinner(block)) {
             const node = pool.byId(read.node) orelse return;
             if (block.height == self.block.height or !pool.isOnNewestBranch(node, read.ended)) return;
-            // The mentioned block is not known to be canonical, so only its height is recorded. Any node that reaches
-            // this height can serve the client.
+            // The response mentions a block that may not be canonical, so only its height is recorded as seen by the
+            // client. Requiring its hash could rule out every node.
             other.block.hash = 0;
         }
         self.advance(pool, other);
@@ -173,18 +181,21 @@ pub const Floor = struct {
         return self.block.height == height and pool.branches.isWinner(self.block);
     }
 
-    /// Work out which block the client may have seen in `read`, a response that named none (a balance, say), and record
-    /// it as seen. That block is the first head that the responding node has reported since. Return false, and change
-    /// nothing, if the node has yet to be asked for its head. If asking has failed, assume the highest block that this
-    /// node has named or that any trusted node has.
+    /// Record as seen by the client the newest block that the response to `read` can have reflected. The response
+    /// itself named no block (a balance, say), so the responding node's next head is used. Return false, and change
+    /// nothing, while that head is unknown.
+    ///
+    /// If the node has failed a call for its head, an estimate is used: the highest block that this node has named or
+    /// that any trusted node has.
     pub fn close(self: *Floor, pool: *Pool, read: Read, now: i64) bool {
         const node = pool.byId(read.node) orelse return pool.height != null;
         if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
             // Only a head that was observed after a response is an upper bound on the block that the response reflects.
             verify(head.at > read.ended);
-            // Normally, any request that this node started after `read` is new enough for the client. But `read` may be
-            // a cached response from before the newest block that the client has seen. Then only requests that started
-            // once the node had `head` are safe, so the recorded time moves forward.
+            // The guard stores a time with the newest block that a client has seen, and accepts all later responses
+            // from that block's node. Normally this is when `read` ended. But `read` may be an old cached response,
+            // from before the node had caught up with the client. In that case the time is moved to when the node first
+            // had `head`.
             var closed = read;
             if (!self.allows(pool, .{ .node = read.node, .started = read.ended +| 1 }, null, now)) {
                 closed.ended = @max(read.ended, head.since);
@@ -201,17 +212,19 @@ pub const Floor = struct {
             if (!other.listed or block.height <= self.block.height or self.isMissedBy(pool, other.id)) continue;
             self.* = .{ .block = block, .node = other.id, .at = at };
         }
-        // The node does not report its head. If it last mentioned an unknown competitor of a known block, it may be
-        // alone on a newer branch. The client then requires the next height, which settles the fork.
+        // The node that served the client has failed to report its head. If it last mentioned a new competitor of a
+        // known block, the client may have seen a branch that no other node has. So other nodes may serve the client
+        // only once they have the next block, which settles the fork.
         if (pool.branches.isNewRival(node.unproven)) {
             self.advance(pool, .{ .block = .{ .height = node.unproven.height +| 1 }, .at = at });
         } else if (node.unproven.hash != 0 and node.unproven.height == self.block.height) {
-            // The node last mentioned a block at the client's own height. Its hash is recorded as seen, because it may
-            // compete with the client's block, or with one that a lagging node will return later.
+            // The node that served the client last mentioned a block as high as the newest that the client has seen.
+            // The client may have received that block too, so its hash is recorded, in case there is a fork at this
+            // height.
             self.advance(pool, .{ .block = node.unproven, .node = read.node, .at = read.ended });
         }
-        // The greatest height that the node has mentioned also counts as seen: the client may have found it in a
-        // batch's response, before any node was known to have that block.
+        // The greatest height in the node's recent responses also counts as seen by the client, which may have received
+        // it in a batch before any node was known to have that block.
         self.advance(pool, .{ .block = .{ .height = node.shownHeight(now) }, .at = at });
         return true;
     }
@@ -241,14 +254,17 @@ pub const Floor = struct {
         if (rival.hash != 0) {
             return node.history.contained(rival, read.started) and pool.branches.isNewer(rival, self.block);
         }
-        // The node is at the client's height, but its hash there is unknown. It is accepted only if no canonical hash
-        // is known either, and if it did not supply the client's block, which it may have replaced since.
+        // The responding node is as high as the newest block that the client has seen, but its hash at that height is
+        // unknown. The height suffices only if the guard knows no canonical hash to compare with. It never suffices for
+        // the node that supplied the client's block: this response may predate that block, and be from a competitor.
         return read.node != self.node and pool.branches.winnerAt(self.block.height).hash == 0;
     }
 
-    /// True if a response of node `id` at `height` is too old for the client because it came from a lagging backend, as
-    /// at a provider with several backends. Some node must be known to have a block above `height`, because the
-    /// client's newer block may be only preconfirmed.
+    /// True if node `id` has several backends, as a provider does, and one that is only at `height` lags behind what
+    /// the client has seen.
+    ///
+    /// False if no node is known to be above `height`: the client's block may be only preconfirmed, so lacking it is no
+    /// sign of lag.
     pub inline fn isAboveBackend(self: Floor, pool: *Pool, id: u64, height: u64) bool {
         if (height >= self.block.height) return false;
         const node = pool.byId(id) orelse return false;
@@ -266,8 +282,8 @@ pub const Floor = struct {
     }
 
     /// True if a reorg has replaced the newest block that the client has seen, and the node that served `read` had the
-    /// replacement. One node alone may be on a fork, so at least two must have the replacement, and more than have the
-    /// old block.
+    /// replacement. Since a single node may be on a fork, the reorg counts only if at least two nodes have the
+    /// replacement, and they outnumber those with the old block.
     fn isReplacedFor(self: Floor, pool: *Pool, read: Read) bool {
         const winner = pool.branches.winnerAt(self.block.height);
         const node = pool.byId(read.node) orelse return false;
@@ -275,10 +291,13 @@ pub const Floor = struct {
         return pool.countHolders(winner) > @max(1, pool.countHolders(self.block));
     }
 
-    /// True if the node that served `read` is so far past the newest block that the client has seen that it need not
-    /// have that block's hash. This frees a client whose block is an orphan that only unavailable nodes have had. The
-    /// node must be above any height that the orphaned branch can have reached, and so must two trusted nodes in all,
-    /// or the only one left.
+    /// True if the node that served `read` is far enough ahead to serve a client whose newest seen block may be an
+    /// orphan.
+    ///
+    /// During a fork, a node normally needs the very block that the client has seen. If only unavailable nodes have had
+    /// it, no other node may ever get it. An orphaned branch stops growing, so a node also qualifies once it is more
+    /// than four blocks above those unavailable nodes. At least two trusted nodes must be that high, unless only one is
+    /// left.
     fn isOutgrownFor(self: Floor, pool: *Pool, read: Read, now: i64) bool {
         const reader = pool.byId(read.node) orelse return false;
         if (!self.hasGrownAbove(reader, self.block.height +| unseen_orphans, read.started)) return false;
@@ -304,8 +323,8 @@ pub const Floor = struct {
         return node.history.highest(at).height > @max(height, node.history.highest(self.at).height);
     }
 
-    /// True if the node that served `read` is new enough for a client that needs the winner of a fork. When the request
-    /// started, the node must have been above the fork's height, or have had the winning block.
+    /// True if the node that served `read` is new enough for a client that has seen an orphan, or two competing blocks.
+    /// When the request started, the node must have been above the fork's height, or have had the winning block.
     fn isSettledFor(self: Floor, pool: *Pool, read: Read) bool {
         verify(self.block.hash == either_branch);
         const node = pool.byId(read.node) orelse return false;
@@ -315,9 +334,12 @@ pub const Floor = struct {
         return node.history.contained(pool.branches.winnerAt(height), read.started);
     }
 
-    /// True if the client may get an item, such as a transaction receipt, that a retry (`read`) has found in `block`
-    /// after another node found nothing. `block` must be above the newest block that the client has seen, or too deep
-    /// for a reorg. In between, the first node should have had the item too, so `block` is probably an orphan.
+    /// True if a retry's result may go to the client: one node has returned null for an item, such as a transaction
+    /// receipt, and the retry `read` has found the item in `block`.
+    ///
+    /// If the client has seen block 100, an item from block 101 is accepted, because the first node may just lack that
+    /// block. An item from block 99 is not: the first node should have had it too, so it is probably from an orphan.
+    /// Items from blocks that are too old for a reorg are accepted.
     pub fn allowsFound(self: Floor, pool: *Pool, read: Read, block: Block, now: i64) bool {
         if (block.height +| reorg_blocks < self.block.height) return true;
         const node = pool.byId(read.node) orelse return false;
@@ -337,9 +359,11 @@ pub const Floor = struct {
         return known.height >= self.block.height and pool.branches.isNewer(known, head.block);
     }
 
-    /// True if a node must have the newest block that the client has seen by hash, not just by height. That is so
-    /// during a fork, unless the node that supplied the block is gone and had not gone through the pool's last reorg:
-    /// no other node may ever have that hash.
+    /// True if only nodes with the very block that the client has last seen may serve it, so that reaching its height
+    /// is not enough. This is the case during a fork.
+    ///
+    /// The exception is a block whose supplying node became unavailable before going through the pool's last reorg.
+    /// That block is probably an orphan, which no other node will get.
     pub fn needsHash(self: Floor, pool: *Pool, now: i64) bool {
         if (self.block.hash == 0 or !pool.isForked(now)) return false;
         if (self.hasLiveSource(pool, now)) return true;
@@ -367,19 +391,21 @@ pub const Client = struct {
     /// The node that load balancing last chose for the client in a lane that may lack some nodes, such as a lane for
     /// archive data or for debug methods; 0 if unknown.
     partial_lane_home: u64 = 0,
-    /// The version of the daemon's list of trusted nodes under which the client's usual nodes were recorded. A new
-    /// version may come with new weights, so the usual nodes are then forgotten.
+    /// The version of the daemon's list of trusted nodes when this client's state was last updated. The daemon resends
+    /// the list when weights change, so on a new version the guard forgets which node load balancing chose for the
+    /// client.
     trust_revision: u32 = 0,
     /// The time, in ms, until which the client's last write may be visible only on the node that took it.
     writing_until: i64 = 0,
     /// The time, in ms, until which the client's requests are assumed to be balanced over all nodes, without a sticky
     /// session. A read with a sticky session resets it to 0.
     spread_until: i64 = 0,
-    /// The timestamp of the last pool-wide subscription block (`Pool.announced`) that was recorded as seen by this
-    /// client. It keeps the same block from being recorded twice.
+    /// When the relay sent subscribers the last block that has been recorded as seen by this client. Blocks for
+    /// unidentified subscribers count as seen by every client, and this timestamp keeps each from being recorded twice.
     announced_at: Stamp = 0,
 
-    /// The field that holds the client's usual node, for a lane with all nodes or for one that may lack some.
+    /// A pointer to the id of the node that load balancing last chose for the client. Lanes with only some of the
+    /// pool's nodes, such as an archive lane, use a separate id, which `is_partial_lane` selects.
     pub fn homeIn(self: *Client, is_partial_lane: bool) *u64 {
         return if (is_partial_lane) &self.partial_lane_home else &self.home;
     }
@@ -387,8 +413,9 @@ pub const Client = struct {
     /// Update what the client may have seen, from the blocks sent to subscribers and from the nodes' latest heads.
     pub fn update(self: *Client, pool: *Pool, now: i64) void {
         if (self.trust_revision != pool.trust.revision) {
-            // The daemon has resent its list of trusted nodes, as it does when weights change. The client's usual node
-            // is forgotten, so that a third party cannot keep a client that load balancing has moved.
+            // The daemon has resent its list of trusted nodes, as it does when weights change. Load balancing may now
+            // choose another node for the client, so the guard forgets the previous choice. It could otherwise keep
+            // sending the client to a third party that has lost its weight.
             self.trust_revision = pool.trust.revision;
             if (now >= self.writing_until or !pool.trust.includes(self.home)) self.home = 0;
             self.partial_lane_home = 0;
@@ -423,9 +450,11 @@ pub const Client = struct {
         }
     }
 
-    /// Forget the newest block that the client has seen, after a rewind below it. Instead, the client requires the next
-    /// head of the node that supplied the block. If no single node did, as with a filter or a quorum read, it requires
-    /// the next heads of both the highest node and the node that has rewound.
+    /// Forget the newest block that the client has seen, because the chain has gone back below it. The next head of the
+    /// node that supplied the block will count as seen instead.
+    ///
+    /// If no single node supplied it, as with a quorum read, two nodes' next heads count: the highest node, and one
+    /// that is known to have gone back.
     fn reopenFloor(self: *Client, pool: *Pool) void {
         const own = pool.byId(self.floor.node);
         const node = own orelse pool.highestNode() orelse return;
@@ -445,16 +474,17 @@ pub const Client = struct {
         return false;
     }
 
-    /// True if the cached response to `read` is new enough for the client. The caller must also check
-    /// `hasOpenReadAfter`.
+    /// True if the cached response to `read` is new enough for the client. This compares nodes and blocks only. The
+    /// caller must also check, with `hasOpenReadAfter`, that the client has had no later response from the same node.
     pub fn allows(self: *const Client, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
         for (self.open) |open| if (open.node != 0 and open.node != read.node) return false;
         return self.floor.allows(pool, read, head, now);
     }
 
     /// True if the guard should remember the client's responses that name no block, such as balances, to keep older
-    /// responses from it. That is the normal case. Outside forks, a client without a sticky session is exempt: it
-    /// always has requests in flight at several nodes, and would never get a cache hit.
+    /// responses from it. This is false only for a client without a sticky session, while there is no fork. Such a
+    /// client always has requests in flight at several nodes, so no cache entry would ever be provably new enough for
+    /// it.
     pub fn tracksOpenReads(self: *const Client, pool: *const Pool, now: i64) bool {
         return now >= self.spread_until or pool.isForked(now);
     }
@@ -474,12 +504,14 @@ pub const Client = struct {
         if (may_be_newer and read.node != 0) self.addOpenRead(pool, read);
     }
 
-    /// Record a block from a subscription as seen by the client. A lower block does not lower the client's height at
-    /// once, even with `is_reorg`, since the supplying node may be late with an old reorg. That node's next head
-    /// decides.
+    /// Record a block from a subscription as seen by the client.
+    ///
+    /// A reorg (`is_reorg`) may bring a lower block than the client has seen. The client keeps requiring the greater
+    /// height, since the supplying node may just be late with an old reorg. The height falls only if that node's next
+    /// head confirms that the chain has become shorter.
     pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
-        // A block that a rewind seems to have removed is not recorded as seen, because no node may have it. The client
-        // requires the highest node's next head instead.
+        // If the chain has gone back below the block that the subscriber receives, no node may have that block, so the
+        // client must not require it. The highest node's next head counts as seen instead.
         if (announced.node == 0 and pool.branches.isRewound(announced.block)) {
             if (pool.highestNode()) |node| return self.addOpenRead(pool, .{ .node = node.id, .ended = announced.at });
         }
@@ -494,8 +526,8 @@ pub const Client = struct {
         var oldest = &self.open[0];
         for (&self.open) |*open| {
             if (open.node == read.node) {
-                // Of two overlapping responses, either may be the newer, so the cache must not serve either to the
-                // client again.
+                // If two of the client's requests to one node overlap in time, either response may be the newer.
+                // Clearing the start time keeps the head cache from serving either of them to this client again.
                 const overlaps = open.started != read.started and open.ended > read.started;
                 open.started = if (overlaps) 0 else read.started;
                 open.ended = @max(open.ended, read.ended);
@@ -503,8 +535,9 @@ pub const Client = struct {
             }
             if (open.ended < oldest.ended) oldest = open;
         }
-        // If all slots are in use, the oldest tracked response is dropped. In its place, the highest block that its
-        // node had at the time is recorded as seen by the client.
+        // The guard tracks at most three responses of unknown block per client, so a fourth evicts the oldest. The
+        // evicted response is assumed to be from the highest block that its node was known to have, which is recorded
+        // as seen.
         if (pool.byId(oldest.node)) |node| {
             const block = node.history.highest(oldest.ended);
             self.floor.advance(pool, .{ .block = block, .node = node.id, .at = oldest.ended });

@@ -22,8 +22,8 @@ const max_name_bytes = 255;
 /// Milliseconds for which the guard believes a node's height that it has read from a response. The height expires
 /// because the node may restart, or the response may have been wrong.
 const report_ttl_ms = 10_000;
-/// How many blocks a node's height may always exceed the pool's before the guard ignores it as implausible.
-/// `Pool.isPlausible` adds an allowance for elapsed time.
+/// How many blocks a node's height may always exceed the pool's before the guard ignores it as implausible. The margin
+/// grows with the time since the pool's height last changed.
 const min_lead_blocks = 16;
 /// Milliseconds that are added to the age of the pool's height when estimating how far the chain may have grown.
 const lead_grace_ms = 30_000;
@@ -35,18 +35,20 @@ const fork_ms = 15_000;
 /// Milliseconds for which a node counts as unreachable after it has failed one of the gateway's own calls.
 pub const unreachable_ms = 2000;
 /// Milliseconds that a node with several backends behind its address must stay below a block that it has returned,
-/// before this counts as a rewind rather than as a lagging backend.
+/// before the guard concludes that its chain has gone back. Until then, a lower head is blamed on a lagging backend.
 const backend_lag_ms = 5000;
-/// Milliseconds for which the guard remembers that one of the backends behind a node's address has lagged. After a
-/// second lag, clients avoid the node for as long.
+/// Milliseconds for which the guard remembers that one of the backends behind a node's address has lagged. If a backend
+/// lags again in that time, the guard routes clients away from the node for this long.
 const lag_memory_ms = 600_000;
-/// The text that the daemon sends in place of the nodes' heights when a pool has too many nodes to list. The guard then
-/// discards the previous list.
+/// The string that the daemon sends in place of the nodes' heights when a pool has too many nodes to list. The guard
+/// then discards the previous list.
 const no_report = "none";
 
-/// The greatest height that a node's responses have mentioned, and when. The block may be preconfirmed, or on a branch
-/// that the node has left. The height expires, or falls when the node reports a lower head. A reorg alone does not
-/// lower it: if the reorg is noticed late, the height may already be from the new branch.
+/// The greatest height that a node's responses have mentioned, and when. It does not prove that the node has the block,
+/// which may be preconfirmed or an orphan.
+///
+/// The height expires after ten seconds, or falls when the node reports a lower head. It is kept when the guard merely
+/// notices a reorg, because by then it may be from the new branch.
 const Claim = struct {
     height: u64 = 0,
     at: i64 = 0,
@@ -63,8 +65,9 @@ const Claim = struct {
         self.at = now;
     }
 
-    /// Cap the stored height at `height`, the node's highest possible block at the time `started`. A height that was
-    /// stored after that time stays.
+    /// Lower the greatest height that the node has mentioned to at most `height`, after a request that began at
+    /// `started` has found the node no higher. A height that was mentioned after `started` is newer information, and is
+    /// kept.
     fn limit(self: *Claim, height: u64, started: Stamp) void {
         if (block_history.stampAt(self.at +| 1) <= started) self.height = @min(self.height, height);
     }
@@ -88,8 +91,9 @@ pub const Node = struct {
     /// The time, in ms, until which clients are routed away from the node, because the backends behind its address
     /// differ in height. See `leaveBackends` in `monotonic.zig`.
     avoided_until: i64 = 0,
-    /// The earliest time, in ms, for the next try to move a client off this node because its backends differ in height.
-    /// Tries are spaced out, since each costs a call for the node's head.
+    /// The earliest time, in ms, at which the guard may again try to move a client off this node, a provider whose
+    /// backends differ in height. Each try costs a call for the node's head, to learn what the client may have seen
+    /// there.
     next_ask_at: i64 = 0,
     /// The node is in service, according to the daemon's last list of the pool's nodes.
     listed: bool = false,
@@ -103,18 +107,19 @@ pub const Node = struct {
     changed_at: i64 = 0,
     claimed: Claim = .{},
     /// The greatest number in the node's responses that may be a block height but has no hash, such as any numeric
-    /// result in a batch. A client can forge such numbers, so they never steer a request's first attempt. They only
-    /// select nodes for retries, and estimate what the node's clients have seen if the node dies.
+    /// result in a batch. A client can forge such numbers, so they never steer a request's first attempt. The guard
+    /// uses them only to choose a node for a retry, and to estimate what a dead node's clients have seen.
     guessed: Claim = .{},
     /// The last block that the node has only mentioned, as in a transaction receipt, and may not have yet. It is
     /// cleared once the node is known to have a block at least as high.
     unproven: Block = .{},
-    /// When the node last mentioned a recent block whose hash the guard could not compare with a known one; 0 if never.
-    /// The node may then be on a new branch, so calls that find nothing elsewhere are retried on it until it next
-    /// reports its head.
+    /// When the node last mentioned a recent block at a height for which the guard knows no hash; 0 if never. The block
+    /// may be from a reorg that the other nodes have yet to see. So until this node next reports its head, calls for
+    /// which other nodes return null are retried on it.
     uncompared_at: Stamp = 0,
-    /// The hash of the last unfamiliar block that another gateway has seen on this node. Such a block marks the node as
-    /// possibly on a new branch, and this field keeps the same block from doing so twice.
+    /// The hash of the last block that another gateway has seen on this node, and that this gateway did not know. Each
+    /// such block makes the guard suspect a reorg on the node. The hash is stored so that repeated messages about one
+    /// block raise the suspicion only once.
     uncompared_tip: u32 = 0,
     history: block_history.History = .{},
     /// The node has reported blocks with their hashes, not only with their heights.
@@ -138,8 +143,9 @@ pub const Node = struct {
         return @min(self.reported, self.history.ceiling);
     }
 
-    /// The node's height from its last probe, capped by later reorgs and rewinds. The daemon repeats a probe's height
-    /// even if the node has gone back since.
+    /// The node's height according to the daemon's last probe, lowered if the node may have lost blocks since. For
+    /// example, if the probe found block 105 and the node's head has then fallen to 100, the result is 100, although
+    /// the daemon keeps sending 105 until its next probe.
     pub fn probedHeight(self: *const Node) u64 {
         const limited = @min(self.probed, self.history.ceiling);
         return if (self.probe_stamp < self.history.reorg_at) @min(limited, self.history.kept_height) else limited;
@@ -154,8 +160,9 @@ pub const Node = struct {
         return @max(self.claimed.current(now), self.guessed.current(now), @min(self.reported, self.height(now)));
     }
 
-    /// The greatest height that the node's recent responses have mentioned, leaving out numbers that a client may have
-    /// forged and blocks that the node may have lost in a rewind.
+    /// The greatest height that the node's recent responses have reliably mentioned. Numbers that merely look like
+    /// heights, such as a batch's numeric results, do not count, and neither do blocks that the node may have lost
+    /// since.
     pub fn claimedHeight(self: *const Node, now: i64) u64 {
         return @min(self.claimed.current(now), self.history.ceiling);
     }
@@ -180,7 +187,7 @@ pub const Node = struct {
     }
 
     /// True if the node is not known to have changed its head since the request `read`. `shown` is the block that the
-    /// response has named, if any.
+    /// response to that request has named, if any.
     pub fn isUnchangedSince(self: *const Node, read: floors.Read, shown: ?floors.Shown, now: i64) bool {
         const named = if (shown) |each| each.block.height else 0;
         const had = @max(named, self.history.highest(read.started).height);
@@ -211,8 +218,8 @@ pub const Node = struct {
     }
 
     /// True if the guard must keep its state for a node that is missing from the daemon's latest list of nodes. If the
-    /// list is `complete`, the node has left service and is kept for a grace period. Otherwise it is kept while a
-    /// recent response gives its height.
+    /// list has all nodes in service (`complete`), the missing node has left service, and is kept for ten seconds.
+    /// Otherwise the node may still serve, and is kept as long as its responses keep revealing its height.
     fn outlivesListing(self: *const Node, complete: bool, now: i64) bool {
         if (complete) return now -| self.listed_at < report_ttl_ms;
         return self.recent(now) > 0;
@@ -221,7 +228,7 @@ pub const Node = struct {
 
 /// What the guard knows about one pool's chain and nodes.
 pub const Pool = struct {
-    /// The quorum height; null until the daemon has reported it.
+    /// The pool's height, on which a quorum of its nodes agrees; null until the daemon has reported it.
     height: ?u64 = null,
     height_at: i64 = 0,
     block_ms: u64 = 0,
@@ -240,17 +247,17 @@ pub const Pool = struct {
     log_checks: log_index.Checks = .{},
     trust: Trust = .{},
     branches: Branches = .{},
-    /// When the pool's last reorg or rewind was noticed.
+    /// When the guard last noticed that a node of the pool had lost blocks, in a reorg or because its head fell.
     reorg_at: Stamp = 0,
     /// When a node was last found to have rewound, that is, to have gone back to a lower height.
     rewound_at: Stamp = 0,
-    /// The height to which the chain went back in the last rewind.
+    /// The height to which the chain went back, the last time that a node's head fell.
     rewound_to: u64 = 0,
     /// When one of several backends behind a node's address was last found to lag; 0 if never.
     lagged_at: Stamp = 0,
     last_stamp: Stamp = 0,
-    /// The cut-off time for the head cache: responses to requests that started earlier are invalid, unless they are
-    /// final.
+    /// The cut-off time for the head cache, which each reorg advances. Cached responses to requests that started
+    /// earlier are invalid, unless they hold finalized data.
     fence: Stamp = 0,
     /// The time, in ms, until which the nodes are assumed to be on different branches.
     forked_until: i64 = 0,
@@ -259,8 +266,8 @@ pub const Pool = struct {
     announced: floors.Floor = .{},
     /// When the relay last sent subscribers a reorg that all of the pool's clients are assumed to have seen.
     announced_reorg_at: Stamp = 0,
-    /// The time, in ms, until which all clients are assumed to have seen the last subscription block, `announced`. The
-    /// relay extends it for as long as it has subscribers.
+    /// The time, in ms, until which all clients are assumed to have seen the last block that the relay has sent to
+    /// subscribers. The relay extends it for as long as it has subscribers.
     announced_until: i64 = 0,
     /// When the guard last handed a request to the relay to find a node that is new enough for its client, in ms. The
     /// guard spaces such requests out, because the relay may have to query the nodes.
@@ -288,8 +295,8 @@ pub const Pool = struct {
         return false;
     }
 
-    /// True if `head` says exactly which block a response reflects. During a fork, a height without a hash is
-    /// ambiguous.
+    /// True if `head`, the node's head as named in a response, is unambiguous. A height normally suffices, but during a
+    /// fork the hash is needed too. False if `head` is null.
     pub fn identifies(self: *const Pool, head: ?Block, now: i64) bool {
         const block = head orelse return false;
         return block.hash != 0 or !self.isForked(now);
@@ -312,9 +319,9 @@ pub const Pool = struct {
         self.oldest_probe = oldest;
     }
 
-    /// The pool's heights from the daemon, corrected for a recent rewind that the daemon may not have noticed. For at
-    /// least 15 seconds after a rewind, only blocks that are 64 or more below the new head may count as finalized or
-    /// enter the persistent cache.
+    /// The pool's heights from the daemon, corrected if the chain has just gone back to a lower head, which the daemon
+    /// may not have noticed. For at least 15 seconds afterwards, only blocks that are 64 or more below the new head
+    /// count as finalized or may enter the persistent cache.
     pub fn usableHeights(self: *Pool, now: i64) Heights {
         var usable = self.heights;
         if (!self.hasRecentRewind(now) and !self.hasUnprobedRewind()) return usable;
@@ -341,8 +348,9 @@ pub const Pool = struct {
         return self.isOnNewestBranch(node, at);
     }
 
-    /// True if `node` may have gone through a recent reorg that `other` had missed at the time `at`. `node` must be at
-    /// least as high, and have a possible winner of the fork that `other` is not known to have had.
+    /// True if `node` may have gone through a recent reorg that `other` had missed at the time `at`. That is so if
+    /// `node` is at least as high, and has one of a fork's competing blocks that may be canonical and that `other` is
+    /// not known to have had.
     pub fn mayHaveLeftBehind(self: *const Pool, node: *const Node, other: *const Node, at: Stamp, now: i64) bool {
         if (!self.isForked(now) or node.mayHave(now) < other.height(now)) return false;
         const top = node.history.top();
@@ -354,8 +362,8 @@ pub const Pool = struct {
         return false;
     }
 
-    /// Record a block that a response of `node` has named, and detect reorgs, rewinds and lag. `started` is the start
-    /// of the request.
+    /// Record a block that a response of `node` has named, and detect reorgs, a falling head and a provider's lagging
+    /// backends. `started` is the start of the request.
     pub fn learn(self: *Pool, node: *Node, shown: floors.Shown, started: Stamp, now: i64) void {
         const block = shown.block;
         const is_found_orphan = shown.evidence == .claim and self.branches.isOrphan(block);
@@ -367,7 +375,8 @@ pub const Pool = struct {
         if (shown.evidence == .head) node.no_head_until = 0;
         if (block.hash != 0) node.has_hashes = true;
         const ended = self.stamp(now);
-        // Timestamps are unique, so `rewound_at == ended` below means that this very response has revealed a rewind.
+        // The code below compares timestamps with `ended` to find out whether this very response has revealed that the
+        // node's head fell. So `ended` must be later than the node's previous reorg.
         verify(ended > node.history.reorg_at);
         if (!self.trust.includes(node.id)) return node.learnUnconfirmed(shown, started, ended);
         if (node.history.hasRivalSince(block, started)) return self.learnUnordered(node, block, ended, now);
@@ -384,18 +393,19 @@ pub const Pool = struct {
         const has_dropped_blocks = node.history.add(block, shown.evidence == .head, started, ended);
         if (has_dropped_blocks) self.afterReorg(node, block.height, ended, now);
         if (shown.evidence == .head) {
-            // The node's head caps the heights that it has mentioned before. One block more is allowed, since it may be
-            // preconfirmed, except after a reorg.
+            // A node cannot have blocks above its head, so greater heights from its earlier responses are lowered. They
+            // may stay one above the head, because a transaction receipt can be preconfirmed for the next block, unless
+            // the node has just had a reorg.
             const highest = block.height +| @intFromBool(!has_dropped_blocks);
             node.claimed.limit(highest, started);
             node.guessed.limit(highest, started);
-            // The newest block that this gateway shares with its cluster is lowered if the supplying node is now below
-            // it. It may be an orphan that a client fetched by hash after a rewind, and would keep all lower blocks
-            // from being shared.
+            // A gateway shares only its highest block with its cluster. If the node that supplied that block is now
+            // below it, the block was probably an orphan, and this head replaces it. Otherwise no new block would be
+            // shared until the chain had passed the orphan.
             if (self.tip.node == node.id and node.mayHave(now) < self.tip.height) self.tip = .at(node.id, block);
         }
-        // If this response reveals that the node's head has fallen, the whole pool is assumed to have rewound. This is
-        // skipped if the node only follows another node's rewind, which must not count twice.
+        // If this response reveals that the node's head has fallen, all nodes are assumed to have gone back with it.
+        // This is skipped if another node's head fell first, since the event has then been recorded already.
         if (node.history.rewound_at == ended and !was_doubted) {
             self.branches.rewind(block.height);
             self.doubtOthers(node, block, ended);
@@ -404,8 +414,8 @@ pub const Pool = struct {
     }
 
     /// True if a trusted node has a different block at the height of `block`. This runs for each new block of each
-    /// node, so a large pool caches a negative result. To keep that cache valid, code that records a block for a
-    /// trusted node must call this function or `forgetUnrivalled`.
+    /// node, so in a large pool the blocks without a competitor are cached. Code that records a block for a trusted
+    /// node must therefore update the cache by calling this function, or clear it with `forgetUnrivalled`.
     fn hasRival(self: *Pool, block: Block) bool {
         const known = if (self.table.large()) |large| &large.unrivalled[block.height % large.unrivalled.len] else null;
         if (known != null and std.meta.eql(known.?.*, block)) return false;
@@ -421,7 +431,7 @@ pub const Pool = struct {
     }
 
     /// True if `head` is best explained by a lagging backend behind the node's address: it is below a block that the
-    /// node has returned before, and nothing else indicates a reorg or a rewind.
+    /// node has returned before, and nothing else indicates that the chain itself has gone back.
     fn isLaggingHead(self: *const Pool, node: *const Node, head: Block, started: Stamp, now: i64) bool {
         const history = &node.history;
         if (!history.wasAbove(head.height, started)) return false;
@@ -432,8 +442,10 @@ pub const Pool = struct {
     }
 
     /// Record that one of the backends behind the node's address has no block above `height`. The guard ignores the
-    /// node's higher blocks until a request that starts after now returns them. A repeat of a known lag changes
-    /// nothing, or under load no request would ever have started late enough.
+    /// node's higher blocks until a request that starts after now returns them.
+    ///
+    /// A lag that is already known is not recorded again. Under load, that would keep moving the cut-off time, and the
+    /// higher blocks would be ignored for ever.
     pub fn learnLag(self: *Pool, node: *Node, height: u64, now: i64) void {
         if (height >= node.history.ceiling) return;
         self.lagged_at = self.stamp(now);
@@ -444,7 +456,7 @@ pub const Pool = struct {
     }
 
     /// True if the guard currently ignores the node's newest blocks because a backend behind its address has lagged,
-    /// rather than because another node has rewound.
+    /// rather than because another node's head has fallen.
     pub fn isLagging(self: *const Pool, node: *const Node) bool {
         return node.history.isDoubted() and node.history.doubted_at > self.rewound_at;
     }
@@ -461,13 +473,13 @@ pub const Pool = struct {
     fn learnClaim(self: *Pool, node: *Node, block: Block, started: Stamp, now: i64) void {
         if (block.hash == 0 or !self.trust.includes(node.id)) return node.guessed.raise(block.height, now);
         self.recordIfUncompared(node, block, now);
-        // A block with an unfamiliar hash may just be preconfirmed. But if the node had already reached that height,
-        // the block reveals a reorg.
+        // A response that mentions a competitor of a known block does not always prove a reorg, because the competitor
+        // may be only preconfirmed. It does if the node had already reached that height before the request.
         const has_had_height = block.height <= node.history.highest(started).height;
         const is_reorg = has_had_height and !node.history.hasRivalSince(block, started);
         if (is_reorg and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
-        // A block that newly competes with a known one is recorded as one higher than it is. Nodes that have the known
-        // block then count as behind this node.
+        // If the node mentions a new competitor of a known block 100, it is credited with height 101. Nodes with the
+        // known block then count as behind, so calls for which they return null are retried on this node.
         const claimed = block.height +| @intFromBool(self.branches.isNewRival(block));
         if (claimed < @max(node.height(now), node.claimed.current(now)) or self.branches.isOrphan(block)) return;
         node.claimed.raise(claimed, now);
@@ -496,7 +508,8 @@ pub const Pool = struct {
         node.uncompared_at = self.stamp(now);
     }
 
-    /// The node with this id; null if it is unknown or a third party, or if the chain cannot have reached `height`.
+    /// The node on which another gateway reports having seen block `height`. Null if the report must be ignored: the
+    /// node is unknown or a third party, or the chain cannot have reached that height.
     fn claimant(self: *Pool, id: u64, height: u64, now: i64) ?*Node {
         return if (self.trust.includes(id) and self.isPlausible(height, now)) self.byId(id) else null;
     }
@@ -525,7 +538,7 @@ pub const Pool = struct {
         node.reported = @min(node.reported, height);
     }
 
-    /// Record that the head of `node` has fallen to `block`. The other nodes have probably rewound too, so the guard
+    /// Record that the head of `node` has fallen to `block`. The other nodes have probably gone back too, so the guard
     /// ignores their higher blocks until they return them again.
     fn doubtOthers(self: *Pool, node: *const Node, block: Block, at: Stamp) void {
         verify(at >= self.rewound_at);
@@ -556,7 +569,8 @@ pub const Pool = struct {
         return count;
     }
 
-    /// The trusted node in service with the highest block, even if a rewind may have removed that block.
+    /// The trusted node in service with the highest block, even if the guard suspects that the node has lost that block
+    /// since.
     pub fn highestNode(self: *Pool) ?*Node {
         var highest: ?*Node = null;
         for (self.nodes()) |*node| {
@@ -566,7 +580,8 @@ pub const Pool = struct {
         return highest;
     }
 
-    /// A trusted node in service that has dropped blocks in the pool's last rewind or since.
+    /// A trusted node in service that has lost blocks when the pool's chain last went back to a lower height, or later;
+    /// null if there is none.
     pub fn rewoundNode(self: *Pool) ?*Node {
         for (self.nodes()) |*node| {
             if (node.listed and self.trust.includes(node.id) and node.history.reorg_at >= self.rewound_at) return node;
@@ -574,7 +589,7 @@ pub const Pool = struct {
         return null;
     }
 
-    /// The greatest height of any trusted node, ignoring blocks that a rewind may have removed.
+    /// The greatest height of any trusted node, ignoring blocks that a node is suspected of having lost.
     pub fn greatestHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| {
@@ -589,7 +604,8 @@ pub const Pool = struct {
         return height == 0;
     }
 
-    /// The greatest height that a reachable, trusted node has recently named, with or without proof.
+    /// The greatest height that a reachable, trusted node has recently named in a response, even if only in a
+    /// transaction receipt that may be preconfirmed.
     pub fn greatestClaimedHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| {
@@ -613,8 +629,9 @@ pub const Pool = struct {
         return self.table.all();
     }
 
-    /// True if the chain can have reached `height`. The limit is the daemon's height, a margin, and twice the blocks
-    /// that have become due since that height changed. So the limit keeps rising while the daemon is down.
+    /// True if the chain can have reached `height`. The limit is the pool's height as the daemon last reported it, plus
+    /// a margin, plus twice the number of blocks expected since that height changed. So the limit keeps rising while
+    /// the daemon is down.
     pub fn isPlausible(self: *const Pool, height: u64, now: i64) bool {
         const elapsed: u64 = @intCast(@max(0, now -| self.height_at));
         const block_ms = if (self.block_ms > 0) self.block_ms else default_block_ms;
@@ -651,9 +668,9 @@ pub const Pool = struct {
         self.prune(false, now);
     }
 
-    /// Forget the nodes that are missing from the daemon's latest list. Each is kept for a grace period, because its
-    /// blocks tell what its clients may have seen. If `complete` is false, the list is only a selection, and an
-    /// unlisted node stays while a recent response gives its height.
+    /// Forget the nodes that are missing from the daemon's latest list. Each is kept for a grace period, because the
+    /// guard needs its blocks to estimate what its clients have seen. If the daemon lists only some of the nodes
+    /// (`complete` is false), an unlisted node stays as long as its responses keep revealing its height.
     fn prune(self: *Pool, complete: bool, now: i64) void {
         const slots = self.nodes();
         var kept: usize = 0;
@@ -685,8 +702,9 @@ pub fn lock(name: []const u8) ?*Pool {
 pub const unlock = shared.unlock;
 pub const isLocked = shared.isLocked;
 
-/// The up-to-date record of what a client has seen of the pool's chain, valid until the next call. `key` comes from
-/// `floors.keyOf`. The caller holds the lock.
+/// Return what a client has seen of the pool's chain, brought up to date. The pointer is valid until the next call.
+/// `key` is a hash of the pool's name and the client's session (`floors.keyOf`). The caller must hold the shared
+/// memory's lock.
 pub fn client(pool: *Pool, key: u64, now: i64) *floors.Client {
     verify(isLocked());
     const found = locked_state.clients.getOrAdd(key, now);
@@ -700,7 +718,7 @@ pub fn isTrusted(name: []const u8, id: u64) bool {
     return (lock(name) orelse return false).trust.includes(id);
 }
 
-/// Set a pool's trusted nodes from the daemon's report: server ids separated by commas, or `all`.
+/// Set a pool's trusted nodes from the daemon's list: server ids separated by commas, or `all`.
 pub fn setTrust(name: []const u8, text: []const u8) error{Invalid}!void {
     defer unlock();
     const pool = lock(name) orelse return;
@@ -734,7 +752,8 @@ pub fn report(
     if (shown.evidence == .claim) return true;
     node.claimed.raise(height, now);
     const is_outdated = request_started < node.history.reorg_at and height > node.history.kept_height;
-    // A response below the node's stored height does not postpone that height's expiry, so a wrong height cannot last.
+    // A response with a lower height than the one stored for the node does not restart the stored height's expiry
+    // timer. So a height that is wrongly high soon expires.
     if (is_outdated or height < node.recent(now)) return true;
     if (height > before) node.changed_at = now;
     node.reported = height;
@@ -742,7 +761,7 @@ pub fn report(
     return true;
 }
 
-/// The newest known block of the node with this server id, and since when it is known.
+/// The known height of the node with this server id, and when it last changed, in ms; null if unknown.
 pub fn heightOf(name: []const u8, id: u64, now: i64) ?struct { height: u64, since: i64 } {
     defer unlock();
     const pool = lock(name) orelse return null;
@@ -751,7 +770,8 @@ pub fn heightOf(name: []const u8, id: u64, now: i64) ?struct { height: u64, sinc
     return .{ .height = node.height(now), .since = node.changed_at };
 }
 
-/// Apply the daemon's report on a pool's nodes and heights, in the format of `nodegate.haproxy.runtime.node_heights`.
+/// Update a pool from the daemon's list of its nodes and their heights. `nodegate.haproxy.runtime.node_heights` defines
+/// the format.
 pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void {
     defer unlock();
     const pool = lock(name) orelse return;
@@ -785,10 +805,12 @@ fn listNodes(pool: *Pool, records: *std.mem.SplitIterator(u8, .scalar), now: i64
             pool.is_complete = false;
             continue;
         };
-        // A reload may renumber servers whose names have the same hash.
+        // A known node's server id can change: ids are derived from a hash of the name, and a reload of HAProxy may
+        // resolve a collision differently.
         node.id = id;
         const before = node.height(now);
-        // If the probed height has fallen, the node has rewound, so the height from its earlier responses is discarded.
+        // If the probed height has fallen, the node has lost blocks, so the height from its earlier responses is
+        // discarded.
         if (probed < node.probed) node.reported = 0;
         node.probed = if (pool.isPlausible(probed, now)) probed else 0;
         node.preferred = preferred != 0;
@@ -837,7 +859,8 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     const pool = lock(name) orelse return;
     if (!pool.isPlausible(block.height, now)) return;
     if (id == 0 and pool.branches.isNewRival(block)) {
-        // A quorum read has revealed a reorg before any single node's response has.
+        // This block comes from a quorum read rather than from one node, and competes with a known block. It is the
+        // first sign of a reorg, so the fork is recorded here.
         pool.branches.add(block, 0);
         pool.forked_until = now +| fork_ms;
     }
@@ -878,9 +901,9 @@ pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
     pools.setHeights(name, pool.usableHeights(now));
 }
 
-/// True if the guard already knows from responses about the reorg to `block` that the relay now reports. The relay
-/// confirms a rewind first, and so is seconds late. Applying the reorg again would discard the new blocks that the node
-/// has gained since.
+/// True if the guard already knows from responses about the reorg to `block` that the relay now reports. The relay can
+/// be seconds late, because it first confirms that the chain has gone back. Applying the reorg again would discard the
+/// blocks that the node has gained since.
 fn hasSeenReorg(pool: *const Pool, node: *const Node, block: Block, now: i64) bool {
     if (block.hash == 0 or node.history.reorg_at == 0) return false;
     if (node.history.contained(block, pool.last_stamp)) return true;

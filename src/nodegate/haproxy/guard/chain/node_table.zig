@@ -1,7 +1,8 @@
-//! The storage of a pool's nodes, and the ways to find some without looking at all. Needs the lock of `shared.zig`.
+//! The table of a pool's nodes, with lookup by id or name, and random choice. Needs the lock of `shared.zig`.
 //!
-//! A pool has room for `small_capacity` nodes, which are searched one by one. When it outgrows that, it moves to one of
-//! the few `Large` tables, and keeps it. So small pools pay neither memory nor time for large ones.
+//! A pool starts with an array for 96 nodes, which is searched linearly. When it outgrows that, it moves for good to
+//! one of a few preallocated tables with hash indexes (`Large`). So small pools pay neither memory nor time for large
+//! ones.
 
 const std = @import("std");
 const block_history = @import("block_history.zig");
@@ -14,7 +15,7 @@ const max_nodes = 2048;
 const small_capacity = 96;
 /// The most nodes of a pool that the guard lists in full for its Lua code. Of a larger pool, Lua gets a selection.
 pub const few_nodes = 48;
-/// How many random nodes `choose` tries before it scans all.
+/// How many random nodes of a large pool are tried in search of a suitable one, before all nodes are scanned.
 const max_draws = 32;
 
 /// A hash table with linear probing. An entry is a node's position plus one, or 0.
@@ -42,14 +43,17 @@ const Index = struct {
     }
 };
 
-/// The nodes of one large pool, and the results of scans over them. Zeroed memory is an empty table.
+/// The nodes of one large pool, with hash indexes and with caches that save scanning all nodes. Zeroed memory is an
+/// empty table.
 pub const Large = struct {
     count: usize,
     by_id: Index,
     by_name: Index,
-    /// Blocks with which no trusted node conflicts, indexed by height modulo 64: a cache for `Pool.hasRival`.
+    /// A cache of recent blocks for which no trusted node has a different hash, indexed by height modulo 64. It saves
+    /// comparing each node's new block with all other nodes.
     unrivalled: [64]Block,
-    /// A block that all nodes in normal load balancing had, and when: a cache for `allHaveFloor` in `monotonic.zig`.
+    /// A block that all nodes in normal load balancing had, and when. Requests of clients that have seen nothing newer
+    /// can be routed without checking every node.
     common_floor: struct { block: Block, at: block_history.Stamp },
     slots: [max_nodes]Node,
 
@@ -88,15 +92,15 @@ fn hasName(node: *const Node, name: []const u8) bool {
     return std.mem.eql(u8, node.name(), name);
 }
 
-/// Scratch space for `choose`, protected by the lock of `shared.zig`. It is global, because an array on the stack or
-/// per thread would be initialised in full.
+/// Scratch space for the nodes from which one is chosen at random, protected by the lock of `shared.zig`. It is global,
+/// because an array on the stack or per thread would be initialised in full.
 var candidates: [max_nodes]*Node = undefined;
 
 pub const NodeTable = struct {
     slots: [small_capacity]Node = undefined,
     /// The number of `slots` in use; 0 once the nodes have moved to a `Large` table.
     count: usize = 0,
-    /// Which `Large` table the pool has moved to.
+    /// The index of the shared table for large pools that holds this pool's nodes; null while they fit into `slots`.
     large_index: ?u16 = null,
 
     pub fn large(self: *const NodeTable) ?*Large {
@@ -155,7 +159,8 @@ pub const NodeTable = struct {
         }
     }
 
-    /// Choose a node that `filter.accepts`; null if there is none. With a random `seed`, all are equally likely.
+    /// Choose a node for which `filter.accepts` returns true; null if there is none. With a random `seed`, all are
+    /// equally likely.
     pub fn choose(self: *NodeTable, seed: u64, filter: anytype) ?*Node {
         const nodes = self.all();
         if (nodes.len > few_nodes) {

@@ -1,7 +1,10 @@
 //! The hashes of recent blocks and transactions. Times are in ms. Each function takes the lock of `shared.zig`.
 //!
-//! A hash is *new* for a while after its pool has received it. All nodes have it or soon will, so a lookup needs
-//! neither the lane for old data nor the persistent cache. Any hash is *unfinalized* if the relay has reported so.
+//! A hash is *new* for three minutes after it has appeared on the pool's chain. All nodes have it or soon will, so a
+//! call for it needs neither an archive node nor the persistent cache.
+//!
+//! A hash is *unfinalized* if the relay has found it in a block that is too recent for the persistent cache. Calls for
+//! it bypass that cache until the block is old enough.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -27,7 +30,8 @@ pub const Entry = struct { new_until: i64 = 0, report: u64 = 0 };
 /// - `height`: the height of its block, if the relay has found that block to be unfinalized.
 pub const Recent = struct { is_new: bool = false, height: ?u64 = null };
 
-/// Record new blocks and transactions. `prefixes` has the first `hash_digits` digits of each hash, in lower case.
+/// Record new blocks and transactions. `prefixes` is the concatenation of the first 12 hexadecimal digits of each hash,
+/// in lower case.
 pub fn add(pool: []const u8, prefixes: []const u8, now: i64) void {
     defer shared.unlock();
     const state = shared.lock() orelse return;
@@ -64,8 +68,9 @@ pub fn luaUnfinalized(lua: *api.Lua) callconv(.c) c_int {
     return 0;
 }
 
-/// The table's key for a hash. Of `0x…` only the first digits count, because the relay announces no more. Other hashes
-/// count whole, because Bitcoin's all begin alike.
+/// The key of a block or transaction hash in the table of recent hashes. A hash with `0x` is keyed by its first 12
+/// digits, because the relay sends the guard only those for new blocks. Other hashes are used in full, because
+/// Bitcoin's block hashes all begin with zeros.
 fn keyOf(pool: []const u8, hash: []const u8) u64 {
     if (hash.len < 2 + hash_digits or !std.ascii.startsWithIgnoreCase(hash, "0x")) return floors.keyOf(pool, hash);
     var buffer: [hash_digits]u8 = undefined;

@@ -1,5 +1,5 @@
-//! The block that a response names, according to its method's `height` in the policy. Only the beginning of a response
-//! may be available, so this scans it instead of parsing it. Pure.
+//! Extracts a block's height and hash from a node's response, using the fields that the policy declares for the method.
+//! Only the beginning of a response may be available, so this scans it instead of parsing it. Pure.
 
 const std = @import("std");
 const history = @import("block_history.zig");
@@ -30,8 +30,8 @@ pub fn evidenceOf(method: *const Method, at_latest: bool) history.Evidence {
     return if (is_lookup or !method.idem) .claim else .head;
 }
 
-/// The block id in a REST request's path, at the segment that the method's policy key `block` selects; `head` if the
-/// method has no such key.
+/// The block id in a REST request's path, such as `123` in `/eth/v2/beacon/blocks/123`. The policy says which segment
+/// holds it. The result is `head` if the policy declares none for the method.
 pub fn blockOfTarget(method: *const Method, target: []const u8) []const u8 {
     var segments = std.mem.tokenizeAny(u8, target, "/?");
     const path = method.block orelse return "head";
@@ -45,7 +45,8 @@ pub fn blockOfTarget(method: *const Method, target: []const u8) []const u8 {
 ///
 /// - `A,B`: alternative fields with the height.
 /// - `PARENT.NAME`: the first field `NAME` after `PARENT`.
-/// - `HEIGHTS;HASHES`: the fields with the hash follow the semicolon. Without one, they are those of EVM.
+/// - `HEIGHTS;HASHES`: the fields with the hash follow the semicolon. Without a semicolon, the hash is read from EVM's
+///   `blockHash` or `hash`.
 /// - `@NAME`: `text` is the response's headers, and the header `NAME` has the height.
 pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?Shown {
     if (std.mem.cutPrefix(u8, fields, "@")) |name| {
@@ -75,8 +76,9 @@ pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?S
         const is_preconfirmed = startsWith(u8, hash, "null") or startsWith(u8, hash, zero_hash);
         if (is_preconfirmed) return null;
         var block: history.Block = .{ .height = height };
-        // No hash is read from a JSON array. In a batch, the height may be that of a simulated block, and in a list the
-        // first hash may belong to another block.
+        // If the response is a JSON array, only the height is returned, because a hash could suggest a reorg that never
+        // happened. A batch may contain a simulated block, and in a list the first hash may belong to another block
+        // than the greatest height.
         if (startsWith(u8, text, "[")) return .{ .block = block, .evidence = evidence };
         if (is_single) {
             block.hash = if (hash.len > 0) parseHash(hash) else hashOfBlock(text);
@@ -97,7 +99,9 @@ fn numberInHeader(headers: []const u8, name: []const u8) ?u64 {
     return null;
 }
 
-/// The hash of a block that the response `text` names without a height; 0 unless `fields` has the form `;HASH_FIELDS`.
+/// The shortened block hash in a response that has no height, such as that of `getbestblockhash`; 0 if there is none.
+/// For such methods, `fields` is a semicolon followed by the fields that may hold the hash. Any other `fields` yields
+/// 0.
 pub fn bareHash(text: []const u8, fields: []const u8) u64 {
     return hashAt(text, std.mem.cutPrefix(u8, fields, ";") orelse return 0);
 }
@@ -114,8 +118,11 @@ pub const BatchBlocks = struct {
     has_null: bool = false,
 
     /// The height to assume for the responding node when choosing where to retry calls that found nothing. It is
-    /// normally the greatest height in the batch's response. A new competitor of a known block counts one higher, so
-    /// that nodes with the known block count as behind. No reorg is inferred, since it may be an uncle or simulated.
+    /// normally the greatest height in the batch's response.
+    ///
+    /// If the response has a new competitor of a known block 100, the result is at least 101, so that nodes with the
+    /// known block count as behind. The competitor is not recorded as a reorg, since it may be an uncle or a simulated
+    /// block.
     pub fn heightToRetry(self: BatchBlocks, branches: *const Branches) u64 {
         for (self.hashed) |block| if (branches.isNewRival(block)) return @max(self.height, block.height +| 1);
         return self.height;
@@ -168,9 +175,9 @@ fn hashOfBlock(text: []const u8) u64 {
     return if (is_of_transaction) 0 else parseHash(hash);
 }
 
-/// The short form of the first hash that `text` has in one of the comma-separated `fields`; 0 if there is none. Of a
-/// hash without `0x`, the last digits count, because a proof of work begins with zeros. runtime/node_heights.py does
-/// the same.
+/// The short form of the first hash that `text` has in one of the comma-separated `fields`; 0 if there is none. The
+/// short form is the first 12 digits of a hash with `0x`, and otherwise the last 12, because a proof-of-work hash
+/// begins with zeros. The daemon (runtime/node_heights.py) must shorten hashes in the same way.
 fn hashAt(text: []const u8, fields: []const u8) u64 {
     const end = "\"".len + 64;
     var alternatives = std.mem.tokenizeScalar(u8, fields, ',');

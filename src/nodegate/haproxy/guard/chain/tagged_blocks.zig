@@ -9,8 +9,9 @@ const shared = @import("../shared.zig");
 /// The block that a client has received for a tag: its height, and a number derived from its hash.
 pub const Seen = struct { height: i64 = 0, digest: i64 = 0 };
 
-/// see_tagged(POOL, SUBJECT, HEIGHT, DIGEST, REPLACES): record a block for the client and tag that SUBJECT names. A
-/// higher recorded block stays, unless REPLACES is true. Return the height and the digest that are now on record.
+/// see_tagged(POOL, SUBJECT, HEIGHT, DIGEST, REPLACES): record the block that a client receives for the tag `safe` or
+/// `finalized`. SUBJECT identifies the client and the tag, and DIGEST is a number derived from the block's hash. If a
+/// higher block is already stored, it stays unless REPLACES is true. Return the stored block's height and digest.
 fn luaSeeTagged(lua: *api.Lua) callconv(.c) c_int {
     const key = floors.keyOf(api.toString(lua, 1), api.toString(lua, 2));
     const block: Seen = .{ .height = api.toInteger(lua, 3), .digest = api.toInteger(lua, 4) };

@@ -5,15 +5,16 @@
 const floors = @import("floors.zig");
 const Block = @import("block_history.zig").Block;
 
-/// The newest block that a trusted node has returned to a gateway. The fields have the 32 bits of a stick table's
-/// columns.
+/// The newest block that a trusted node has returned to a gateway. The fields are 32 bits wide, because gateways
+/// exchange them through a stick table.
 pub const Tip = struct {
     /// The server id of the node that has returned this block; 0 if there is none.
     node: u32 = 0,
     height: u32 = 0,
     /// The low bits of the block's hash; 0 if unknown.
     hash: u32 = 0,
-    /// The server id of the node whose response had `guessed_height`; 0 if there is none.
+    /// The server id of the node whose response contained a number that may be a newer block's height
+    /// (`guessed_height`); 0 if there is none.
     guessed_node: u32 = 0,
     /// A number above `height` that a response contained and that may be a block height, such as a numeric result in a
     /// batch; 0 if there is none. It is kept apart from `height`, because a client can forge it.

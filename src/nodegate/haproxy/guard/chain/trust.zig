@@ -1,14 +1,16 @@
 //! A pool's trusted nodes, as the daemon has decided (`common/model/trust.py`). The guard cannot verify a third party's
 //! blocks, so:
 //!
-//! - They affect only what the guard knows about that node, and about the clients that have received them.
-//! - A third party serves the clients that load balancing gives it. Requests are diverted only to trusted nodes.
+//! - A third party's blocks affect only what the guard knows about that node, and about the clients that have received
+//!   them.
+//! - A third party serves only the clients that load balancing gives it. When the guard overrides load balancing, it
+//!   chooses a trusted node.
 
 const std = @import("std");
 
 const max_trusted = 1000;
 
-/// The text that the daemon sends in place of a list of trusted servers if the pool has no third parties.
+/// The string that the daemon sends in place of a list of trusted servers if the pool has no third parties.
 const everybody = "all";
 
 pub const Trust = struct {
@@ -25,7 +27,7 @@ pub const Trust = struct {
         return std.sort.binarySearch(u32, self.ids[0..self.count], id, order) != null;
     }
 
-    /// Set the trusted nodes from the daemon's report: server ids separated by commas, or `all`.
+    /// Set the trusted nodes from the daemon's list: server ids separated by commas, or `all`.
     pub fn update(self: *Trust, text: []const u8) error{Invalid}!void {
         self.has_third_parties = !std.mem.eql(u8, text, everybody);
         self.count = 0;

@@ -24,7 +24,8 @@ pub fn isWriter(pool: []const u8, session: []const u8, now: i64) bool {
     return now -| write.at < writer_ttl_ms;
 }
 
-/// Record that the server with this id has taken a transaction. `affinity` is what load balancing knows the client by.
+/// Record that the server with this id has taken a transaction. `affinity` is the sending client's key for sticky
+/// sessions.
 pub fn setServer(affinity: []const u8, server: u64, now: i64) void {
     put(std.hash.Wyhash.hash(0, affinity), .{ .at = now, .server = server });
 }

@@ -1,11 +1,12 @@
-//! Lets `add server` take the option `tcp-ut`: see config/backend/connections.py.
+//! Patches HAProxy so that the runtime command `add server` accepts `tcp-ut`, the timeout for unacknowledged TCP data
+//! (see config/backend/connections.py).
 //!
-//! The option only stores a number for the server's future connections. But HAProxy's table of keywords allows it only
-//! in a configuration file, and nodes are added without a reload.
+//! HAProxy allows this option only in a configuration file, but the daemon adds nodes without a reload. The patch is
+//! safe because the option only stores a number for the server's future connections.
 
 const api = @import("../lua.zig");
 
-/// HAProxy's `struct srv_kw`.
+/// An entry in HAProxy's table of options for `server` lines: its `struct srv_kw`.
 const Keyword = extern struct {
     name: [*:0]const u8,
     parse: ?*const anyopaque,

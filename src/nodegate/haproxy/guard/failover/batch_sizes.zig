@@ -1,23 +1,25 @@
-//! Learns which clients' batches have small responses. The guard inspects a small response in full, so such a batch
-//! need not go through the relay. A result's size depends on the call's arguments, so sizes are kept per client and
-//! method. Times are in ms.
+//! Learns which clients' batches have small responses. The guard can check only the beginning of a response for errors
+//! and missing data, so a batch with a large response must go through the relay, while one with a small response can
+//! skip it. A result's size depends on the call's arguments, so sizes are kept per client and method. Times are in ms.
 //!
-//! Each worker of HAProxy learns by itself, and treats unknown batches as large.
+//! Each HAProxy worker learns by itself, and assumes a large response until it has measured some.
 
 const std = @import("std");
 const clock = @import("../clock.zig");
 const Table = @import("../table.zig").Table;
 const inspected_bytes = @import("../contract.zig").inspected_bytes;
 
-/// How many responses must have been measured before the next one is predicted to be small.
+/// How many responses to a client's batches of one method must be measured before the guard may predict that the next
+/// is small enough to skip the relay.
 const min_samples = 3;
-/// Milliseconds for which the largest measured response determines the predicted size.
+/// Milliseconds for which the largest response to a client's batches is used to predict the size of the next. After
+/// this long, a smaller response restarts the measurement.
 const memory_ms = 3_600_000;
 
 const Sizes = struct {
     /// The greatest size per call of any recent batch response.
     bytes_per_call: u64 = 0,
-    /// When `bytes_per_call` was measured, in ms.
+    /// When the response with the greatest size per call was measured, in ms.
     at: i64 = 0,
     samples: u8 = 0,
 };
@@ -38,7 +40,8 @@ pub const Batches = struct {
 ///
 /// - `calls`: the number of calls in the batch.
 /// - `bytes`: how much of the response the guard has seen.
-/// - `has_results`: the response is complete, successful and without nulls. If not, the next may be far longer.
+/// - `has_results`: the response is complete, successful and without nulls. Otherwise a small size is ignored, since
+///   real results may be far longer than errors and nulls.
 pub const Sample = struct { calls: u64, bytes: u64, has_results: bool };
 
 var mutex: std.c.pthread_mutex_t = .{};
@@ -54,7 +57,8 @@ pub fn areSmall(batches: Batches, calls: u64) bool {
 }
 
 pub fn record(batches: Batches, sample: Sample) void {
-    // The guard sees only the beginning of a large response, so its real size is unknown.
+    // The guard sees only the beginning of a large response, so the real size is unknown. Each of the batch's calls is
+    // then assumed to exceed that limit alone.
     const is_large = sample.bytes >= inspected_bytes;
     if (sample.calls == 0 or !(is_large or sample.has_results)) return;
     const bytes_per_call = if (is_large) inspected_bytes else sample.bytes / sample.calls + 1;

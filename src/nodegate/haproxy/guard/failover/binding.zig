@@ -43,7 +43,8 @@ const Response = struct {
     reading: classify.Reading = .{ .outcome = .ok },
     has_batched_null: bool = false,
 
-    /// Classify the response. One that causes a panic is passed on to the client as it is.
+    /// Classify the response. If the classifier panics, the response counts as a success, and so reaches the client
+    /// unchanged.
     fn read(self: *Response) classify.Reading {
         if (self.body == null) {
             const is_pruned = self.status == internal_error and self.saysPruned(self.rest_body);
@@ -68,7 +69,8 @@ const Response = struct {
         self.recordSize(text);
     }
 
-    /// Record the size of a batch's response, to predict the client's next one. `text` is what has arrived of the body.
+    /// Record the size of a batch's response, to predict whether the response to the client's next batch will be small
+    /// enough to skip the relay. `text` is what has arrived of the body.
     fn recordSize(self: *const Response, text: []const u8) void {
         const policy = self.policy orelse return;
         const name = leadMethodOf(self.decision);
@@ -85,8 +87,8 @@ const Response = struct {
     }
 
     /// Classify a batch's response that has null results. The methods and arguments in `request`, the batch's body,
-    /// tell whether a null means that the node lacks data. This must not read `self.decision`, whose buffer HAProxy may
-    /// have reused.
+    /// determine whether a null means that the node lacks data. This function must not read `self.decision`, because
+    /// HAProxy may have reused that buffer when it fetched the request's body.
     fn readNulls(self: *Response, request: []const u8) classify.Reading {
         self.request = request;
         _ = guard.protected(runNulls, self);
@@ -114,8 +116,9 @@ const Response = struct {
         return false;
     }
 
-    /// True if a null result of this call means that the node lacks data which it should have. A null for a transaction
-    /// or its receipt, like an empty list, is nearly always right; spot checks find the nodes where it is not.
+    /// True if a null result of this call means that the node lacks data which it should have. The policy declares this
+    /// per method, as for a block below the head. A null for a transaction or its receipt does not count, since it
+    /// nearly always means that the transaction is unknown or pending.
     fn isNullMissing(self: *const Response) bool {
         const policy = self.policy orelse return false;
         const method = policy.by_name.get(self.method) orelse return false;
@@ -141,20 +144,21 @@ fn policyOf(pool: []const u8) ?*const Policy {
     return &(pools.policyOf(pool) orelse return null).policy;
 }
 
-/// The HTTP status of a request that the gateway has held back for a provider's limits: `REFUSED` in
-/// providers/quotas.py.
+/// The HTTP status with which the gateway itself refuses a request that would exceed a provider's limits. It must match
+/// `REFUSED` in providers/quotas.py.
 const held_back = 425;
 
-/// The name under which a response is counted: the request's method, or `batch`. Empty if it is neither classified nor
-/// counted, because the gateway itself has made the call or refused it for a provider's limits.
+/// The method name for a response's entry in the per-node statistics: the request's method, or `batch`. Empty if the
+/// response must be neither classified nor counted: the call was the gateway's own, or the gateway refused it to stay
+/// within a provider's limits.
 fn methodOf(decision: []const u8, status: i64) []const u8 {
     const lead = leadMethodOf(decision);
     if (status == held_back or lead.len == 0) return "";
     return if (decisions.numberPart(decision, .batch_size) == 1) lead else "batch";
 }
 
-/// The request's method; for a batch, that of the call whose class ranks highest in the policy. Empty for the gateway's
-/// own calls.
+/// The request's method name, from the guard's decision. A batch is represented by one of its methods, the one whose
+/// class (such as `read` or `heavy`) ranks highest in the policy. Empty for the gateway's own calls.
 fn leadMethodOf(decision: []const u8) []const u8 {
     const policy_and_method = decisions.extract(decision, .key);
     const slash = find(policy_and_method, 0, '/') orelse return "";
@@ -236,7 +240,7 @@ export fn guard_is_miss(loaded: *const guard.LoadedPolicy, method: guard.String,
     return guard.protected(CallCheck.isMiss, &check) and check.result;
 }
 
-/// C API: the name of a REST response's outcome.
+/// C API: classify a REST response by its HTTP status, and return the outcome's name, such as `ok` or `internal`.
 export fn guard_classify_status(status: i64) [*:0]const u8 {
     return @tagName(classify.ofStatus(status));
 }
@@ -244,21 +248,23 @@ export fn guard_classify_status(status: i64) [*:0]const u8 {
 // ---- Counters
 
 const max_counters = 50_000;
-/// The pseudo-outcome under which the texts of errors without an entry in the error table are counted.
+/// The label that takes the place of an outcome in the counters of unrecognised errors. Errors without an entry in the
+/// policy's error table are counted by message, so that an operator can add entries for them.
 const unmatched = "unmatched";
-/// The most counters for unrecognised error texts. The limit is low, because clients can provoke arbitrary texts.
+/// The most distinct messages of unrecognised node errors that are counted. The limit is low, because clients can
+/// provoke arbitrary messages.
 const max_unmatched_texts = 500;
 threadlocal var key_buffer: [1024]u8 = undefined;
 const allocator = std.heap.c_allocator;
 
 var mutex: std.c.pthread_mutex_t = .{};
 /// The number of responses since the daemon last collected the counts, by `BACKEND SERVER OUTCOME SUBJECT`. The subject
-/// is a method or an error's text.
+/// is a method or the message of an unrecognised error.
 var counters: std.StringHashMapUnmanaged(u64) = .empty;
 var unmatched_texts: usize = 0;
 
-/// Increment the counter for a backend, server, outcome and subject. New keys are dropped beyond `max_counters`, which
-/// is reached only if the daemon has been down for long.
+/// Increment a response counter. `parts` is the backend, the server, the outcome, and the method or error message. Once
+/// there are 50,000 counters, no new ones are created; that happens only if the daemon has not collected them for long.
 fn count(parts: [4][]const u8) void {
     var out: decisions.Output = .{ .buffer = &key_buffer };
     inline for (parts, 0..) |part, index| {
@@ -322,11 +328,12 @@ pub fn register() !void {
     try haproxy.addConverter("nodegate_inspect", inspect, 0);
 }
 
-/// Converter: classify and count the current response, whose status is the input. There is no sample if the response
-/// may be the node's fault, or while more of the body is needed.
+/// Converter: classify and count the current response, whose status is the input. It yields a sample if the response is
+/// a success or the client's mistake. It yields none if the node may be at fault, so that HAProxy's rules consider a
+/// retry, or while more of the body is needed.
 ///
-/// The string with the guard's decision needs no copy: HAProxy alternates between two scratch buffers, and only one
-/// later fetch, that of the body, takes one.
+/// The guard's decision is read into one of HAProxy's two alternating scratch buffers. It stays valid without a copy,
+/// because only the fetch of the body takes another.
 pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
     const decision = variable(sample, contract.variables.decision) orelse return 1;
@@ -350,8 +357,8 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     };
     var reading = response.read();
     const may_grow = reading.needs_more and sample.flags & may_change != 0;
-    // Returning no sample makes HAProxy wait for more of the body. The guard stops asking at a fixed size, because
-    // HAProxy may still promise more data when its buffer is already full.
+    // Returning no sample makes HAProxy wait for more of the body. The guard does so only up to a fixed size. HAProxy
+    // may report that more data can arrive even when its buffer is full, and would then wait in vain.
     if (may_grow and response.body.?.len < contract.inspected_bytes) return 0;
     if (response.has_batched_null) {
         // Fetching the request overwrites the buffer that `method` points into, so the name is copied first.
@@ -411,8 +418,9 @@ fn luaHasResult(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, search.found);
 }
 
-/// error_class(POOL, STATUS, BODY): the class of a response's error, empty if it has none; and whether it is
-/// throttling.
+/// error_class(POOL, STATUS, BODY): return the category of a response's error according to the pool's policy, such as
+/// `rate-limit`, or "" if there is no error. The second result is true if the error means that a provider is throttling
+/// the gateway.
 fn luaErrorClass(lua: *Lua) callconv(.c) c_int {
     var response: Response = .{
         .policy = policyOf(toString(lua, 1)),
@@ -425,7 +433,8 @@ fn luaErrorClass(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, class) + api.pushBoolean(lua, reading.is_throttling);
 }
 
-/// count(BACKEND, SERVER, OUTCOME, SUBJECT): increment a response counter. SUBJECT is a method or an error's text.
+/// count(BACKEND, SERVER, OUTCOME, SUBJECT): increment a response counter. SUBJECT is a method or the message of an
+/// unrecognised error.
 fn luaCount(lua: *Lua) callconv(.c) c_int {
     count(.{ toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4) });
     return 0;

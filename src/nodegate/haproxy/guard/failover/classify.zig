@@ -11,8 +11,8 @@ const Table = error_table.Table;
 const eql = std.mem.eql;
 const startsWith = std.mem.startsWith;
 
-/// How a call has ended, as `nodegate.common.model.call_stats.CallOutcome` describes. The values after `ok` are faults
-/// of the node.
+/// How a call has ended, as `nodegate.common.model.call_stats.CallOutcome` describes. The order matters: all members
+/// after `ok` are faults of the node.
 pub const Outcome = enum(u8) {
     client,
     ok,
@@ -38,10 +38,12 @@ pub const Reading = struct {
     /// The class of the response's error. A batch has the class of its first error that is the node's fault.
     class: ?Class = null,
     match: ?error_table.Match = null,
-    /// The error is a rate or plan limit, with which a provider refuses all clients' calls for now. No text that a
-    /// client can choose sets this flag.
+    /// The error is a rate or plan limit, with which a provider refuses all clients' calls for now. A matching error
+    /// message alone does not set this flag, because a client could make a node echo one. The error code or HTTP status
+    /// must match too.
     is_throttling: bool = false,
-    /// The response's text starting at its error, if the error table has no specific entry for the error.
+    /// The rest of the response from its error on, if the policy's error table has no specific entry for that error. It
+    /// is used to report unrecognised errors to the operator.
     unmatched: ?[]const u8 = null,
 };
 
@@ -74,7 +76,8 @@ pub fn read(table: Table, status: i64, raw: []const u8) Reading {
     // The body has no JSON-RPC error, so the HTTP status decides.
     if (isRefusal(status)) return .{ .outcome = .refused };
     var reading: Reading = .{ .outcome = ofStatus(status), .needs_more = found.needs_more };
-    // In REST, status 501 means that the node lacks the method. In JSON-RPC, it counts as an internal error.
+    // Status 501 is normally classified as an unsupported method, but that holds only for REST. A JSON-RPC node reports
+    // an unknown method in the body, so its 501 counts as an internal error.
     if (status == not_implemented) reading.outcome = .internal;
     if (status == too_many_requests) {
         reading.class = .@"rate-limit";
@@ -83,7 +86,7 @@ pub fn read(table: Table, status: i64, raw: []const u8) Reading {
     return reading;
 }
 
-/// True if the response to a call, or one of those to a batch, is a result. `raw` may be compressed.
+/// True if the response has a result, rather than an error, for at least one call. `raw` may be compressed.
 pub fn hasResult(raw: []const u8) bool {
     const body = decompressed(raw, .start);
     if (!startsWith(u8, body, "[") and !startsWith(u8, body, "{")) return false;
@@ -99,16 +102,17 @@ fn isRefusal(status: i64) bool {
     return status >= unauthorized and status <= forbidden;
 }
 
-/// The outcome of a REST response with this status. An authentication error is the client's, who supplies the
-/// credentials. A timeout (504) counts as the client's too, so that it is never retried.
+/// The outcome of a REST response with this status. All 4xx statuses count as the client's mistake, including 401 and
+/// 403, since the client supplies the credentials. A timeout (504) is classified the same way, so that it is never
+/// retried.
 pub fn ofStatus(status: i64) Outcome {
     if (status < first_client_error) return .ok;
     if (status < first_server_error or status == gateway_timeout) return .client;
     return if (status == not_implemented) .unsupported else .internal;
 }
 
-/// How much of a single call's response to decompress: enough to tell a result from an error (`start`), or up to
-/// `max_batch_bytes` (`all`).
+/// How much of a single call's response to decompress: enough to distinguish a result from an error (`start`, 2 KB), or
+/// as much as the buffer holds (`all`, 16 KB).
 pub const Extent = enum { start, all };
 
 /// The body's JSON text; of a compressed body, only the beginning. It stays valid until this thread's next call.
@@ -116,8 +120,8 @@ pub fn decompressed(raw: []const u8, extent: Extent) []const u8 {
     return skipSpace(if (startsWith(u8, raw, "{")) raw else inflate(raw, extent));
 }
 
-/// Decompress the beginning of a gzip or zlib body, and return any other body unchanged. No JSON text starts like
-/// either format.
+/// Decompress the beginning of a gzip or zlib body, and return any other body unchanged. The format is detected from
+/// the first bytes, which cannot be the start of JSON.
 noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
     const is_gzip = startsWith(u8, raw, gzip_magic);
     if (!is_gzip and !startsWith(u8, raw, zlib_magic)) return raw;
@@ -126,8 +130,8 @@ noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
     var out: std.Io.Writer = .fixed(&inflated);
     var limit: usize = if (extent == .all) max_batch_bytes else max_single_bytes;
     while (out.end < limit) {
-        // The buffer's length enforces the limit, because Zig's decompressor exceeds `.limited` in an uncompressed
-        // block, and then panics.
+        // The output buffer is shortened to limit how much is decompressed. Passing a limit to Zig's decompressor is
+        // not enough: in an uncompressed deflate block, it overruns the limit and then panics.
         out.buffer = inflated[0..limit];
         const count = stream.reader.stream(&out, .limited(limit - out.end)) catch break;
         if (count == 0) break;
@@ -139,8 +143,8 @@ noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
 /// Whether a single call's response has a result or an error. `failure` is the response's text starting at the error.
 pub const Envelope = struct { failure: ?[]const u8 = null, is_null: bool = false, needs_more: bool = false };
 
-/// Scan a single call's response up to its field `result` or `error`. Only `jsonrpc` and `id` precede these fields, and
-/// their values are never containers.
+/// Scan a single call's response up to its field `result` or `error`. Nesting need not be tracked, because only
+/// `jsonrpc` and `id` precede these fields, and they hold no objects or arrays.
 pub fn readSingle(body: []const u8) Envelope {
     const usual = "{\"jsonrpc\":\"2.0\",\"id\":";
     var at: usize = if (startsWith(u8, body, usual)) usual.len else 0;
@@ -166,8 +170,9 @@ pub fn readCall(table: Table, status: i64, body: []const u8) Reading {
     return .{ .outcome = .ok, .is_null = envelope.is_null, .needs_more = envelope.needs_more };
 }
 
-/// Classify the response to a batch, in which the first fault of the node decides. Errors within a result, as in a
-/// trace or a simulation, do not count, because the client can choose them.
+/// Classify the response to a batch. If a call has an error that is the node's fault, the first such error classifies
+/// the whole batch. Errors nested in a result, as in a trace or a simulation, do not count, because the client can
+/// choose them.
 fn readBatch(table: Table, status: i64, body: []const u8) Reading {
     verify(body[0] == '[');
     var batch: Reading = .{ .outcome = .ok, .needs_more = true };
@@ -227,7 +232,7 @@ pub fn nextValue(text: []const u8, comptime field: []const u8, comptime letter: 
     return null;
 }
 
-/// The index after the string that starts at `start`.
+/// The index after the closing quote of the JSON string that opens at index `start`; null if it is cut off.
 pub fn endOfString(text: []const u8, start: usize) ?usize {
     verify(text[start] == '"');
     var at = start + 1;
@@ -286,7 +291,7 @@ fn outcomeOf(class: Class) Outcome {
     };
 }
 
-/// The code, message and data of an error, as far as they are within `max_error_bytes`.
+/// The code, message and data of a node's JSON-RPC error, as far as they lie within its first 1,024 bytes.
 pub const ErrorFields = struct {
     found: error_table.NodeError,
     needs_more: bool,
@@ -340,7 +345,8 @@ fn textOf(value: []const u8, is_whole: bool, buffer: *[max_error_bytes]u8) error
         const escape = escapeAt(content[at..]) orelse break;
         used += std.unicode.wtf8Encode(escape.char, buffer[used..]) catch 0;
         at += escape.length;
-        // No escape is shorter than its character, so the text fits into the buffer.
+        // A JSON escape sequence is never shorter than the character that it encodes, so the unescaped string fits into
+        // the buffer.
         verify(used <= at);
     }
     for (buffer[0..used]) |*char| char.* = @max(' ', std.ascii.toLower(char.*));

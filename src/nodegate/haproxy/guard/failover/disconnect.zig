@@ -1,6 +1,8 @@
-//! Ends one of HAProxy's connections to a hung node. HAProxy takes that for a failure, and retries the request.
-//! Its own `shutdown session` would disconnect the client too, from 3.0 on.
-//! It also ends clients' idle connections, for which HAProxy has no command.
+//! Shuts down one of HAProxy's sockets by its file descriptor. This has two uses:
+//!
+//! - Ending a connection to a hung node, so that HAProxy sees a failure and retries the request. From version 3.0 on,
+//!   HAProxy's own `shutdown session` would disconnect the client too.
+//! - Ending a client's idle connection, for which HAProxy has no command.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -23,7 +25,8 @@ fn localPort(descriptor: c_int) ?u16 {
 /// local port, because the descriptor has then been reused.
 fn luaDisconnect(lua: *api.Lua) callconv(.c) c_int {
     const listed = std.math.cast(c_int, api.toInteger(lua, 1)) orelse return 0;
-    // The descriptor is duplicated, because another thread could reuse it between the check and the shutdown.
+    // The descriptor is duplicated, because another thread could reuse it between the check of its port and the
+    // shutdown.
     const descriptor = c.dup(listed);
     if (descriptor < 0) return 0;
     defer _ = c.close(descriptor);

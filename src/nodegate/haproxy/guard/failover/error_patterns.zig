@@ -8,8 +8,8 @@ const max_pattern_bytes = 160;
 const min_hash_chars = 32;
 threadlocal var text_buffer: [512]u8 = undefined;
 
-/// Describe an error as `CODE|MESSAGE|DATA` in printable ASCII. Numbers become placeholders, so that equal errors count
-/// together. The text is valid until this thread's next call.
+/// Describe an error as `CODE|MESSAGE|DATA` in printable ASCII. Numbers become placeholders, so that errors which
+/// differ only in a block number, say, share a counter. The string is valid until this thread's next call.
 pub noinline fn describe(failure: []const u8) []const u8 {
     var fields: classify.ErrorFields = undefined;
     fields.parse(0, failure);
@@ -19,13 +19,13 @@ pub noinline fn describe(failure: []const u8) []const u8 {
         out.writeByte('|') catch {};
         writePattern(&out, text) catch {};
     }
-    // The buffer has room to spare, so no write above has failed.
+    // The writes above ignore errors. A buffer that is not full proves that none has failed.
     verify(out.end < text_buffer.len);
     return out.buffered();
 }
 
-/// Write a pattern for the error table that matches `text`. Numbers become `{number}`. Long words, unprintable
-/// characters and an overlong rest become `*`.
+/// Write a pattern for the error table that matches `text`. Numbers become `{number}`. Hash-like words and unprintable
+/// characters become `*`, and so does everything beyond 160 bytes.
 fn writePattern(out: *std.Io.Writer, text: []const u8) !void {
     const limit = out.end + max_pattern_bytes;
     var at: usize = 0;

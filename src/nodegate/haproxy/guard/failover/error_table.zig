@@ -22,8 +22,9 @@ pub const Class = enum {
     @"maybe-known",
 };
 
-/// One entry of the error table: the conditions under which an error has a class. Patterns are in lower case. An empty
-/// list or pattern matches any error.
+/// One entry of the policy's error table. It assigns a class, such as `pruned`, to the node errors that match its
+/// codes, HTTP status and patterns for the message and data. Patterns are in lower case. A condition that is left empty
+/// matches any error.
 pub const Entry = struct {
     /// The entry's position in the policy.
     index: u32,
@@ -34,7 +35,8 @@ pub const Entry = struct {
     data: []const u8,
     catch_all: bool,
 
-    /// True if the entry requires an error code or an HTTP status. Unlike a message, a client cannot choose these.
+    /// True if the entry requires an error code or an HTTP status. A client cannot forge a match with such an entry,
+    /// whereas it can often make a node echo a chosen message.
     pub fn hasCodeOrStatus(self: *const Entry) bool {
         return self.codes.len > 0 or self.status != null;
     }
@@ -61,7 +63,7 @@ pub const Numbers = struct {
         if (self.blocks) |blocks| return blocks;
         const first = self.first orelse return null;
         const last = self.last orelse return null;
-        // `numberAt` reads no sign, so the difference cannot overflow.
+        // Block numbers are parsed from the error's message without a sign, so their difference cannot overflow.
         verify(first >= 0 and last >= 0);
         return last - first +| 1;
     }
@@ -90,8 +92,8 @@ fn hasCode(entry: *const Entry, code: ?i64) bool {
     return false;
 }
 
-/// True if the glob `pattern` matches all of `text`. Placeholders are captured in `numbers`. Each part between two
-/// stars takes its leftmost match, so there is no backtracking across a star.
+/// True if the glob `pattern` matches all of `text`. The numbers that match placeholders such as `{limit}` are stored
+/// in `numbers`. Each part between two stars takes its leftmost match, so there is no backtracking across a star.
 fn matches(pattern: []const u8, text: Text, numbers: *Numbers) bool {
     var parts = std.mem.splitScalar(u8, pattern, '*');
     var at = matchPart(parts.first(), text.bytes, 0, numbers) orelse return false;
@@ -103,22 +105,22 @@ fn matches(pattern: []const u8, text: Text, numbers: *Numbers) bool {
     return text.is_whole and at == text.bytes.len;
 }
 
-/// Search `text` for a part of a pattern, starting at index `from`, and return the index after the first match. If
-/// `at_end` is set, the match must end the text.
+/// Search `text` for `part`, a piece of a glob pattern without stars, starting at index `from`, and return the index
+/// after the first match. If `at_end` is set, the match must end the text.
 fn findPart(part: []const u8, text: []const u8, from: usize, at_end: bool, numbers: *Numbers) ?usize {
     if (part.len == 0) return from;
     var start = from;
     while (start < text.len) : (start += 1) {
         if (part[0] != '{') start = find(text, start, part[0]) orelse return null;
         const end = matchPart(part, text, start, numbers) orelse continue;
-        // A part that is not empty matches at least one byte.
         verify(end > start);
         if (!at_end or end == text.len) return end;
     }
     return null;
 }
 
-/// Match a part of a pattern exactly at index `start`, and return the index after the match; null if it does not match.
+/// Match `part`, a piece of a glob pattern without stars, exactly at index `start`, and return the index after the
+/// match; null if it does not match.
 fn matchPart(part: []const u8, text: []const u8, start: usize, numbers: *Numbers) ?usize {
     verify(start <= text.len);
     var rest = part;

@@ -33,10 +33,12 @@ fn contextOf(backend: []const u8, decision: []const u8) ?lookups.Context {
     return .{ .pool = pool, .policy = &loaded.policy, .decision = decision };
 }
 
-/// Extracts the items that a request looks up. A request that causes a panic counts as having none.
+/// Extracts the items that a request asks for, such as transaction hashes. If parsing panics, the request is treated as
+/// asking for none.
 const RequestReader = struct {
     context: lookups.Context,
-    /// The text that names the requested items: a REST request's path and query, or any other request's body.
+    /// The part of the request that names the requested items, such as transactions: a REST request's path and query,
+    /// or any other request's body.
     text: []const u8,
 
     /// Return the items, such as transactions, that the request looks up, serialised for HAProxy's variable
@@ -56,7 +58,8 @@ const RequestReader = struct {
     }
 };
 
-/// Determines which of the requested items a node's response has found, under panic protection.
+/// Determines which of the requested items, such as transaction receipts, a node's response contains, and where to
+/// retry for the others. A panic while reading the response is caught, and means no retry.
 const ResponseReader = struct {
     context: lookups.Context,
     server: i64,
@@ -65,14 +68,15 @@ const ResponseReader = struct {
     /// More of the body may arrive.
     is_partial: bool,
     needs_more: bool = false,
-    /// The response is good enough to send, as with a pending transaction. A retry's response may replace it only if
-    /// that is more complete.
+    /// The client could use this response even though a retry may improve on it, as with a transaction that is still
+    /// pending. A retry's response replaces it only if that is more complete.
     has_usable_results: bool = false,
     /// The node has not found a requested item, such as a transaction, that may be old: no client has submitted it
-    /// through this gateway lately. Computed only if `grades` is set.
+    /// through this gateway lately. The node may then have pruned it. Computed only if the caller passes the output
+    /// array `grades`.
     lacks_old_item: bool = false,
-    /// The nodes must be asked for their heads before a retry, because the item that was not found may be on a node
-    /// that is not yet known to be ahead.
+    /// The response lacks a requested item, and the policy says to ask the nodes for their heads before choosing one
+    /// for a retry. A node may have the item in a new block that the guard has not heard of.
     needs_heads: bool = false,
     /// An optional output with one entry per requested item: whether it is missing, pending, possibly preconfirmed or
     /// complete.
@@ -113,8 +117,8 @@ const ResponseReader = struct {
         return response.alternatives(&server_ids);
     }
 
-    /// True if a call has no complete result, and its method's policy (`compare_heads`) says to ask the nodes for their
-    /// heads and retry on the highest.
+    /// True if a call's result is missing or unconfirmed, and the policy (`compare_heads`) says to handle that by
+    /// asking the nodes for their heads and retrying on the highest.
     fn comparesHeads(self: *const ResponseReader) bool {
         for (request.all(), results[0..request.count]) |item, result| {
             const method = self.context.methodOf(&request, item) orelse continue;
@@ -138,8 +142,9 @@ const ResponseReader = struct {
     }
 };
 
-/// Read-your-writes: mark the hash of an EVM transaction that was just sent as new. Lookups for it then avoid the lane
-/// for old receipts, which may lack the node that took the transaction.
+/// Read-your-writes: mark the hash of an EVM transaction that was just sent as new. A call for an unknown hash may be
+/// sent to the nodes that keep old receipts, which need not include the node that took the transaction. A call for a
+/// hash that is marked as new is not.
 fn markAsNew(pool: []const u8, response: []const u8) void {
     _, const result = std.mem.cut(u8, response, "\"result\"") orelse return;
     _, const hash = std.mem.cut(u8, result, "\"0x") orelse return;
@@ -178,11 +183,12 @@ pub fn register() !void {
     try haproxy.addConverter("nodegate_alternatives", readResponse, 0);
 }
 
-/// Converter: serialise the items that the current request looks up, for `txn.lookups`. The input is the guard's
-/// decision. There is no sample if the request is neither a lookup nor a write.
+/// Converter: serialise the items that the current request asks for, such as transaction hashes. HAProxy keeps them in
+/// `txn.lookups`, so that the guard can check the response for missing ones. The input is the guard's decision. There
+/// is no sample if the request neither asks for such items nor creates them.
 ///
-/// The input needs no copy: HAProxy alternates between two scratch buffers, and only one later fetch, that of the body,
-/// takes one.
+/// The input is in one of HAProxy's two alternating scratch buffers. It stays valid without a copy, because only the
+/// fetch of the body takes another.
 fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const decision = sample.bytes();
     if (!fetches.backend.of(sample)) return 0;
@@ -195,8 +201,8 @@ fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     return @intFromBool(value.len > 0);
 }
 
-/// Converter: yield a sample if the current response lacks an item that another node may have. The input is the HTTP
-/// status. HAProxy is made to wait until enough of the body has arrived.
+/// Converter: yield a sample if the current response lacks a requested item, such as a transaction receipt, that
+/// another node may have. The input is the HTTP status. HAProxy is made to wait until enough of the body has arrived.
 pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
     if (!request.restore(failover.variable(sample, contract.variables.lookups) orelse return 0)) return 0;
@@ -227,8 +233,8 @@ fn isDiverted(sample: *Sample) bool {
 
 // ---- Lua
 
-/// lookups(BACKEND, DECISION, TARGET, BODY): serialise the items that a request looks up, for `txn.lookups`; nil if the
-/// request is neither a lookup nor a write.
+/// lookups(BACKEND, DECISION, TARGET, BODY): serialise the items that a request asks for, such as transaction hashes,
+/// for HAProxy's variable `txn.lookups`. Return nil if the request neither asks for such items nor creates them.
 fn luaLookups(lua: *Lua) callconv(.c) c_int {
     const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return 0;
     const text = if (context.policy.form == .rest) toString(lua, 3) else toString(lua, 4);
@@ -238,13 +244,14 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
 }
 
 /// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL, IS_DIVERTED): find other nodes for the
-/// items that a response lacks. Return nil if more of the body is needed, and otherwise:
+/// requested items, such as transaction receipts, that a response lacks. LOOKUPS is the serialised list of requested
+/// items. Return nil if more of the body is needed, and otherwise:
 ///
-/// - the server ids to retry on, best first and separated by spaces;
-/// - whether the client could use this response;
-/// - a digit per item that says how complete its result is (`Grade`);
-/// - whether a missing item may be old;
-/// - whether the nodes' heads must be compared.
+/// - the server ids to retry on, most promising first and separated by spaces;
+/// - whether the client could use this response, as with a pending transaction;
+/// - a digit per item, from 0 for a missing result to 3 for a complete one;
+/// - whether a missing item may be old, because nobody has submitted it through this gateway lately;
+/// - whether the nodes must be asked for their heads before a retry.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
     context.is_diverted = api.toBoolean(lua, 8);

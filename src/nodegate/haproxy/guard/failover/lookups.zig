@@ -17,7 +17,8 @@ const Wyhash = std.hash.Wyhash;
 const base64 = std.base64.standard;
 const assert = @import("../assertions.zig").assert;
 
-/// The most items that are tracked per request, which is as many calls as HAProxy forwards in one batch.
+/// The most requested items, such as transaction hashes, that the guard tracks per request in order to retry missing
+/// ones. It equals the most calls that HAProxy forwards in one batch.
 pub const max_items = 100;
 /// The shortest string in a write's response that is taken for the id of a new transaction or object. This is the
 /// length of a digest in base58.
@@ -40,8 +41,8 @@ const not_found_status = 404;
 /// - `method`: the index of the call's method in the policy.
 pub const Item = extern struct { key: u64, call: u32 = 0, method: u32 = 0 };
 
-/// The items that a request looks up. HAProxy keeps the used part of this struct in a variable until the response
-/// arrives.
+/// The items that a request asks for, such as transactions. HAProxy keeps this struct, without its unused slots, in a
+/// variable, so that the guard can check the response for missing items.
 pub const Request = extern struct {
     /// When the request was read, in ms.
     at: i64,
@@ -49,7 +50,7 @@ pub const Request = extern struct {
     count: u32 = 0,
     items: [max_items]Item = undefined,
 
-    /// How a request relates to its items.
+    /// How a request asks for items, such as transactions.
     ///
     /// - `single`: one call for one item.
     /// - `list`: one call for several ids.
@@ -62,7 +63,8 @@ pub const Request = extern struct {
         return std.mem.asBytes(self)[0 .. header_bytes + self.count * @sizeOf(Item)];
     }
 
-    /// Load the request from the output of `bytes`; false if `text` has another format.
+    /// Deserialise the list of requested items from the value that HAProxy has kept in a variable; false if `text` is
+    /// malformed.
     pub fn restore(self: *Request, text: []const u8) bool {
         if (text.len < header_bytes or text.len > @sizeOf(Request)) return false;
         @memcpy(std.mem.asBytes(self)[0..text.len], text);
@@ -88,14 +90,16 @@ pub const Context = struct {
     /// The guard steered the request to a node with a new enough block, but HAProxy has sent it to another node.
     is_diverted: bool = false,
 
-    /// The request's method; for a batch, that of the call whose class ranks highest in the policy.
+    /// The policy's entry for the request's method. A batch is represented by one of its methods, the one whose class
+    /// (such as `read` or `heavy`) ranks highest in the policy.
     pub fn method(self: Context) ?*const policies.Method {
         const key = decisions.extract(self.decision, .key);
         const slash = find(key, 0, '/') orelse return null;
         return self.policy.by_name.get(key[slash + 1 ..]);
     }
 
-    /// The method of the call that looks the item up.
+    /// The policy's entry for the method of the call that asks for `item`. In a batch, each item may have a different
+    /// one.
     pub fn methodOf(self: Context, request: *const Request, item: Item) ?*const policies.Method {
         if (request.shape != .batch) return self.method();
         return if (item.method < self.policy.methods.len) &self.policy.methods[item.method] else null;
@@ -105,8 +109,9 @@ pub const Context = struct {
         return json.eql(decisions.extract(self.decision, .id), "[");
     }
 
-    /// True if a call of this method may find nothing on a node that is behind. That excludes the latest block and old
-    /// blocks, which all nodes have, and ranges, which are routed to a node that has their end.
+    /// True if a call of this method may find nothing on a node that is behind. False for calls about the latest block
+    /// or an old one, which every node can serve. Also false for block ranges, because they are only routed to nodes
+    /// that have the whole range.
     fn isLookup(self: Context, called: *const policies.Method) bool {
         if (!called.lookup) return false;
         if (called.blockArgument() == null or self.policy.form == .rest) return true;
@@ -114,12 +119,14 @@ pub const Context = struct {
         return newest != 0 and (called.range == null or newest < blocks.required);
     }
 
-    /// Tell from the guard's decision whether the request is a single lookup, a batch with lookups, or a write; null if
-    /// it is none of these.
+    /// Determine from the guard's decision whether the request asks for an item that a lagging node may lack, such as a
+    /// transaction receipt (`single`), is a batch that may have such calls (`batch`), or creates items (`write`). Null
+    /// if it does none of these.
     pub fn shape(self: Context) ?Request.Shape {
         const called = self.method() orelse return null;
         if (json.eql(called.class, "write")) return .write;
-        // A REST request for proof of work is a write, because HORNET also submits the result. IRI only returns it.
+        // On IOTA, a REST request for proof of work counts as a write, because the node (HORNET) also submits the
+        // finished message. The older IRI nodes, which have no REST API, only return it.
         if (json.eql(called.class, "pow") and self.policy.form == .rest) return .write;
         if (!self.isBatch()) return if (self.isLookup(called)) .single else null;
         if (decisions.newestOf(self.decision) != 0) return .batch;
@@ -127,8 +134,9 @@ pub const Context = struct {
         return null;
     }
 
-    /// The `Item.key` for an id in a call's arguments. The id is normalised first: a write returns a hash in
-    /// hexadecimal, which a lookup may give in base64, or quote in a query.
+    /// The key under which the guard tracks an id from a call's arguments, such as a transaction hash. All spellings of
+    /// a hash get the same key: CometBFT, for example, returns it in hexadecimal, but clients ask for it in base64 or
+    /// in a query like `tx.hash='AB12'`.
     fn keyOfId(self: Context, text: []const u8) u64 {
         if (std.mem.cutScalar(u8, text, '\'')) |around| return self.keyOf("", std.mem.sliceTo(around[1], '\''));
         var hash: [32]u8 = undefined;
@@ -138,7 +146,8 @@ pub const Context = struct {
         return self.keyOf("", &std.fmt.bytesToHex(hash, .lower));
     }
 
-    /// Hash an id, or a method's name and arguments, into an `Item.key`. Case and whitespace in `text` are ignored.
+    /// Hash an id, or a method's name and arguments, into the key under which the guard remembers which nodes have the
+    /// requested item. Case and whitespace in `text` are ignored.
     fn keyOf(self: Context, method_name: []const u8, text: []const u8) u64 {
         var hash: Wyhash = .init(Wyhash.hash(Wyhash.hash(0, self.pool), method_name));
         var buffer: [128]u8 = undefined;
@@ -158,7 +167,8 @@ pub const Context = struct {
 
 // ---- Requests
 
-/// Add the item that a REST request looks up to `request`. `target` is the path and the query.
+/// Add the item that a REST request asks for, such as a block or transaction, to the list in `request`. `target` is the
+/// path and the query.
 pub fn readTarget(context: Context, target: []const u8, request: *Request) void {
     const method = context.method() orelse return;
     if (method.lookup_ids.len == 0) return request.add(.{ .key = context.keyOf(method.name, target) });
@@ -185,8 +195,9 @@ fn readCall(context: Context, document: Document, call: *const Value, request: *
     const is_command = context.policy.form == .command;
     const name = document.field(call, if (is_command) "command" else "method") orelse return;
     var method = context.policy.by_name.get(name.text) orelse return;
-    // The policy may have a separate entry (a variant) for some calls of a method. The body has only the plain name, so
-    // the entry is taken from the guard's decision. Calls of a variant are never batched.
+    // A policy may have several entries (variants) for one method, chosen by the call's arguments. The method name in
+    // the body does not identify the variant, so it is taken from the guard's decision. Batches need no such step,
+    // since calls of a variant are never batched.
     if (method.variant != null and decisions.numberPart(context.decision, .batch_size) == 1) {
         method = context.method() orelse return;
     }
@@ -213,8 +224,9 @@ fn hashOfCall(id: []const u8) u32 {
     return @truncate(Wyhash.hash(0, id));
 }
 
-/// Add the addresses and bundle hashes of the transactions that an IRI command stores to `request`, so that later
-/// lookups can find the node. They are read from the command, because its response has no ids.
+/// Add to `request` the addresses and bundle hashes of the transactions that a client submits to an IOTA IRI node.
+/// Later calls for them can then be retried on that node. They are read from the client's command, because the response
+/// has no ids.
 fn readTransactions(context: Context, document: Document, command: *const Value, request: *Request) void {
     for (stringsIn(document, document.field(command, "trytes") orelse return)) |*transaction| {
         if (transaction.text.len < iri_bundle_offset + max_id_bytes) continue;
@@ -249,22 +261,24 @@ pub fn argumentAt(document: Document, arguments: *const Value, path: policies.Pa
 
 // ---- Responses
 
-/// What a response says about an item.
+/// What a node's response says about one requested item, such as a transaction.
 pub const Result = union(enum) {
-    /// The response does not tell whether the node has the item: it has an unrelated error, or the item's result lies
+    /// The response does not reveal whether the node has the item: it has an unrelated error, or the item's result lies
     /// beyond the part that the guard reads.
     unknown,
-    /// The item's result lies beyond the part of a batch's response that the guard reads. It is treated as missing,
-    /// because the batch was steered to an up-to-date node but answered by another one.
+    /// The item's result lies beyond the part of a batch's response that the guard reads, and may well be null: the
+    /// guard had chosen an up-to-date node for the batch, but another node has responded. The item is treated as
+    /// missing, so that the batch can be retried.
     unread,
     found,
-    /// A transaction's receipt in this block. Some nodes give a preconfirmed one a block hash that looks real.
+    /// The result is a transaction receipt that names this block. It may still be only preconfirmed, since some nodes
+    /// give such receipts a block hash that looks real.
     receipt: Block,
     /// A transaction that is in none of the node's blocks.
     pending,
     not_found,
-    /// The node lacks the item's block: the result is preconfirmed, or an error such as `header not found`. This counts
-    /// as lag only if another node is ahead, since the error may also be the node's fault.
+    /// The node lacks the item's block: the result is preconfirmed, or an error such as `header not found`. If another
+    /// node is ahead, the call is retried there. Otherwise such an error is handled as a fault of the node.
     no_block,
 
     pub fn isMissing(self: Result) bool {

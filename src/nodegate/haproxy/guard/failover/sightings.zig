@@ -1,8 +1,8 @@
 //! Finds the nodes that may have an item, such as a transaction receipt, which another node has not found: those that
 //! have returned or created the item, and trusted nodes that are ahead.
 //!
-//! A pending transaction is on no node's chain, so each lookup is retried only once for each new height. Times are in
-//! ms.
+//! Clients poll for the receipts of pending transactions, which no node has. To avoid retrying each poll, the guard
+//! remembers the height at which an item was missing, and retries only on nodes above that height. Times are in ms.
 
 const std = @import("std");
 const lookups = @import("lookups.zig");
@@ -12,29 +12,33 @@ const shared = @import("../shared.zig");
 const Node = node_heights.Node;
 const few_nodes = @import("../chain/node_table.zig").few_nodes;
 
-/// Milliseconds for which the guard remembers which node has an item. After this long, gossip has spread the item, or
-/// the probes show which nodes are behind.
+/// Milliseconds for which the guard remembers which node has returned or received an item, such as a transaction. After
+/// this long, the item has reached the other nodes, or the daemon's probes have revealed that they lag.
 const ttl_ms = 60_000;
-/// The cap, in ms, on the time between two nodes' probes when their heights are compared. The node that was probed
-/// later counts as ahead only if it leads by more blocks than the chain can have gained in that time.
+/// The longest gap, in ms, between two nodes' probes that the guard allows for when it compares their heights. For
+/// example, with one block per second, a node that was probed three seconds later and is three blocks higher does not
+/// count as ahead.
 const max_probe_gap_ms = 5_000;
-/// The most nodes that `alternatives` returns.
+/// The most nodes that the guard proposes for retrying a call that has found nothing.
 pub const max_alternatives = few_nodes;
-/// The most nodes of a large pool that are proposed for retrying a "not found" because they are ahead. The number is
-/// low, because the Lua code searches the lane's servers for each one.
+/// In a large pool, the most nodes with newer blocks that the guard proposes for retrying a call that has found
+/// nothing. The number is low, because Lua must search the lane's servers for each proposed node.
 const max_ahead_in_large_pool = 6;
 
 /// Where an item, such as a transaction, was recently found or missed. Nodes are server ids, and 0 is none.
 pub const Sighting = struct {
     at: i64 = 0,
-    /// The node that last returned the item.
+    /// The server id of the node that last returned the tracked item, such as a transaction; 0 if none has.
     found_on: u32 = 0,
-    /// The node to which a client has sent the item.
+    /// The server id of the node to which a client has submitted the tracked item, such as a transaction; 0 if there is
+    /// none.
     written_to: u32 = 0,
     written_at: i64 = 0,
-    /// The greatest height at which a node is known to have lacked the item.
+    /// The greatest height at which a node is known to have lacked the tracked item, such as a transaction receipt.
+    /// Retrying on nodes that are no higher is pointless.
     absent_at: u64 = 0,
-    /// The time of the pool's last reorg when `absent_at` was recorded. A later reorg voids `absent_at`.
+    /// The time of the pool's last reorg, as of when a node was last found to lack the item. After another reorg, that
+    /// finding is discarded, since the new branch may contain the item.
     absent_since: block_history.Stamp = 0,
 };
 
@@ -52,7 +56,8 @@ pub fn isJustSent(state: *shared.State, request: *const lookups.Request, now: i6
     return request.count > 0;
 }
 
-/// A node's results for the items that a request looks up. The caller holds the lock on `state`.
+/// A node's results for the items that a request looks up. It decides on which nodes to retry for missing items, such
+/// as transaction receipts. The caller must hold the shared memory's lock.
 pub const Response = struct {
     state: *shared.State,
     pool: *node_heights.Pool,
@@ -71,12 +76,14 @@ pub const Response = struct {
         return sighting;
     }
 
-    /// Remember which of the requested items, such as transactions, the responding node has found or missed. For a
-    /// third party, remember only the items that clients have submitted to it. Idempotent.
+    /// Remember which of the requested items, such as transactions, the responding node has found or missed. A third
+    /// party's results may be false, so for such a node only the items that clients have submitted to it are
+    /// remembered. Calling this twice for one response is harmless.
     pub fn record(self: Response) void {
         for (self.request.all(), self.results) |item, result| {
             if (result == .unknown or result == .unread) continue;
-            // The response to a call for several ids does not say which of them are missing.
+            // If one call asks for several ids, the guard cannot determine which of them the node lacks, so it records
+            // none as missing.
             if (result.isMissing() and self.request.shape == .list) continue;
             var sighting = self.sightingOf(item);
             if (sighting.at == 0) sighting.at = self.now;
@@ -114,8 +121,9 @@ pub const Response = struct {
         const own = self.ownNode() orelse return;
         if (self.hasAdvanced(own) or !self.wasOnNewestBranch(own)) return;
         if (self.now < own.lag_known_until) {
-            // This "not found" may be from a provider's lagging backend. It is not recorded if an ordinary node is at
-            // least as high, so that the call can still be retried there.
+            // Normally the guard records the height at which an item was not found, and stops retrying on nodes that
+            // are no higher. But this response may be from a provider's lagging backend. So nothing is recorded if an
+            // ordinary node is at least as high, and the call can be retried there.
             for (self.pool.nodes()) |*node| if (self.mayLeadBackend(node, own)) return;
         }
         sighting.absent_at = @max(sighting.absent_at, own.height(self.now));
@@ -131,21 +139,24 @@ pub const Response = struct {
         return was_below and !self.pool.branches.isWinner(result.receipt);
     }
 
-    /// How complete a result is. One about which the response says nothing (`unknown`) is assumed to be complete.
+    /// Rate the result for one requested item as missing, pending, possibly preconfirmed or complete, so that two
+    /// nodes' responses can be compared. A result that the guard could not determine counts as complete.
     pub fn gradeOf(self: Response, result: lookups.Result) Grade {
         if (result.isMissing()) return .missing;
         if (result == .pending) return .pending;
         return if (self.isUnconfirmed(result)) .unproven else .complete;
     }
 
-    /// True if this response is good enough to send, as with a pending transaction. A retry's response may then replace
-    /// it only if that is more complete, since another node may not know the transaction at all.
+    /// True if the client could use this response even though a retry may improve on it, as with a pending transaction.
+    /// A retry's response may then replace it only if that is more complete, since another node may not know the
+    /// transaction at all.
     pub fn hasUsableResults(self: Response) bool {
         for (self.results) |result| if (result.isMissing()) return self.hasFreshWrite();
         return true;
     }
 
-    /// True if an item was not found and may be old: no client has sent it through this gateway lately.
+    /// True if the node has not found a requested item, such as a transaction, that may be old enough to be pruned. Any
+    /// item may be, unless a client has submitted it through this gateway lately.
     pub fn lacksOldItem(self: Response) bool {
         for (self.request.all(), self.results) |item, result| {
             if (result == .not_found and self.sightingOf(item).written_to == 0) return true;
@@ -153,7 +164,9 @@ pub const Response = struct {
         return false;
     }
 
-    /// Write the server ids of the nodes to retry on, best first, and return them.
+    /// Return the server ids of the nodes that may have the items which this response lacks, using `out` for storage.
+    /// Nodes to which an item was submitted come first, then those that have returned one before, then those with newer
+    /// blocks.
     pub fn alternatives(self: Response, out: *[max_alternatives]u64) []const u64 {
         var ids: std.ArrayList(u64) = .initBuffer(out);
         if (self.request.shape == .list and self.hasFreshWrite()) return ids.items;
@@ -172,28 +185,30 @@ pub const Response = struct {
             const sighting = self.sightingOf(item);
             const lacking = if (result == .receipt) result.receipt.height -| 1 else sighting.absent_at;
             absent_at = @min(absent_at orelse lacking, lacking);
-            // Only a plain "not found" is retried on the node that last had the item. An error from a node that is not
-            // behind is a fault, which the failover counts and retries.
+            // After a plain "not found", the call is retried on the node that last returned the item. An error such as
+            // `header not found` is not handled this way: unless the node lags, it is the node's fault, and the
+            // ordinary failover must count it and retry.
             if (result == .not_found and self.isUsable(sighting.found_on)) appendNew(&ids, sighting.found_on);
         }
         const absent_to = absent_at orelse return ids.items;
         const own = self.ownNode() orelse return ids.items;
         var ahead: [max_alternatives]*const Node = undefined;
         for (self.bestAhead(own, absent_to, &ahead)) |node| appendNew(&ids, node.id);
-        // A node that has missed the last reorg may only return an orphan, so it comes last.
+        // Nodes that have missed the last reorg are tried last, because their results may be from orphaned blocks.
         std.sort.insertion(u64, ids.items[writers..], self, isOnNewerBranch);
         return ids.items;
     }
 
-    /// The trusted nodes that may have an item which the responding node `own` lacks, best first. `absent_to` is the
-    /// height up to which the item is known to be absent.
+    /// The trusted nodes that may have an item which the responding node `own` lacks, such as a transaction receipt.
+    /// Those on the canonical branch come first, and among them the highest. `absent_to` is the height up to which the
+    /// item is known to be absent.
     fn bestAhead(self: Response, own: *const Node, absent_to: u64, out: *[max_alternatives]*const Node) []*const Node {
         const nodes = self.pool.nodes();
         const is_large = nodes.len > few_nodes;
         var best: std.ArrayList(*const Node) = .initBuffer(if (is_large) out[0..max_ahead_in_large_pool] else out);
         const was_on_old_branch = !self.wasOnNewestBranch(own);
-        // In a large pool, the scan's start depends on the responding node. The first of equally good candidates wins,
-        // so with a fixed start one node would get all retries.
+        // In a large pool, the search for nodes to retry on starts at a position that depends on the responding node.
+        // Among nodes of equal height the first one found wins, so with a fixed start one node would get all retries.
         const start = if (is_large) own.id % nodes.len else 0;
         for ([_][]Node{ nodes[start..], nodes[0..start] }) |part| for (part) |*node| {
             if (node == own) continue;
@@ -227,8 +242,9 @@ pub const Response = struct {
         return false;
     }
 
-    /// True if the request may be retried on `server`, which has had one of its items. With several items, the server
-    /// must not be behind the responding node, or the other results could become older.
+    /// True if the request may be retried on `server`, which is known to have had an item that the response lacks. If
+    /// the request asks for several items, `server` must not be behind the responding node, because the retry also
+    /// replaces the results that were found.
     fn isUsable(self: Response, server: u64) bool {
         if (server == 0 or server == self.server) return false;
         if (self.request.shape == .single) return true;
@@ -246,8 +262,8 @@ pub const Response = struct {
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
     }
 
-    /// True if `node` is worth a retry because `other` may have answered from a lagging backend. One of the backends
-    /// behind the address of `other` has lagged lately, while `node` is a single, trusted node that is at least as
+    /// True if `node` is worth a retry because `other` may have answered from a lagging backend. That is so if `other`
+    /// is a provider at which a backend has lagged lately, and `node` is an ordinary trusted node that is at least as
     /// high.
     fn mayLeadBackend(self: Response, node: *const Node, other: *const Node) bool {
         if (self.now >= other.lag_known_until or node.has_backends or !node.listed or !node.preferred) return false;
@@ -302,7 +318,8 @@ pub const Response = struct {
 
 fn isHigher(now: i64, node: *const Node, other: *const Node) bool {
     if (node.mayHave(now) != other.mayHave(now)) return node.mayHave(now) > other.mayHave(now);
-    // The proved height breaks a tie, because a block that a node has only mentioned may be preconfirmed.
+    // If both nodes have mentioned the same height, the one that is known to have the higher block wins. A block that
+    // is only mentioned, as in a transaction receipt, may be preconfirmed.
     return node.height(now) > other.height(now);
 }
 

@@ -1,4 +1,5 @@
-//! The hashes of signed transactions, as their chains' nodes return them. Each is null for an unknown format. Pure.
+//! Computes the hash of a signed transaction as an Ethereum, Bitcoin or CometBFT node would. Each function returns null
+//! for a transaction in an unknown format. Pure.
 
 const std = @import("std");
 const Keccak256 = std.crypto.hash.sha3.Keccak256;
@@ -37,7 +38,8 @@ const short_list = 0xc0;
 /// The lowest first byte of an RLP list with more than 55 bytes of content.
 const long_list = 0xf8;
 
-/// The hash of a transaction in hex (EIP-2718). Null for the types of other chains, which may be hashed differently.
+/// The hash of a hex-encoded, signed Ethereum transaction. Null if it is malformed or has an EIP-2718 type that
+/// Ethereum does not define, since other chains may hash their own types differently.
 pub fn ethereum(text: []const u8, out: *Buffer) ?[]const u8 {
     const hex = std.mem.cutPrefix(u8, text, "0x") orelse return null;
     const first = byteAt(hex, 0) orelse return null;
@@ -52,7 +54,8 @@ pub fn ethereum(text: []const u8, out: *Buffer) ?[]const u8 {
     return out;
 }
 
-/// The part of a blob transaction (EIP-4844) that is hashed. Clients send a list of the transaction and its blobs.
+/// The part of a blob transaction (EIP-4844) that is hashed. Clients send it wrapped in an RLP list together with its
+/// blobs, which the hash does not cover.
 fn withoutSidecar(hex: []const u8) ?[]const u8 {
     const outer = listAt(hex) orelse return null;
     const items = hex[2 * outer.header_bytes ..];
@@ -84,12 +87,13 @@ const lock_time_bytes = 4;
 const outpoint_bytes = 36;
 const sequence_bytes = 4;
 const amount_bytes = 8;
-/// The marker and flag after the version of a transaction with witnesses (BIP 144). Other flags belong to other chains.
+/// The two bytes, in hex, that follow the version in a SegWit transaction (BIP 144). Other chains use other flags here,
+/// and the guard computes no hash for those.
 const witness_flag = "0001";
 /// The lowest first byte of a CompactSize integer that continues in 2, 4 or 8 bytes.
 const first_long_count = 0xfd;
 
-/// The txid of a transaction in hex, which does not cover its witnesses.
+/// The txid of a hex-encoded Bitcoin transaction: its hash without the SegWit data. Null if it is malformed.
 pub fn bitcoin(hex: []const u8, out: *Buffer) ?[]const u8 {
     var hasher: Sha256 = .init(.{});
     const inputs = byteAt(hex, version_bytes) orelse return null;
@@ -143,7 +147,8 @@ const BitcoinFields = struct {
 
 // ---- CometBFT
 
-/// The hash of a transaction in base64. `text` is a JSON string's content, in which some libraries escape slashes.
+/// The hash of a base64-encoded CometBFT transaction. `text` is a JSON string's content, in which some libraries escape
+/// slashes.
 pub fn cometbft(text: []const u8, out: *Buffer) ?[]const u8 {
     var hasher: Sha256 = .init(.{});
     var chunk: [chunk_bytes]u8 = undefined;

@@ -1,4 +1,6 @@
-//! Signed transactions, which may be sent to a second node. `config/retries/transactions.py` explains the mechanism.
+//! Supports resending a signed transaction to a second node after the first has failed. It finds out whether the policy
+//! allows that for a call, and computes the transaction's hash, so that an "already known" error can be turned into a
+//! success. `config/retries/transactions.py` explains the mechanism.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -46,7 +48,7 @@ const Reader = struct {
 };
 
 /// C API: write the hash of a call's transaction, or `-` if unknown, to `out`, which must hold 66 bytes. Return the
-/// length, or 0 if the method is never resent.
+/// length, or 0 if the policy forbids resending this method's calls to a second node.
 export fn guard_transaction(
     loaded: *const guard.LoadedPolicy,
     method: guard.String,
@@ -60,8 +62,8 @@ export fn guard_transaction(
     return hash.len;
 }
 
-/// A transaction reader for the request with this decision; null for a batch or an unknown method. The caller sets
-/// `body`.
+/// Prepare to compute the hash of a request's signed transaction, by finding its method in the pool's policy. Null for
+/// a batch or an unknown method. The caller must still set the result's `body` to the request's body.
 fn readerOf(pool: []const u8, decision: []const u8) ?Reader {
     const policy = &(pools.policyOf(pool) orelse return null).policy;
     const context: lookups.Context = .{ .pool = pool, .policy = policy, .decision = decision };
@@ -83,8 +85,9 @@ fn luaLookupMethod(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, reader.method.transaction_lookup orelse return 0);
 }
 
-/// transaction_result(POOL, DECISION): return the policy's template for the result of a successful send; nil if the
-/// result is the transaction's hash itself.
+/// transaction_result(POOL, DECISION): return the policy's template for the result of sending a transaction. The
+/// gateway uses it to build a success response when a node already knows a resent transaction. Nil if the result is
+/// just the transaction's hash.
 fn luaResultTemplate(lua: *Lua) callconv(.c) c_int {
     const reader = readerOf(api.toString(lua, 1), api.toString(lua, 2)) orelse return 0;
     return api.pushString(lua, reader.method.result_template orelse return 0);

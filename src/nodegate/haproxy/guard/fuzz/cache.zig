@@ -51,12 +51,13 @@ const Operation = enum(u4) {
     _,
 };
 
-/// One step of the simulation, decoded from two bytes of input. Each operation has its own use for the options.
+/// One step of the simulation, decoded from two bytes of input. The meaning of the three boolean options depends on the
+/// operation.
 const Step = packed struct(u16) {
     operation: Operation,
     client: u2,
     node: u2,
-    /// Selects the height, near `support.head`.
+    /// Selects the step's block height, from 2 below to 5 above the simulated chain's initial head.
     offset: u3,
     /// Selects one of four block hashes at the step's height, or a request path.
     variant: u2,
@@ -133,12 +134,13 @@ const Simulation = struct {
     response: []const u8,
     pending: [clients.len]Pending = @splat(.{}),
     generation: u64 = 1,
-    /// A counter that rises whenever all cache entries become invalid. No request may hit until one from the new epoch
-    /// has had a response.
+    /// A counter that rises whenever all cache entries become invalid. The fuzzer asserts that there is no cache hit
+    /// afterwards, until a request that started after the invalidation has had its response.
     epoch: u64 = 1,
     filled_epoch: u64 = 0,
 
-    /// Forget the previous input, so that a finding can be reproduced from one input alone.
+    /// Clear the cache and all other state that the previous fuzz input has left, so that a crash can be reproduced
+    /// from one input alone.
     fn reset(self: *Simulation) void {
         store().* = .{ .allocator = support.memory.allocator() };
         for (clients) |client| writes.addWriter(pool, client, 0);
@@ -274,7 +276,8 @@ const Simulation = struct {
         }
     }
 
-    /// Read a large or compressed cache hit in chunks, and return its text. `delivery` is `ID|BYTES|ENCODING`.
+    /// Read a large or compressed cache hit in chunks, and return the decompressed body. `delivery` is
+    /// `ID|BYTES|ENCODING`.
     fn download(self: *const Simulation, delivery: []const u8, step: Step) ![]const u8 {
         var fields = std.mem.splitScalar(u8, delivery, '|');
         const id = std.fmt.parseInt(u64, fields.first(), 10) catch unreachable;

@@ -1,4 +1,4 @@
-//! Fuzzes what scans the beginning of a node's response: error classification, and the search for its block.
+//! Fuzzes the code that scans a node's response to classify its errors and to find the block that it names.
 
 const std = @import("std");
 const classify = @import("../failover/classify.zig");
@@ -9,11 +9,12 @@ const support = @import("support.zig");
 const Policy = @import("../validation/policy.zig").Policy;
 const assert = @import("../assertions.zig").assert;
 
-/// The longest body whose classification is compared with that of its compressed form. The guard decompresses no more
-/// of a single call's response.
+/// The longest body for which the fuzzer asserts that compressing it does not change its classification. Longer bodies
+/// may differ, because the guard decompresses only this many bytes of a single call's response.
 const max_compared_bytes = 2048;
 
-/// Fuzz the scanners with one response. `input` is the HTTP status in two bytes, big-endian, and then the body.
+/// Fuzz error classification and block detection with one response. `input` is the HTTP status in two bytes,
+/// big-endian, and then the body.
 pub fn run(policy: *const Policy, input: []const u8) void {
     if (input.len < 2) return;
     const status = std.mem.readInt(u16, input[0..2], .big);

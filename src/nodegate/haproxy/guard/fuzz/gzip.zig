@@ -1,4 +1,5 @@
-//! Fuzzes the cache's gzip: arbitrary input as a node's compressed body, and as a result that is compressed in parts.
+//! Fuzzes the head cache's gzip code. Each input is decompressed as if a node had sent it, and is also compressed and
+//! decompressed again.
 
 const std = @import("std");
 const gzip = @import("../cache/gzip.zig");
@@ -7,8 +8,9 @@ const assert = @import("../assertions.zig").assert;
 
 const max_inflated_bytes = 1 << 16;
 
-/// Decompress the input as an arbitrary body, and check that it survives compression in two segments. The first byte
-/// selects where the text is cut.
+/// Fuzz gzip with one input. First decompress it as if a node had sent it. Then split it in two, compress the parts
+/// separately into one gzip stream, and assert that this decompresses to the original. The input's first byte selects
+/// where to split.
 pub fn run(input: []const u8) void {
     if (input.len == 0) return;
     const text = input[1..];
@@ -22,7 +24,8 @@ pub fn run(input: []const u8) void {
     assert(std.mem.eql(u8, decompress(stream), text));
 }
 
-/// A gzip stream with one segment for each text.
+/// Compress each string separately, and join the results into one gzip stream, as the head cache does with the parts of
+/// a response.
 pub fn compress(texts: []const []const u8) ![]const u8 {
     const allocator = support.memory.allocator();
     var stream: std.ArrayList(u8) = .empty;
@@ -37,7 +40,8 @@ pub fn compress(texts: []const []const u8) ![]const u8 {
     return stream.items;
 }
 
-/// The text of a stream that the guard has written. Like a client, this insists on the right checksum.
+/// Decompress a gzip stream that the guard has written. Panic if it is invalid or has a wrong checksum, since a client
+/// would reject it.
 pub fn decompress(stream: []const u8) []const u8 {
     const text = gzip.inflate(std.heap.c_allocator, stream, 1 << 24) orelse @panic("invalid gzip stream");
     defer std.heap.c_allocator.free(text);

@@ -32,7 +32,8 @@ pub fn validator(policy: *const Policy) Validator {
     };
 }
 
-/// Print `milestone` the first time, so that a test can see that the fuzzer gets there.
+/// Print `milestone`, such as "node fault", the first time that it is reached. A test reads the output to check that
+/// the fuzzer covers that code path.
 pub fn reached(comptime milestone: [:0]const u8) void {
     const once = struct {
         const text = milestone;

@@ -15,27 +15,31 @@ if not native then
   end
 end
 
--- Action: make HAProxy evaluate the response rules again after txn.hedge_delay ms.
--- The stream's next event ends the action, but HAProxy keeps the wake-up time for as long as a later rule waits. The
--- action must not return `act.YIELD`, which would stay on the stream's stack, and count as the result of any later
--- function that returns none.
+-- Action: start the hedge timer, which makes HAProxy evaluate the response rules again after txn.hedge_delay ms.
+--
+-- The action sets a wake-up time and yields. Any event on the stream ends the action, but the wake-up time stays in
+-- force while a later rule waits for the response. The action yields with `coroutine.yield`, because a returned
+-- `act.YIELD` would stay on the stream's Lua stack, and be taken for the result of any later function that returns
+-- nothing.
 core.register_action("nodegate_hedge_timer", { "tcp-res" }, function(txn)
   local delay = tonumber(txn:get_var(Var.HEDGE_DELAY))
   txn:unset_var(Var.HEDGE_DELAY)
-  -- No timer is set if the response has already arrived, because no further event would wake the stream early.
+  -- No hedge timer is set if the response has already arrived. No further event would wake the stream, so the response
+  -- would be held for the whole delay.
   if txn.f:status() then return end
-  -- The extra millisecond is needed because HAProxy's timers and its `date` round differently.
+  -- The timer runs one millisecond longer, because HAProxy rounds timers and `date` differently. It could otherwise
+  -- fire just before the hedge deadline, and the request would not be hedged.
   act.wake_time(delay + 1)
   coroutine.yield()
 end)
 
 core.register_fetches("nodegate_may_hedge", function(txn)
   local f, backend = txn.f, txn.f:be_name()
-  -- The deadline is removed, so that the timer expires only once.
+  -- The hedge deadline is cleared, so that each request is considered for hedging only once.
   txn:unset_var(Var.HEDGE_AT)
   if f:status() or txn:get_var(Var.UNBUFFERED) then return end
-  -- A steered, pinned or retried request is not hedged: HAProxy would choose the second node without regard to a new
-  -- block, a quorum read, or nodes that have failed.
+  -- A request is not hedged if the guard or the relay has chosen its node, or if it is a retry. HAProxy picks a hedge's
+  -- node by plain load balancing, so it might pick one that lacks the needed block or has already failed the request.
   if txn:get_var(Var.NEXT_SERVER) or txn:get_var(Var.PINNED) or txn:get_var(Var.TRIED) then return end
   -- Hedging adds load, so the lane must have no queue and be at most half full.
   if f:nbsrv(backend) > 1 and f:queue(backend) == 0 and f:be_conn_free(backend) >= f:be_conn(backend) then return "1" end

@@ -18,8 +18,8 @@ const Kind = @import("tracker.zig").Kind;
 const Tracker = @import("tracker.zig").Tracker;
 const Lua = api.Lua;
 
-/// Milliseconds between two latency measurements in one lane, after an initial burst. Responses are only sampled,
-/// because each measurement costs 2,000 instructions.
+/// Milliseconds between two latency measurements in one lane under steady load. After a quiet period, up to 100
+/// responses in a row are measured. Not every response is, because a measurement costs 2,000 instructions.
 const sample_interval_ms = 10;
 const sample_burst_ms = 1000;
 
@@ -33,14 +33,16 @@ const late_ms = 900;
 
 const max_subject_bytes = 512;
 
-/// The response times of all pools. The cache's lock guards them, since hedging also depends on the cache's state.
+/// The response times of all pools. The head cache's lock protects them, since a hedging decision needs that lock
+/// anyway to read the pool's heights.
 var tracker: Tracker = .{ .allocator = std.heap.c_allocator };
 /// The earliest time, in ms, for the next latency measurement in each lane. Lanes share these slots by hash.
 var next_sample_at: [256]std.atomic.Value(i64) = @splat(.init(0));
 var timers_left: std.atomic.Value(i64) = .init(0);
 threadlocal var digits: [20]u8 = undefined;
 
-/// A request as the converters get it: `NODE|POOL|START|DECISION`, with the start in ms since the epoch.
+/// A request whose latency is measured, parsed from a converter's input `NODE|POOL|START|DECISION`. START is the
+/// request's start in ms since the epoch, and DECISION the guard's decision on it.
 const Request = struct {
     node: []const u8,
     kind: Kind,
@@ -86,7 +88,8 @@ const Request = struct {
         return writes.isWriter(self.kind.pool, sessions.of(self.decision), clock.monotonic());
     }
 
-    /// True if the response may show that one node is a block behind or ahead of another.
+    /// True if the client could notice from the response that its node is a block behind or ahead of another, as with
+    /// `eth_blockNumber`. Such requests are not hedged while the nodes differ in height.
     fn showsHead(self: Request) bool {
         if (self.kind.calls > 1 or decisions.newestOf(self.decision) > 0) return true;
         const loaded = pools.policyOf(self.kind.pool) orelse return true;
@@ -95,7 +98,8 @@ const Request = struct {
     }
 };
 
-/// An operation on the latency tracker. It runs under the cache's lock, and returns a number, or null for no sample.
+/// A function that implements one of the HAProxy converters for latency and hedging. It runs under the head cache's
+/// lock, and returns the converter's numeric result, or null if there is none.
 const Operation = fn (Request, *const Store) error{OutOfMemory}!?i64;
 
 fn recordResponse(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
@@ -104,8 +108,8 @@ fn recordResponse(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
 }
 
 /// The milliseconds after which to hedge the request. Null, for no hedge, if calls cost money, if the nodes differ in
-/// height and the response could reveal that, or if the usual latency is unknown. The request also adds to the hedge
-/// budget.
+/// height and the response could reveal that, or if the usual latency is unknown. As a side effect, the request is
+/// credited to the budget that limits hedges to a percentage of calls.
 fn timerFor(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
     _ = timers_left.fetchSub(1, .monotonic);
     try tracker.earn(request.kind);
@@ -116,8 +120,8 @@ fn timerFor(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
     return tracker.hedgeDelay(request.kind);
 }
 
-/// Return 1 if the request is to be hedged now. A hedge is charged to the budget, and counts as a slow response of the
-/// first node.
+/// Return 1 if the request is to be hedged now, and otherwise null. A hedge is charged to the pool's budget for hedges.
+/// The time waited so far is recorded as the first node's latency, so that hedging does not hide a slow node.
 fn startHedge(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
     const delay = tracker.hedgeDelay(request.kind) orelse return null;
     if (request.elapsed < delay or request.isFromWriter()) return null;
@@ -151,7 +155,8 @@ fn locked(comptime operation: Operation) Function {
     }.call;
 }
 
-/// Return "1" if this response of the backend is to be timed, else "". A race between threads only adds a measurement.
+/// Return "1" if the latency of the current response in this HAProxy backend should be measured, else "". No lock is
+/// needed, since a race between threads causes at worst one extra measurement.
 fn isSampled(backend: []const u8) []const u8 {
     const slot = &next_sample_at[std.hash.Wyhash.hash(0, backend) % next_sample_at.len];
     const now = clock.monotonic();
@@ -183,14 +188,15 @@ fn lastWrite(input: []const u8) []const u8 {
     return std.fmt.bufPrint(&digits, "{d}", .{server}) catch "";
 }
 
-/// Return "1" if the request is at least `late_ms` old, else "". `input` is its arrival, in ms since the epoch.
+/// Return "1" if the request has taken long enough (900 ms) to count as slow, else "". `input` is its arrival, in ms
+/// since the epoch.
 fn isLate(input: []const u8) []const u8 {
     const arrival = std.fmt.parseInt(i64, input, 10) catch return "";
     return if (clock.sinceEpoch() -| arrival >= late_ms) "1" else "";
 }
 
-/// Count a timeout for a request that has ended without a response. An early end is ignored, because a client that
-/// leaves at once says nothing about its node.
+/// Count a timeout against the node of a request that has ended without a response. Requests that lasted under 900 ms
+/// are ignored, because a client that disconnects so soon does not prove the node slow.
 fn countTimeout(input: []const u8) []const u8 {
     const request = Request.parse(input) orelse return "";
     if (request.elapsed >= late_ms) outcomes.countTimeout(request.kind.pool, request.node, request.decision);
@@ -214,7 +220,7 @@ fn Bound(comptime function: Function) type {
         fn converter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
             const found = function(sample.bytes());
             haproxy.setString(sample, found);
-            // A size of 0 tells HAProxy that the string is read-only.
+            // HAProxy treats a string with a buffer size of 0 as read-only.
             sample.value.text.size = 0;
             return @intFromBool(found.len > 0);
         }

@@ -1,5 +1,5 @@
-//! Recent response times: by method, for hedge delays, and by node and class, for latency-aware routing.
-//! Also the hedge budget.
+//! Tracks recent response times. Those per method determine when a request is hedged, and those per node and class of
+//! methods reveal slow nodes. It also keeps the budget that limits hedges to a percentage of calls.
 //!
 //! Times are in ms. The caller serialises access.
 
@@ -7,32 +7,38 @@ const std = @import("std");
 
 /// How many responses of a method must be measured before its latency counts as known.
 const min_samples = 8;
-/// A histogram's counts are halved at this total, so that it follows the last few hundred responses.
+/// The number of samples at which a latency histogram's counts are halved, so that it reflects the last few hundred
+/// responses.
 const max_samples = 256;
-/// The hedge delay is this multiple of the 90th percentile, but at least `min_delay_ms`.
+/// A request is hedged once it has taken this multiple of its method's 90th-percentile latency, but never before 25 ms.
 const delay_factor = 2;
 const min_delay_ms = 25;
-/// The shortest response time, in ms, that counts as a stall and so switches hedging on for later requests. The
-/// response must also have taken at least its method's hedge delay.
+/// The shortest response time, in ms, that switches hedging on. To save CPU, hedging is off until some response has
+/// taken at least this long, and also long enough that it would have been hedged.
 const min_stall_ms = 100;
-/// A response is slow if it took `slow_factor` times the first quartile, plus `slow_margin_ms`. The quartile describes
-/// the fast nodes even when a slow one has most of the traffic.
+/// A response counts as slow if it takes longer than this multiple of its method's usual latency, plus a fixed margin.
+/// The usual latency is the 25th percentile, which reflects the fast nodes even when a slow one has most of the
+/// traffic.
 const slow_factor = 3;
 const slow_margin_ms = 30;
-/// A response that takes this many ms longer than usual counts twice towards its client finding the node slow. One such
-/// response must suffice, because the client may make no second call.
+/// The delay beyond the usual latency, in ms, from which one response counts as two slow ones. It normally takes two
+/// slow responses before a node counts as slow for a client, but a client that has waited this long may make no second
+/// call.
 const long_delay_ms = 2000;
-/// Milliseconds after a client's last measured response during which it has a say in whether the node is slow.
+/// Milliseconds after a client's last measured response from a node during which that client still counts when the
+/// gateway judges whether the node is slow.
 const client_ttl_ms = 30_000;
-/// The most entries in the tracker's tables of histograms and of votes. A full table is cleared.
+/// The most entries in each of two tables: the latency histograms by method, and the clients' slow responses by node. A
+/// full table is cleared.
 const max_entries = 10_000;
 
-/// The percentage of calls that may be hedged. Each call adds this much to the budget, and a hedged call costs 100.
+/// The percentage of calls that may be hedged. It is enforced by a token bucket per pool: each call adds this many
+/// tokens, and a hedged call takes 100.
 const hedge_percent = 8;
 const hedge_cost = 100;
 const max_budget = 10 * hedge_cost;
 
-/// The upper bounds of the buckets: 1 ms to 50 s, each a quarter more than the last.
+/// The upper bounds of a latency histogram's buckets: 1 ms to 50 s, each a quarter more than the last.
 const bounds = bounds: {
     var all: [45]i64 = undefined;
     var bound: i64 = 1;
@@ -86,10 +92,11 @@ pub const Kind = struct {
     }
 };
 
-/// What a node's clients experience with one class of calls. Each has one vote, so that one client's expensive calls
-/// cannot make a node look slow. Clients share the slots by hash.
+/// For one node and class of methods, whether each client finds the node slow. Each client has one vote, so that one
+/// client's expensive calls cannot make a node look slow. Clients are hashed into the 64 slots.
 const Votes = [64]struct {
-    /// The client's slow responses minus its fast ones, within ±`max_balance`. Positive if most recent ones were slow.
+    /// The number of slow responses that the client has had from the node, minus the fast ones. It is clamped to ±3, so
+    /// that it reflects recent responses. From 2 on, the client counts as finding the node slow.
     balance: i8 = 0,
     /// Milliseconds by which the client's last slow response exceeded the usual time.
     delay: u32 = 0,
@@ -129,13 +136,14 @@ pub const Tracker = struct {
         return (self.histograms.getPtr(kind.hash()) orelse return null).hedgeDelay();
     }
 
-    /// Credit the pool's hedge budget for a request's calls.
+    /// Add tokens for a request's calls to the pool's token bucket, which limits hedges to a percentage of calls.
     pub fn earn(self: *Tracker, kind: Kind) !void {
         const budget = try self.budgetOf(kind.pool);
         budget.* = @min(max_budget, budget.* + hedge_percent * @as(i64, kind.calls));
     }
 
-    /// Pay for hedging a request; false if the budget is spent. A batch may leave a debt.
+    /// Take the tokens for hedging a request from the pool's token bucket. Return false, which forbids the hedge, if
+    /// there are too few for one call. A batch pays for all its calls, even if that makes the balance negative.
     pub fn spend(self: *Tracker, kind: Kind) !bool {
         const budget = try self.budgetOf(kind.pool);
         if (budget.* < hedge_cost) return false;

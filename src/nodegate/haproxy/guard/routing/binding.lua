@@ -13,7 +13,8 @@
 local function is_older(txn)
   local f, ticket = txn.f, txn:get_var(Var.FLOOR)
   local detour = (txn:get_var(Var.NEXT_SERVER) or "") .. (txn:get_var(Var.TRIED) or "")
-  -- An `@` in the request's monotonic-read state means that the block height is in a response header, not the body.
+  -- The policy may say that a method's block height is in a response header, written `@NAME`. That name is part of
+  -- `ticket`, and the guard then needs the response's headers instead of its body.
   local names_header = string.find(ticket, "@", 1, true)
   return guard.floor_check(f:srv_id() .. "|" .. detour .. "|" .. ticket, f:srv_name(), names_header and f:res_hdrs() or f:res_body() or "")
 end

@@ -22,15 +22,16 @@ const eql = std.mem.eql;
 /// the request cannot do without, such as the end of a range of logs.
 const undecided = "?";
 
-/// The most bytes that `luaNodesByBlock` writes for one node.
+/// The most bytes of one node's line in the list that reports to Lua which nodes have a block.
 const max_line_bytes = 280;
 threadlocal var output: [shortlist.max_nodes * max_line_bytes]u8 = undefined;
 
 /// What routing by height needs to know about a request.
 const Request = struct {
     pool: []const u8,
-    /// The height of the newest block that the request needs; 0 if it names no recent block. Special values (see
-    /// `Blocks.newest`) stand for pending state, a block of unknown height, or the mandatory end of a range.
+    /// The height of the newest block that the request needs; 0 if it names no recent block. Reserved values mean that
+    /// it reads pending state, or a block of unknown height. A large offset is added if the block ends a range, which a
+    /// node without it would silently cut short. See `Blocks.newest`.
     newest: u64,
     client: []const u8,
     /// The key that load balancing hashes: a sticky client's session, or else a random number.
@@ -70,24 +71,26 @@ fn serverWith(request: Request, now: i64) []const u8 {
         const may_be_missing = pool.height != null and (height > pool.common or has_rewound);
         return if (may_be_missing) undecided else "";
     }
-    // Normal load balancing applies if the daemon sends only some nodes' heights. Most third parties then have no known
-    // height, and all their clients would be diverted to the few trusted nodes.
+    // In a pool with third parties that is too large for the daemon to send all nodes' heights, a request that names no
+    // block is left to load balancing. Most third parties have no known height there, so routing by height would divert
+    // all their clients to the few trusted nodes.
     if (pool.trust.has_third_parties and !pool.is_complete and !is_named) return "";
-    // A client that has sent a transaction to a third party stays there, because no retry would lead back to it.
+    // A client that has just sent a transaction to a third party is not diverted. Other nodes may not know the
+    // transaction yet, and a call for which they return null is never retried on a third party.
     if (is_writer and pool.trust.has_third_parties and !pool.trust.includes(ownServer(pool, request, now))) return "";
     if (needs_newest) {
         height = @max(atMostReached(pool, pool.height orelse 0, now), pool.greatestClaimedHeight(now));
     } else if (has_rewound and !is_named) {
-        // After a rewind that the daemon has yet to notice, no node may have the height that clients have seen. So the
-        // highest trusted node's height suffices.
+        // The chain has just gone back, so the block that clients have seen may no longer exist. The required height is
+        // therefore capped at the highest trusted node's.
         height = atMostReached(pool, height, now);
     } else if (is_named and has_batched_lookups and !pool.hasReached(height, now)) {
         // No node has the highest block that the batch asks for. Its other calls still need recent blocks, so it goes
         // to the highest node.
         height = @min(height, @max(pool.greatestHeight(now), pool.greatestClaimedHeight(now)));
     }
-    // Nodes that have only mentioned the needed block, as in a transaction receipt, qualify only if no node is known to
-    // have it. A mentioned block may be just preconfirmed.
+    // A batch normally goes to a node that is known to have the block it needs. If there is none, a node that has only
+    // mentioned that block, as in a preconfirmed transaction receipt, is the next best choice.
     const trusts_claim = has_batched_lookups and !pool.hasReached(height, now);
     if (height == 0 or (height <= pool.level and !has_rewound)) return "";
     const need: Need = .{
@@ -99,8 +102,8 @@ fn serverWith(request: Request, now: i64) []const u8 {
     };
     const own_id = ownServer(pool, request, now);
     if (if (is_sticky) pool.byId(own_id) else null) |own| {
-        // The client stays with its usual node if that has the needed block. For a third party, the choice is left to
-        // load balancing, which may have moved the client since.
+        // The client stays with its usual node if that has the needed block. A third party is not selected by name but
+        // left to load balancing, so that it cannot keep a client after its weight has changed.
         if (need.isMetBy(own, true)) return if (pool.trust.includes(own.id)) copy(own.name()) else "";
     }
     const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(now), request.affinity);
@@ -119,8 +122,8 @@ const Need = struct {
     /// preconfirmed.
     trusts_claim: bool,
     /// The daemon's probes count as evidence that a node has the needed block, besides the node's responses. This is
-    /// set only for requests that name a block or need the newest one. Others are not diverted because of a probe,
-    /// since the client's usual node may just have been probed earlier.
+    /// set only for requests that name a block or need the newest one. For other requests, a probe is too weak a reason
+    /// to change nodes: the client's usual node may only seem lower because it was probed earlier.
     trusts_probe: bool,
     now: i64,
 
@@ -135,22 +138,26 @@ const Need = struct {
     }
 };
 
-/// The server id of the client's usual node; 0 if unknown. It is normally the last server in HAProxy's stick table. The
-/// guard's own state is used instead with an API key, where the table's entry may be from another address or pool, and
-/// with third parties, where it may be from a diverted request.
+/// The server id of the client's usual node; 0 if unknown. It is normally the client's last server, from HAProxy's
+/// stick table. In two cases the guard uses the node that it last saw load balancing choose instead:
+///
+/// - The client has an API key, so the stick table's entry may stem from another address or pool.
+/// - The pool has third parties, so the entry may name a trusted node to which one request was diverted.
 fn ownServer(pool: *node_heights.Pool, request: Request, now: i64) u64 {
     const is_known = request.last_server != 0 and !pool.trust.has_third_parties;
     if (is_known and !accounts.hasKey(request.decision)) return request.last_server;
     return homeOf(pool, request.pool, request.client, now);
 }
 
-/// The id of the server that load balancing last chose for a client, even one that is exempt from limits; 0 if unknown.
+/// The id of the server that load balancing last chose for a client; 0 if unknown. Unlike HAProxy's stick table, this
+/// also covers clients that are exempt from limits.
 fn homeOf(pool: *node_heights.Pool, name: []const u8, session: []const u8, now: i64) u64 {
     return node_heights.client(pool, floors.keyOf(name, session), now).home;
 }
 
-/// The greatest height that a client may have seen outside its usual node: the last block sent to subscribers if the
-/// client is sticky, and otherwise the pool's head.
+/// The height that a node should have for a request that names no block. For a sticky client, it is the last block sent
+/// to subscribers, which may have come from another node than the client's. Any other client may have seen any node's
+/// head, so it needs the pool's head.
 fn seenHeight(name: []const u8, is_sticky: bool) u64 {
     const store = cache.lock();
     defer cache.unlock();
@@ -164,7 +171,8 @@ fn copy(text: []const u8) []const u8 {
 }
 
 /// The name of a server that has the block which a request needs, `?` if the relay must choose, or empty for normal
-/// load balancing. `input` is POOL|AFFINITY|DECISION.
+/// load balancing. `input` is the pool's name, the load-balancing key and the guard's decision on the request, joined
+/// by `|`.
 fn serverFor(input: []const u8, last_server: i64) []const u8 {
     var each = std.mem.splitScalar(u8, input, '|');
     const pool = each.first();
@@ -205,7 +213,8 @@ pub fn register() !void {
 /// Converter: yield the name of a server that has the block which the request needs, or `?` if the relay must choose.
 /// The input is POOL|AFFINITY|DECISION. There is no sample if normal load balancing applies.
 fn blockServer(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
-    // The input needs no copy, because fetching a counter uses none of HAProxy's scratch buffers.
+    // The input stays valid without a copy, because fetching the client's last server from the stick table, below,
+    // overwrites none of HAProxy's scratch buffers.
     const input = sample.bytes();
     const found = serverFor(input, if (haproxy.last_server.of(sample)) sample.value.number else 0);
     haproxy.setString(sample, found);
@@ -252,7 +261,8 @@ fn toUnsigned(lua: *Lua, index: c_int) u64 {
     return @intCast(@max(0, api.toInteger(lua, index)));
 }
 
-/// A filter for `shortlist.select` that tells which nodes have reached a block.
+/// The criteria for listing nodes for a request that needs a given block: whether a node is in service, and whether it
+/// has reached the block.
 const ByBlock = struct {
     pool: *const node_heights.Pool,
     block: u64,
@@ -267,9 +277,12 @@ const ByBlock = struct {
     }
 };
 
-/// nodes_by_block(POOL, BLOCK, QUERY...): return a line `ID PREFERRED HAS_BLOCK SERVER` per node, and whether the
-/// block's height is plausible. Of a large pool, only a selection is listed, and the result is nil without a QUERY
-/// (`shortlist.Query`).
+/// nodes_by_block(POOL, BLOCK, QUERY...): list which nodes have reached the height BLOCK. Return a string with a line
+/// `ID PREFERRED HAS_BLOCK SERVER` per node, and whether the chain can have reached that height. PREFERRED is 1 for a
+/// node in normal load balancing.
+///
+/// A pool of more than 48 nodes is not listed in full. The QUERY arguments (`shortlist.Query`) select some of its
+/// nodes, and without them the result is nil.
 fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
     const block = toUnsigned(lua, 2);
@@ -311,7 +324,8 @@ fn luaHasBlock(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, is_known);
 }
 
-/// set_node_heights(POOL, REPORT): apply the daemon's report on the nodes' heights; false if the report is invalid.
+/// set_node_heights(POOL, REPORT): store REPORT, the daemon's list of the pool's nodes and their heights. Return false
+/// if it is malformed.
 fn luaSetNodeHeights(lua: *Lua) callconv(.c) c_int {
     const report = api.toString(lua, 2);
     node_heights.update(api.toString(lua, 1), report, clock.monotonic()) catch return api.pushBoolean(lua, false);

@@ -6,11 +6,12 @@ const clock = @import("../clock.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const Lua = api.Lua;
 
-/// Milliseconds for which the guard remembers that the relay has been checking whether nodes have indexed a new block's
-/// logs. If the relay stays unavailable in that time, requests for recent logs are refused rather than sent unchecked.
-/// The relay is normally restarted within seconds.
+/// Milliseconds for which a pool's requests for recent logs depend on the relay, after it last checked that a node had
+/// indexed a new block's logs. If the relay stays unavailable in that time, HAProxy refuses these requests, since an
+/// unchecked node might return too few logs. The relay is normally restarted within seconds.
 const checked_ms = 60_000;
-/// Milliseconds for which a pool counts as having nodes that index logs late, after one was seen.
+/// Milliseconds for which the guard remembers that one of a pool's nodes had a new block before it had indexed the
+/// block's logs.
 const late_ms = 600_000;
 
 /// The outcome of the relay's checks for nodes that have a new block but have not indexed its logs yet, and so would

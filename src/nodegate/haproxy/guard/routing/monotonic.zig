@@ -33,21 +33,24 @@ const eql = std.mem.eql;
 /// client gets errors for this long, and older results afterwards.
 const hold_ms = 5000;
 /// Milliseconds for which older results are refused after a client has seen a block that may not exist, such as one
-/// that only a third party has claimed. A request waits longer than this, so the client gets no error.
+/// that only a third party has claimed. This is shorter than a request may wait for a node to catch up, so the client
+/// gets an older result rather than an error.
 const unconfirmed_hold_ms = 1400;
 /// Milliseconds after a client has seen a block during which even a healthy node may not have received it yet.
 const fresh_ms = 1000;
-/// The interval, in ms, at which a pool hands a request to the relay to ask nodes whether they have caught up with the
-/// request's client. Requests in between are diverted to a node that is known to be new enough, if possible.
+/// The interval, in ms and per pool, for checking whether lagging nodes have caught up. When a client's node seems to
+/// lack a block that the client has seen, the guard normally diverts the request to a node that has it. Once per
+/// interval it hands the request to the relay instead, which asks the nodes for their blocks.
 const ask_interval_ms = 100;
 /// The longest interval, in ms, between two tries to move a client off a provider whose backends differ in height. Each
-/// try costs a call for the provider's head.
+/// try costs a call for the provider's head, to learn what the client may have seen there.
 const max_leave_interval_ms = 10_000;
 /// Milliseconds after a write during which the client's reads wait for its node rather than go to another. After this
 /// long, the write is in a block.
 const write_hold_ms = 10_000;
 /// Milliseconds for which a client counts as having no sticky session, after one of its requests was balanced at
-/// random. The head cache needs this state, because it serves hits before load balancing.
+/// random. The guard must remember this for the head cache, which treats such clients differently but runs before load
+/// balancing.
 const spread_ms = 2000;
 const reorg_blocks = node_heights.reorg_blocks;
 /// The longest response that is searched for a null result or an error.
@@ -78,8 +81,8 @@ const Route = enum {
     }
 };
 
-/// An earlier response to the client that did not name its block, such as a balance: the responding server's id and the
-/// end time. Both are hexadecimal text, for storage in an HAProxy variable.
+/// An earlier response to the client that did not name its block, such as a balance. It holds the responding server's
+/// id and the time of the response, as hexadecimal strings for storage in an HAProxy variable.
 const OpenRead = extern struct {
     node: [lines.hex_digits]u8,
     ended: [lines.hex_digits]u8,
@@ -94,7 +97,7 @@ const OpenRead = extern struct {
 const Ticket = struct {
     route: Route = .any,
     server: []const u8 = "",
-    /// The request's `Options`, as bits.
+    /// How monotonic reads treat the request: the packed struct `Options`, as an integer.
     flags: u64 = 0,
     client: u64,
     /// When the request missed the head cache; if it was not looked up there, when it was first routed.
@@ -103,13 +106,14 @@ const Ticket = struct {
     routed: u64,
     /// The height of the recent block that the request names; 0 if there is none.
     named: u64 = 0,
-    /// The height of the newest block that the client had seen when the request was routed. With the next three fields,
-    /// it is a copy of the client's `floors.Floor`.
+    /// The height of the newest block that the client had seen when the request was routed. The next three fields are
+    /// that block's hash, the node that supplied it, and when.
     height: u64 = 0,
     hash: u64 = 0,
     node: u64 = 0,
     at: u64 = 0,
-    /// The client's earlier responses that named no block: an array of `OpenRead`, as text.
+    /// The node and time of each earlier response to the client that named no block, such as a balance: a serialised
+    /// array of `OpenRead`.
     open: []const u8 = "",
     /// The response's fields that name its block, in the syntax of `shown_block.read`; empty if there are none.
     fields: []const u8 = "",
@@ -128,7 +132,8 @@ const Ticket = struct {
             const read = open.parse();
             if (read.node == node) continue;
             // A node's next head is normally an upper bound on what it has sent the client before. That fails if the
-            // node has rewound since this request was routed, so the needed block counts as unknown.
+            // node has gone back to a lower head since this request was routed. It is then unknown what the client has
+            // seen, so the result is null.
             const has_gone_back = if (pool.byId(read.node)) |other| other.history.rewound_at > self.routed else false;
             if (has_gone_back or !advanced.close(pool, read, now)) return null;
         }
@@ -160,9 +165,11 @@ const Ticket = struct {
         self.open = std.mem.sliceAsBytes(open_reads_buffer[0..count]);
     }
 
-    /// True if the node that served `read` was new enough for the request. It needs the last block of a requested
-    /// range, if any, and `floor_now`, the newest block that the client has seen. Even a call for an older block needs
-    /// `floor_now`, since a node without it may be on a branch that is not yet known to be orphaned.
+    /// True if the node that served `read` was new enough for the request. The node must have the newest block that the
+    /// client has seen (`floor_now`) and, if the request reads a range of blocks, the end of that range.
+    ///
+    /// The client's block is required even for a call about an older block, since a node without it may be on an
+    /// orphaned branch.
     fn allows(
         self: *const Ticket,
         floor_now: floors.Floor,
@@ -184,9 +191,12 @@ const Ticket = struct {
         return self.allows(self.floor(), pool, .{ .node = id, .started = self.routed }, null, now);
     }
 
-    /// The newest block that the client may have seen, for checking a response of a provider with several backends.
-    /// Normally this is `closed`. If `node` has earlier sent the client a response that named no block, its most
-    /// advanced backend may have served that, so the node's highest block also counts as seen.
+    /// The newest block that the client may have seen, for checking a response of `node`, a provider with several
+    /// backends.
+    ///
+    /// `closed` is the newest block that the client has seen, apart from this provider's responses that named no block,
+    /// such as balances. If there was such a response, the most advanced backend may have served it, so the result is
+    /// raised to the provider's highest block.
     fn floorAtBackends(
         self: *const Ticket,
         closed: floors.Floor,
@@ -213,8 +223,8 @@ const Ticket = struct {
     }
 
     /// The greatest height that a node can have if it has not found the requested block: 99 after a null result for
-    /// block 100. Null if nothing can be inferred, as when the block is not known to exist, since some chains skip
-    /// heights.
+    /// block 100. Null if nothing can be inferred. For example, some chains skip heights, so a null result proves
+    /// nothing unless block 100 is known to exist.
     fn heightAfterNull(
         self: *const Ticket,
         seen: floors.Floor,
@@ -260,19 +270,20 @@ const Options = packed struct(OptionBits) {
     is_sticky: bool = false,
     /// The relay has fixed the request's node, as for a quorum read.
     is_pinned: bool = false,
-    /// The block that the response names is its node's head.
+    /// The response names the responding node's head, as that of `eth_blockNumber` does.
     names_head: bool = false,
     /// The request is a single call about one recent block, which it names by number.
     reads_named_only: bool = false,
     /// The request reads a range of blocks, which a node without the last block would cut short.
     requires_named: bool = false,
-    /// The request reads a range of old blocks, so monotonic reads apply only during a fork, to keep it on the client's
-    /// branch. Routing by height already ensures that the node has the blocks.
+    /// The request reads a range of old blocks, such as logs. It needs a node with the newest block that the client has
+    /// seen only during a fork, so that the result is from the client's branch. At other times, any node that has the
+    /// range will do.
     needs_branch_only: bool = false,
     /// The request is a write whose effects can be read on the receiving node at once, before they are in a block.
     is_write: bool = false,
-    /// The request looks up one item, such as a transaction receipt. If an up-to-date node has not found the item, any
-    /// node that finds it is new enough.
+    /// The request looks up one item, such as a transaction receipt. If an up-to-date node returns null and a retry
+    /// finds the item, the second node is taken to be ahead, and so new enough for the client.
     is_lookup: bool = false,
     /// The request's lane may lack some nodes, so load balancing may choose another node than in the other lanes.
     in_partial_lane: bool = false,
@@ -287,9 +298,10 @@ const Options = packed struct(OptionBits) {
     /// The request is a single call that a pruned node may fail. Old data is accepted from a node that is behind, since
     /// the up-to-date nodes may have pruned it.
     may_be_pruned: bool = false,
-    /// The call prefers trusted nodes, while its client's usual node may be a third party. The call waits briefly for a
-    /// trusted node to reach the newest block that the client has seen. That node's response is accepted even if it
-    /// stays behind, since the third party may have invented the block. See relay/routing/preference.py.
+    /// The call prefers trusted nodes, while its client's usual node may be a third party. The relay holds the call
+    /// briefly, until a trusted node has the newest block that the client has seen. If none gets that block, a trusted
+    /// node's older response is accepted, since the third party may have invented the block. See
+    /// relay/routing/preference.py.
     leaves_third_party: bool = false,
     unused: u13 = 0,
 
@@ -300,7 +312,7 @@ const Options = packed struct(OptionBits) {
     }
 };
 
-/// The most bytes that `writeState` writes for one node.
+/// The most bytes of one node's line in the list that reports to the relay which nodes are new enough for a client.
 const max_line_bytes = 280;
 const max_ticket_bytes = 2048;
 threadlocal var output: [max_ticket_bytes + shortlist.max_nodes * max_line_bytes]u8 = undefined;
@@ -340,8 +352,8 @@ fn optionsOf(
     const is_old = newest == 0 and method.range == null and in_history_lane;
     if (is_old and is_single) return null;
     options.in_partial_lane = in_history_lane or std.mem.findScalar(u8, lane, '.') != null;
-    // A quorum's calls, which are pinned to their nodes, are reads too. They lack the idempotent flag only because they
-    // are never retried.
+    // A request counts as a read if the guard has marked it as idempotent. Calls that the relay has pinned to a node,
+    // as for a quorum read, count too: they lack that mark only so that HAProxy does not retry them.
     const is_read = is_pinned or decisions.extract(decision, .idempotent).len > 0;
     if (is_old or !is_read) return options;
     if (!is_volatile) {
@@ -354,8 +366,9 @@ fn optionsOf(
         // sure to know the transaction.
         if (writes.isWriter(pool, sessions.of(decision), now)) {
             options.accepts_pending = options.is_lookup and !is_pinned;
-            // A nonce from a node that is behind the client is still retried elsewhere. The second node's nonce is used
-            // only if it is greater.
+            // Although the request stays with the node that took the client's transaction, its response may still be
+            // checked. For example, if that node lacks a block that the client has seen, a second node is asked for the
+            // nonce, and the client gets the greater one.
             options.is_checked = options.accepts_pending or (method.nonce and !is_pinned);
             return options;
         }
@@ -366,8 +379,8 @@ fn optionsOf(
 }
 
 /// Decide how monotonic reads treat a request, for a policy that configures them in its section `monotonic`; null if
-/// they do not apply. Unless the policy says where JSON-RPC calls name blocks, each call is taken to be a single one at
-/// the head.
+/// they do not apply. If the policy does not declare which JSON-RPC arguments name blocks, every JSON-RPC read is
+/// assumed to be about the latest block.
 fn optionsByTable(
     policy: *const policies.Policy,
     method: *const policies.Method,
@@ -409,8 +422,11 @@ fn isHistoryLane(policy: *const policies.Policy, name: []const u8) bool {
 }
 
 /// Route a request for monotonic reads. Write the route and what the client has seen to `out`, as a serialised
-/// `Ticket`; write nothing if monotonic reads do not apply. `input` is POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION,
-/// where STARTED is the time of the cache miss, if there was one.
+/// `Ticket`; write nothing if monotonic reads do not apply.
+///
+/// `input` is POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION: the pool's name, the time of the cache miss if any, the
+/// server that the relay has chosen if any, the load-balancing key, the request's path, and the guard's decision on the
+/// request.
 fn route(input: []const u8, now: i64, out: *Writer) !void {
     const Input = struct {
         pool: []const u8,
@@ -437,8 +453,8 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     var options = found orelse return;
     const is_spread = isRandomNumber(request.affinity);
     options.is_sticky = !is_spread and !is_pinned;
-    // Methods such as `eth_blockNumber` have the height directly in `result`. In a batch, that field is not read as the
-    // method's height, because every call has a `result`.
+    // Methods such as `eth_blockNumber` have the height directly in `result`. No height is read that way from a batch's
+    // response, where a `result` may belong to another method, and be a balance, say.
     const is_single = decisions.numberPart(decision, .batch_size) == 1;
     const fields = method.height orelse method.bare_hash orelse "";
     const has_fields = is_single or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
@@ -514,16 +530,17 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
         if (ticket.isOpenElsewhere(home_id)) ticket.route = .ask;
         return;
     }
-    // A call for a newer block than the client has seen needs no route here: routing by height (`block_routing.zig`)
-    // already sends it to a node with that block.
+    // A call for a newer block than the client has seen need not be diverted for monotonic reads: routing by height
+    // (`block_routing.zig`) already sends it to a node with that block.
     if (ticket.options().reads_named_only and ticket.named > ticket.height and open_reads == 0) return;
     if (ticket.options().has_batched_lookups and ticket.heightForBatch(pool, now) > @max(ticket.height, pool.level)) {
         return;
     }
     const all_have_it = !is_home_known and allHaveFloor(ticket, pool, now);
     if (all_have_it and open_reads == 0) return;
-    // Two kinds of client wait for their usual node to catch up instead of being diverted: one that has just written,
-    // and one that a third party serves. The few trusted nodes would otherwise collect all third parties' clients.
+    // Two kinds of client wait for their usual node to catch up instead of being diverted. One has just sent a write,
+    // which other nodes may not know yet. The other is served by a third party: requests are diverted only to trusted
+    // nodes, and these few would end up with all the clients.
     const needs_home = now < client.writing_until or (ticket.options().is_sticky and !pool.trust.includes(home_id));
     const must_ask = all_have_it or needs_home or now -| pool.asked_at >= ask_interval_ms;
     if (if (must_ask) null else Detour.choose(.{ .ticket = ticket, .pool = pool, .now = now })) |node| {
@@ -557,8 +574,9 @@ fn leaveBackends(
     const stays = last != null and steady.accepts(last.?);
     const node = (if (stays) last else pool.table.choose(ticket.client, steady)) orelse return false;
     if (needs_head) {
-        // Moving the client costs a call for the provider's head, to learn what the client may have seen there. The
-        // call is wasted while the provider is ahead of the other nodes, so tries become less frequent over time.
+        // Before the client can leave a provider, the gateway must ask for the provider's head, to learn what the
+        // client may have seen there. If the other nodes are below that head, the client cannot leave and the call is
+        // wasted. So the tries back off over time.
         const interval = @divFloor(home.avoidedFor(now), 2);
         home.next_ask_at = now +| std.math.clamp(interval, ask_interval_ms, max_leave_interval_ms);
     }
@@ -567,7 +585,8 @@ fn leaveBackends(
     return true;
 }
 
-/// A filter for the nodes that can serve a request at once, and do not have several backends behind their address.
+/// A filter for the nodes that already have the newest block that a request's client has seen, and do not have several
+/// backends behind their address.
 const SteadyDetour = struct {
     detour: Detour,
 
@@ -579,9 +598,9 @@ const SteadyDetour = struct {
     }
 };
 
-/// True if every node in normal load balancing has the newest block that the client has seen. A busy client needs this
-/// for each request, so a large pool caches the result until the daemon next sends the nodes' heights, or a node is
-/// found to have lost blocks.
+/// True if every node in normal load balancing has the newest block that the client has seen. This runs for each
+/// request of a client without a sticky session. So in a large pool, a positive result is cached until the daemon next
+/// sends the nodes' heights, or a node is found to have lost blocks.
 fn allHaveFloor(ticket: *const Ticket, pool: *node_heights.Pool, now: i64) bool {
     const floor = ticket.floor().block;
     const needs_floor_only = !ticket.options().requires_named;
@@ -600,7 +619,7 @@ fn allHaveFloor(ticket: *const Ticket, pool: *node_heights.Pool, now: i64) bool 
     return true;
 }
 
-/// Finds a node that can serve a request at once, in place of the one that load balancing would choose.
+/// Finds a node that already has the newest block that a client has seen, for a request whose usual node may lack it.
 const Detour = struct {
     ticket: *const Ticket,
     pool: *node_heights.Pool,
@@ -631,9 +650,10 @@ const Detour = struct {
 
 /// A summary of a request's discarded attempts at nodes.
 const Attempts = struct {
-    /// Some node has not found what the request looks up.
+    /// An earlier attempt has not found the requested item, such as a transaction receipt.
     has_miss: bool = false,
-    /// A node other than the responding one has not found what the request looks up.
+    /// An earlier attempt, on a node other than the one now responding, has not found the requested item, such as a
+    /// transaction receipt.
     has_miss_elsewhere: bool = false,
     /// Some attempt has failed for a reason other than its node being behind, such as an error or pruned data.
     has_fault: bool = false,
@@ -642,7 +662,8 @@ const Attempts = struct {
     /// How many responses were discarded as possibly older than what the client has seen.
     older_count: usize = 0,
 
-    /// Summarise the words `SERVER=REASON` in `text` (contract/attempts.py), ignoring all other words.
+    /// Summarise a request's discarded attempts. `text` has a word `SERVER=REASON` for each, such as `node1=behind`
+    /// (contract/attempts.py). Words without `=` are ignored.
     fn parse(text: []const u8, responding_server: []const u8) Attempts {
         var attempts: Attempts = .{};
         var words = std.mem.tokenizeScalar(u8, text, ' ');
@@ -679,7 +700,8 @@ const Response = struct {
 fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const options = ticket.options();
     const is_short = response.body.len <= max_null_bytes;
-    // The body is decompressed only if it is read, since nodes such as geth compress even the shortest response.
+    // The body is decompressed only if the guard must find a block height, a null or an error in it. Nodes such as geth
+    // compress even the shortest response, so doing it always would slow every request.
     const needs_text = ticket.fields.len > 0 or (is_short and options.dependsOnNull());
     const whole = if (needs_text) classify.decompressed(response.body, .start) else response.body;
     // The opening bracket of a batch with one call is skipped, so that it is read like a single call's response.
@@ -713,8 +735,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
-    // A block that is named only by its hash may be newer than the node's known head, so calls that find nothing on
-    // other nodes are worth retrying on this node.
+    // The response has a block hash but no height, as with `getbestblockhash`. If that is not the node's known head,
+    // the node may have a new block. It is marked, so that calls which find nothing on other nodes are retried on it.
     if (bare_hash != 0 and bare_hash != node.history.top().hash) {
         node.uncompared_at = pool.stamp(now);
         if (pool.trust.includes(id)) pool.tip.guess(id, node.mayHave(now) +| 1);
@@ -733,12 +755,14 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const head = if (shown != null and options.names_head) shown.?.block else null;
     const is_same_everywhere = options.checks_null_only and !is_null;
     const is_unconfirmed = options.accepts_pending and !is_null and shown == null;
-    // A "pending" result is normally accepted even from a node that is behind. It is not if an earlier attempt has
-    // failed: the failed node may have the transaction in a block that the client has seen.
+    // A response that says the client's transaction is still pending is normally accepted even from a lagging node,
+    // since other nodes may not know the transaction. That does not apply after a failover: the failed node may have
+    // had the transaction in a block that the client has already seen.
     const may_be_mined = is_unconfirmed and response.attempts.has_fault and !response.attempts.has_miss_elsewhere;
     const is_pending = is_unconfirmed and !may_be_mined;
-    // If the requested data may be pruned, an error counts as an answer too. The node with the longest history has the
-    // last word, even if it is behind the client.
+    // Normally only a non-null result counts as having found the requested item. For data that may be pruned, an error
+    // counts too: the node with the longest history has the last word, so its error is not discarded merely because
+    // that node lags.
     const is_found = !is_null and (!is_error or options.may_be_pruned);
     const is_found_elsewhere = options.is_lookup and response.attempts.has_miss and is_found and !may_be_mined;
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
@@ -765,8 +789,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         }
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
         const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
-        // A response from a newer branch than the client's is accepted here only if an earlier attempt found nothing.
-        // Otherwise the client should change branches together with its usual node.
+        // A node that has passed the client's newest block on another branch is normally rejected, so that the client
+        // sees a reorg only when its usual node does. It is accepted if an earlier attempt found nothing, since the
+        // requested item may exist only on the new branch.
         const is_on_newer_branch = response.attempts.has_miss and floor.isPassedBy(pool, routed);
         if (!is_found_beyond and !is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
     }
@@ -778,9 +803,11 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     return true;
 }
 
-/// True if the response suggests that the node lacks the requested block: an error that says so, or a batch with a null
-/// result and without its newest requested block. Either may have another cause, such as an index beyond a block's
-/// transactions. So this is false after `max_unsure_repeats`, which saves the request's remaining attempts.
+/// True if the response suggests that the node lacks the requested block. The signs are a "not found" error, or a
+/// batch's response that has a null result and does not mention that block.
+///
+/// Both can have other causes, such as a transaction index that is out of range. So they are ignored once two of the
+/// request's responses have been discarded as too old, to avoid using up its retries.
 fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, response: Response) bool {
     if (response.attempts.older_count >= max_unsure_repeats) return false;
     if (in_batch) |found| return found.has_null and found.height < ticket.named;
@@ -788,8 +815,8 @@ fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, respo
     return classify.read(loaded.policy.errors, ok_status, response.body).class == .missing;
 }
 
-/// Mark the hashes of the head block in `body`, and of its transactions, as new. Any client's lookups for them then
-/// avoid the lanes for old data, which may lack the node that has returned the block.
+/// Mark the hashes of the head block in `body`, and of its transactions, as new. Calls for an unknown hash may be sent
+/// to nodes with full history, which may not have this block yet. Calls for a hash that is marked as new are not.
 fn markAsNew(pool: []const u8, body: []const u8, now: i64) void {
     const block_hash = shown_block.valueAt(classify.decompressed(body, .start), "hash") orelse return;
     const prefix = hashPrefix(block_hash) orelse return;
@@ -800,7 +827,7 @@ fn markAsNew(pool: []const u8, body: []const u8, now: i64) void {
     while (items.next()) |item| recent_hashes.add(pool, hashPrefix(item) orelse return, now);
 }
 
-/// The first digits of the JSON string with which `value` starts, if that is a hash.
+/// The first 12 digits of the quoted `0x` hash with which `value` starts; null if it starts with anything else.
 fn hashPrefix(value: []const u8) ?[]const u8 {
     const digits = std.mem.cutPrefix(u8, value, "\"0x") orelse return null;
     return if (digits.len < history.hash_digits) null else digits[0..history.hash_digits];
@@ -824,7 +851,8 @@ fn isOldClaim(pool: []const u8, shown: floors.Shown) bool {
     return shown.evidence == .claim and shown.block.height < pools.headOf(pool) - reorg_blocks;
 }
 
-/// Run `work` under panic protection, and return its output; empty after a panic.
+/// Call `work` with `arguments`, the current time and a writer, and return what it writes. If it fails or panics, the
+/// result is empty, and HAProxy keeps running.
 fn protect(comptime work: anytype, arguments: anytype) []const u8 {
     const Task = struct {
         arguments: @TypeOf(arguments),
@@ -877,7 +905,7 @@ pub fn register() !void {
     try haproxy.addConverter("lua.nodegate_floor_for_relay", floorForRelayConverter, 0);
 }
 
-/// Make `found` a converter's result. An empty text yields no sample.
+/// Make `found` a converter's result. An empty string yields no sample.
 fn setFound(sample: *haproxy.Sample, found: []const u8) c_int {
     haproxy.setString(sample, found);
     return @intFromBool(found.len > 0);
@@ -895,7 +923,8 @@ fn checkConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque)
     const length = sample.bytes().len;
     if (length > input_copy.len) return 0;
     @memcpy(input_copy[0..length], sample.bytes());
-    // An `@` in the input means that a response header, not the body, has the block's height.
+    // The input includes where the policy expects the response's block height. `@NAME` stands for a header, so the
+    // response's headers are fetched instead of its body.
     const names_header = std.mem.findScalar(u8, input_copy[0..length], '@') != null;
     const source = if (names_header) fetches.headers else fetches.body;
     const body = if (source.of(sample)) sample.bytes() else "";
@@ -921,7 +950,8 @@ fn luaCheck(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(checkInput, .{ api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3) }));
 }
 
-/// A filter for `shortlist.select` that tells which nodes have the newest block that a request's client has seen.
+/// The criteria for listing nodes for a request under monotonic reads: whether a node can take requests, and whether it
+/// has the newest block that the client has seen.
 const ByFloor = struct {
     ticket: *const Ticket,
     pool: *node_heights.Pool,
@@ -951,8 +981,8 @@ const ByFloor = struct {
 ///   in normal load balancing, has the client's block, has sent the client a response whose block is still unknown, is
 ///   the client's usual node, can take requests, and has gone through the last reorg.
 ///
-/// If `release` is set, the client's requirement is first lowered by a step (`Floor.release`). For a large pool,
-/// nothing happens without a `query`.
+/// If `release` is set, the guard first relaxes which block the client requires (`Floor.release`), because no node has
+/// it. In a pool of more than 48 nodes, `query` selects the nodes to list, and nothing is written without it.
 fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
@@ -960,9 +990,9 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     if (query == null and shortlist.needsQuery(pool)) return;
     const client = node_heights.client(pool, ticket.client, now);
     if (release) client.floor.release(pool, now);
-    // A waiting request normally also needs the blocks that its client sees meanwhile. With third parties, blocks from
-    // subscriptions are exempt: they come from several owners' nodes, and the one third party that may serve this
-    // client might never catch up with them.
+    // While a request waits for a node, its client may see newer blocks, which the node then normally needs too. In a
+    // pool with third parties, blocks from subscriptions are not added. They come from other owners' nodes, and the
+    // client's own node might always be one block behind them.
     const has_risen = client.floor.node == 0 and ticket.height > 0 and client.floor.block.height > ticket.height;
     const keeps_floor = pool.trust.has_third_parties and has_risen and !release and !pool.isForked(now);
     if (!keeps_floor) ticket.copyFrom(client);
@@ -996,8 +1026,9 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     }
 }
 
-/// floor_state(TICKET, RELEASE, QUERY...): describe which nodes have the newest block that a client has seen, in the
-/// format of `writeState`.
+/// floor_state(TICKET, RELEASE, QUERY...): list which nodes have the newest block that a client has seen. TICKET is the
+/// request's state for monotonic reads, from txn.floor. `writeState` describes the other arguments and the result's
+/// format.
 fn luaState(lua: *Lua) callconv(.c) c_int {
     const query = shortlist.Query.read(lua, 3);
     return pushFound(lua, protect(writeState, .{ api.toString(lua, 1), api.toBoolean(lua, 2), query }));
@@ -1039,13 +1070,15 @@ fn writeStamp(name: []const u8, now: i64, out: *Writer) !void {
     try out.writeAll(&lines.formatHex(pool.stamp(now)));
 }
 
-/// stamp(POOL): return a timestamp for the present, which `learn_block` later takes as the start of a request.
+/// stamp(POOL): return the pool's current timestamp. The relay gets one before it asks a node for a block, and passes
+/// it back with the response, so that the guard knows that the call started after this time.
 fn luaStamp(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(writeStamp, .{api.toString(lua, 1)}));
 }
 
 /// Record the block that a node's response `body` names, and write its height. `input` is
-/// POOL|SERVER_ID|SERVER|STARTED|EVIDENCE|FIELD.
+/// POOL|SERVER_ID|SERVER|STARTED|EVIDENCE|FIELD. STARTED is the request's timestamp, EVIDENCE says whether the block is
+/// the node's `head` or just `present` on it, and FIELD is the JSON field with the height.
 fn learn(input: []const u8, body: []const u8, now: i64, out: *Writer) !void {
     const Input = struct {
         pool: []const u8,
@@ -1108,8 +1141,9 @@ fn luaReportUnreachable(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(setUnreachable, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }
 
-/// True if the pool's call for a node's head returns the block's hash. If not, the probes' hashes must be ignored too,
-/// or clients would wait until the next probe for a head with a hash.
+/// True if the pool's call for a node's head returns the block's hash. If it does not, the guard must ignore the hashes
+/// from the daemon's probes too. Once it knows one hash from a node, it accepts only heads with hashes, so requests
+/// that need the node's head would wait for the next probe.
 fn tracksHashes(pool: []const u8) bool {
     const loaded = pools.policyOf(pool) orelse return true;
     const table = loaded.policy.monotonic orelse return true;

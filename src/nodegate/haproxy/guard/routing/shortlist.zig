@@ -1,6 +1,6 @@
-//! Selects the nodes that the guard lists for the Lua code, which spends thousands of instructions on each, several
-//! times per waiting request. Of a large pool, Lua gets only the nodes that it asks for, and a few more from the
-//! request's lane.
+//! Selects the nodes that the guard lists for HAProxy's Lua code, as candidates for a request that waits or is retried.
+//! Lua is too slow to go through all nodes of a large pool, so it gets only those that it asks for, and a few more from
+//! the request's lane.
 //!
 //! config/retries/record.lua reads the list. Everything here needs the lock of `shared.zig`.
 
@@ -11,10 +11,11 @@ const few_nodes = @import("../chain/node_table.zig").few_nodes;
 const Node = node_heights.Node;
 const Pool = node_heights.Pool;
 
-/// The most nodes that `select` returns.
+/// The most nodes that the guard lists for Lua as candidates for one request.
 pub const max_nodes = 64;
-/// How many nodes are selected from each of four groups: in normal load balancing or not, and with the needed block or
-/// not. One would not do, because Lua rules out nodes that are down or have failed the request.
+/// How many candidates for a request the guard lists from each of four groups of a large pool's nodes: in normal load
+/// balancing or not, and with the needed block or not. Several are needed, because Lua then rules out nodes that are
+/// down or have failed the request.
 const per_group = 8;
 const max_named = max_nodes - 4 * per_group;
 
@@ -26,9 +27,10 @@ comptime {
 pub const Query = struct {
     /// The server ids of the lane, as an array of `u32`.
     lane: []const u8,
-    /// The nodes that must be on the list, separated by spaces: names, or `#` and an id.
+    /// The nodes that must be among the selected candidates, separated by spaces. Each is a server name, or `#` and a
+    /// server id.
     named: []const u8,
-    /// A seed that decides at which of the lane's servers the search starts.
+    /// A seed that decides at which of the lane's servers the search for candidates starts.
     turn: u64,
 
     /// Read a query from the Lua arguments LANE, NAMED and TURN, starting at `index`; null if they are absent.
@@ -42,7 +44,7 @@ pub const Query = struct {
     }
 };
 
-/// True if the pool is too large to list in full, so that `select` needs a `Query`.
+/// True if the pool has too many nodes to list them all for Lua, which must then pass criteria for a selection.
 pub fn needsQuery(pool: *Pool) bool {
     return pool.nodes().len > few_nodes;
 }
@@ -52,9 +54,10 @@ var buffer: [max_nodes]*Node = undefined;
 
 /// Return all nodes of a small pool, or a selection from a large one. The result is valid until the next call.
 ///
-/// - `required`: server ids that must be in the selection, like those that `query` names.
-/// - `filter`: its `isUsable` admits further trusted nodes, and its `suffices` says whether a node has the needed
-///   block.
+/// - `query`: the lane to select from, and nodes that Lua wants included.
+/// - `required`: the server ids of further nodes to include.
+/// - `filter`: has the methods `isUsable`, which all other selected nodes must pass, and `suffices`, which says whether
+///   a node has the block that the request needs. Some nodes with the block and some without are selected.
 pub fn select(pool: *Pool, query: ?Query, required: []const u64, filter: anytype) []const *Node {
     var list: std.ArrayList(*Node) = .initBuffer(&buffer);
     if (!needsQuery(pool)) {

@@ -1,5 +1,6 @@
 //! The HAProxy binding by which gateways exchange each pool's tip, the newest block that they have seen
-//! (`chain/tip.zig`). `config/cluster/tips.py` has the rules. As text, a tip is its fields in order, separated by `|`.
+//! (`chain/tip.zig`). `config/cluster/tips.py` has the rules. A tip is serialised as the fields of `Tip` in order,
+//! separated by `|`.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -12,7 +13,7 @@ const fields = std.meta.fieldNames(Tip);
 
 threadlocal var output: [fields.len * "4294967295|".len]u8 = undefined;
 
-/// The pool's newest block as text for the other gateways; empty if it has not changed since the last call.
+/// The pool's newest block, serialised for the other gateways; empty if it has not changed since the last call.
 fn takeNew(name: []const u8) []const u8 {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return "";
