@@ -1,7 +1,8 @@
 """The text format of a request's discarded attempts, which passes between HAProxy and the relay. Pure.
 
-Each attempt is a word `SERVER=REASON`, such as `a=behind`. A word `#FOUND` before it scores how much its response had
-found. Hints for the next attempt may follow the last one (see `Advice`): `>SERVER ^LANE HEAD ~HASH !DATA,DATA`."""
+Each attempt is a word `SERVER=REASON`, such as `a=behind`. It may be preceded by a score, such as `#3`, for how many of
+the requested items its response contained. Hints for the next attempt may follow the last attempt (see `Advice`):
+`>SERVER ^LANE HEAD ~HASH !DATA,DATA`."""
 
 from __future__ import annotations
 
@@ -22,8 +23,8 @@ class Attempt(NamedTuple):
     """HAProxy's name for the node."""
     reason: RetryReason
     found: int = 0
-    """How completely the response found the requested items: the sum of their grades, from 0 (missing) to 3
-    (complete)."""
+    """A score for how complete the response was, for comparing it with later ones. Each requested item, such as a
+    transaction, adds from 0 (not found) to 3 (complete)."""
 
 
 class Advice(NamedTuple):
@@ -39,13 +40,13 @@ class Advice(NamedTuple):
     head_hash: str = ""
     """The beginning of the hash of the block at height `head`."""
     need: tuple[str, ...] = ()
-    """The kinds of old data (`holdings.Data`) that the responses so far may lack, and that the next node should
-    therefore keep."""
+    """The kinds of old data, such as blocks or state (`holdings.Data`), that the nodes tried so far may have pruned.
+    The next attempt should go to a node that keeps them."""
 
 
 class Responder(NamedTuple):
-    """The parsed header `ANSWERED`: the id and name of the server that has responded, and the attempts discarded
-    before."""
+    """The id and name of the server that has responded to a request, and the attempts that were discarded before, as
+    HAProxy reports them to the relay in a response header."""
 
     id: int
     server: str
@@ -53,7 +54,8 @@ class Responder(NamedTuple):
 
 
 def parse_responder(header: str) -> Responder:
-    """Parse the header `ANSWERED`. The result's `server` is empty if no node has responded."""
+    """Parse the response header in which HAProxy names the responding server, in the form `ID SERVER ATTEMPTS`. The
+    result's `server` is empty if no node has responded."""
     number, _, rest = header.partition(" ")
     server, _, tried = rest.partition(" ")
     return Responder(int(number) if number.isdecimal() else 0, server, tried)
@@ -77,6 +79,7 @@ def parse_advice(text: str) -> Advice:
 
 
 def format_advice(advice: Advice) -> str:
-    """Format the hints for the next attempt as a suffix for the text of `format_attempts`."""
+    """Format the hints for a request's next attempt, to be appended to its list of discarded attempts. For example,
+    ` >b ^heavy` means server `b` in the lane `heavy`."""
     words = zip((">", "^", "", "~", "!"), (*advice[:-1], ",".join(advice.need)), strict=True)
     return "".join(f" {mark}{value}" for mark, value in words if value)

@@ -48,7 +48,7 @@ class Outcome(StrEnum):
     OTHER_LANE = "ol"
     """The request is allowed, and goes to another lane than the default one, `read`."""
     FAN_OUT = "os"
-    """The request is allowed, but goes to the relay. The decision's `Route` says why."""
+    """The request is allowed, but HAProxy hands it to the relay, for example for a broadcast or a quorum read."""
     EXTRA_RULES = "oa"
     """The request is allowed, but needs further HAProxy rules: its method is rate limited, it has an API key or headers
     to strip, or no pool serves it."""
@@ -56,30 +56,31 @@ class Outcome(StrEnum):
     PREFLIGHT = "pf"
     """A CORS preflight request, to which the gateway responds itself."""
     UPGRADE = "up"
-    """A WebSocket that the policy allows."""
+    """A WebSocket upgrade request that the policy allows."""
     SPLIT = "sp"
-    """A batch whose calls cannot all go to a node together."""
+    """A batch that the relay must split, because its calls cannot all go to one node together."""
     SINGLE = "s1"
-    """A batch whose calls go one by one, because the client's key is limited to some methods."""
+    """A batch whose calls the relay must send one by one, because the client's API key is limited to some methods."""
     LARGE = "lg"
     """The relay has to read the request first: it has an incomplete body, a batch of over 100 calls, or a call in its
     URL."""
 
 
 class Route(StrEnum):
-    """Selects the relay's handler for a request. It also applies to requests that HAProxy hands over only because of
-    their size."""
+    """Selects the relay's handler for a request. Every decision of the guard names one, because HAProxy may also hand
+    an ordinary request to the relay just for its size."""
 
     NODE = auto()
     """No special handling: the request returns to HAProxy, which forwards or refuses it."""
     BATCH = auto()
     """A batch that has to be split."""
     LARGE_BATCH = auto()
-    """An allowed batch that some nodes refuse for its length."""
+    """An allowed batch with more calls than some nodes accept. The relay splits it if the node refuses it."""
     FINALIZED = auto()
     """A call or a batch whose results the persistent cache may have."""
     VALIDATOR = auto()
-    """Validator registrations, and the block requests that depend on them."""
+    """A validator client's registration, or its request for a block to propose, which needs a node that has received
+    the registration."""
     QUORUM = auto()
     """A read on whose response several nodes must agree; `DecisionField.NODES` says how many."""
     BROADCAST = auto()
@@ -93,12 +94,12 @@ class Route(StrEnum):
     FINALITY = auto()
     """A call for the `safe` or `finalized` block, whose height must never decrease for a client."""
     BLOCK_RANGE = auto()
-    """A range of blocks that some nodes refuse for its length."""
+    """A call for a range of blocks that is longer than some nodes accept."""
     URL_CALL = auto()
-    """A GET that has to be translated to JSON-RPC (`url_calls`); only with `Outcome.LARGE`."""
+    """A call in the URL of a GET, such as `/block?height=5`, which the relay translates to JSON-RPC."""
     HELD = auto()
-    """A read whose response is often large, which the relay buffers so that it can retry. HAProxy decides whether the
-    relay gets it."""
+    """A read whose response is often large, which the relay buffers so that it can retry. While the relay is busy or
+    down, HAProxy sends such a read straight to a node."""
 
 
 class Span(NamedTuple):
@@ -107,8 +108,8 @@ class Span(NamedTuple):
 
 
 class DecisionField(Enum):
-    """The offset and length of each field in a decision's first line; numbers are zero-padded. Only allowed requests
-    have more than the first three."""
+    """The offset and length of each field in a decision's first line; numbers are zero-padded. Every decision has the
+    account's three limits; the other fields exist only if the request is allowed."""
 
     CONCURRENT = Span(2, 10)
     """The account's limit on concurrent requests."""
@@ -120,12 +121,14 @@ class DecisionField(Enum):
     CACHED_FOR = Span(33, 1)
     """How long the response may be cached, as a letter of `CachedFor`."""
     RULES = Span(34, 1)
-    """Which of HAProxy's optional rules the request needs, as a letter of `Rules`."""
+    """Which of HAProxy's optional rules, such as those for API keys or per-method rate limits, the request needs: a
+    letter of `Rules`."""
     OTHER_LANE = Span(35, 1)
     """1 if the request uses another lane than the default one, `read`."""
     NEWEST_BLOCK = Span(36, 16)
-    """The newest block that the request needs, if some nodes may lack it; otherwise 0. See also `ANY_BLOCK`,
-    `PENDING_BLOCK` and `REQUIRED_BLOCK`."""
+    """The newest block that the request needs, if some nodes may lack it; otherwise 0. Special values mark a call by
+    hash (`ANY_BLOCK`), a read of pending state (`PENDING_BLOCK`), and a block that the node must have
+    (`REQUIRED_BLOCK`)."""
     COST = Span(52, 10)
     TIMEOUT = Span(62, 7)
     """Milliseconds that a node may take to respond."""
@@ -140,7 +143,7 @@ class DecisionField(Enum):
     NODES = Span(113, 1)
     """How many nodes get the call at once."""
     KEY = Span(114, 0)
-    """The key of the method's counters, `POLICY/METHOD`. It extends to the end of the line."""
+    """The key of the method's rate limit counters, `POLICY/METHOD`. It extends to the end of the line."""
 
     def of(self, line: str) -> str:
         start, length = self.value
@@ -155,8 +158,8 @@ PENDING_BLOCK = 10**15 - 1
 """Special value of a decision's newest block: the call reads pending state."""
 
 REQUIRED_BLOCK = 10**15
-"""Offset that marks a decision's newest block as mandatory. The guard adds it to the last block of a range, which a
-node must have to serve the call."""
+"""The offset that the guard adds to the block number in its decision if only a node with that block may serve the call.
+For example, a call for the logs of blocks 90 to 100 gets this value plus 100."""
 
 
 class CachedFor(StrEnum):
@@ -167,7 +170,8 @@ class CachedFor(StrEnum):
     HEAD = "h"
     """The response is valid until the pool's head moves."""
     CHAIN = "c"
-    """The response is valid until the pool gets another chain."""
+    """The response never changes on one chain, like the chain id. It is valid until the pool switches to another
+    chain."""
     CALLS = "b"
     """Each call of the batch has its own cache entry."""
     SOME = "p"
@@ -175,16 +179,18 @@ class CachedFor(StrEnum):
 
 
 class Rules(StrEnum):
-    """Which of HAProxy's optional rules an allowed request needs."""
+    """Which of HAProxy's optional rules an allowed request needs. These are the rules that most requests skip to save
+    CPU, such as those for API keys and per-method rate limits."""
 
     BY_OUTCOME = "0"
-    """The decision's first two letters determine which optional rules HAProxy runs: all but the method's rate limits
-    for `Outcome.EXTRA_RULES`, and none for other outcomes."""
+    """The default: the request's outcome alone decides whether HAProxy runs its optional rules, such as those for API
+    keys. With `Outcome.EXTRA_RULES` it runs all but those for per-method rate limits, and otherwise none."""
     NONE = "n"
-    """HAProxy may skip its optional rules when it hands the request to the relay. Used only for reads that go there for
-    the persistent cache or for buffering (`Route.FINALIZED` and `Route.HELD`)."""
+    """HAProxy may skip its optional rules, such as those for API keys, when it hands the request to the relay. Used
+    only for reads that go there for the persistent cache or for buffering (`Route.FINALIZED` and `Route.HELD`)."""
     RATE_LIMITS = "1"
-    """The request needs all optional rules, because its method has its own rate limits."""
+    """The request's method has its own rate limits, so HAProxy runs the rules that enforce them, along with all other
+    rules that most requests skip."""
     KEY = "k"
     """The request needs only the rules for an API key."""
     ENCODING = "e"
@@ -193,7 +199,8 @@ class Rules(StrEnum):
 
 
 class TrustNeed(StrEnum):
-    """The log field `trust`: which nodes may serve a request. Without it, all may."""
+    """Whether a request prefers or requires trusted nodes, as the field `trust` of the guard's decision says. Without
+    that field, any node may serve the request."""
 
     PREFERRED = auto()
     """A third party may serve the request only while no trusted node can take it."""
@@ -217,7 +224,7 @@ class Part(StrEnum):
 
     # Parts whose values are strings.
     KEY = auto()
-    """The key of the method's counters, `POLICY/METHOD`."""
+    """The key of the method's rate limit counters, `POLICY/METHOD`."""
     REASON = auto()
     """The error message of a refusal."""
     ID = auto()
@@ -233,23 +240,25 @@ class Part(StrEnum):
     CLIENT_ID = auto()
     """The client's network or API key, derived from its address and account: see `nodegate.common.model.clients`."""
     API_KEY = auto()
-    """The name of the API key. This member and the next three must keep the order of the log fields in the decision."""
+    """The name of the API key. This member, `METHOD`, `CLASS` and `LANE` must be declared in the same order as the
+    access log fields in the guard's decision."""
     METHOD = auto()
     CLASS = auto()
     LANE = auto()
 
     # The following parts are absent unless they apply, because a test for presence is HAProxy's cheapest condition.
     PLAIN = auto()
-    """Present if the request is *plain*: it needs no optional rules except those for the head cache and
-    Accept-Encoding. The value is `POLICY/METHOD`."""
+    """Present if the request takes HAProxy's fast path, which skips rules such as those for API keys and per-method
+    rate limits. It may still need the rules for the head cache and Accept-Encoding. The value is `POLICY/METHOD`."""
     MAIN = auto()
-    """Present if the request uses the default lane, `read`, and needs no optional rules except those for the head cache
-    and Accept-Encoding."""
+    """Present if the request uses the default lane, `read`, and takes HAProxy's fast path, which skips rules such as
+    those for API keys and per-method rate limits."""
     CACHED = auto()
-    """Present if the request is cacheable, and needs no optional rules except those for the head cache and
-    Accept-Encoding."""
+    """Present if the request may use the head cache, and takes HAProxy's fast path, which skips rules such as those for
+    API keys and per-method rate limits."""
     READY = auto()
-    """Present if the request needs no optional rules at all, not even those for the head cache or Accept-Encoding."""
+    """Present if HAProxy can forward the request as it is, without the rules for API keys, per-method rate limits, the
+    head cache or Accept-Encoding."""
     ONLY_KEYED = auto()
     """Present if the request needs only the rules for its API key. The value is `POLICY/METHOD`."""
     KEY_CLIENT_ID = auto()
@@ -267,13 +276,15 @@ class Part(StrEnum):
     IDEMPOTENT = auto()
     """Present if the request may be retried."""
     NEWEST = auto()
-    """The newest block that the request needs (`DecisionField.NEWEST_BLOCK`); absent if that is 0."""
+    """The newest block that the request needs (`DecisionField.NEWEST_BLOCK`); present only if some nodes may lack
+    it."""
     TRUST = auto()
     """The request's `TrustNeed`, if it prefers or requires trusted nodes."""
 
 
 class RefusalField(IntEnum):
-    """The `|`-separated fields of a refusal's first line, counted from 1. The first is `no` with the limits."""
+    """The `|`-separated fields of a refusal's first line, counted from 1. Field 1 has the outcome, `no`, followed by
+    the account's limits."""
 
     RULE = 2
     STATUS = 3
@@ -309,7 +320,8 @@ class AllowedCall(Struct, frozen=True, kw_only=True):
     cached_for: CachedFor = CachedFor.NOTHING
     rate_limited: bool = False
     skips_rules: bool = False
-    """True if HAProxy may skip its optional rules when it sends the request to the relay (`Rules.NONE`)."""
+    """True if HAProxy may skip its optional rules, such as those for API keys, when it sends the request to the relay
+    (`Rules.NONE`)."""
     other_lane: bool = False
     newest_block: int = 0
     timeout_ms: int
@@ -420,13 +432,16 @@ class Decision(Struct, frozen=True, kw_only=True):
         return replace(self, outcome=Outcome.EXTRA_RULES, allowed=allowed)
 
     def as_second_trip(self) -> Self:
-        """Return a copy that is exempt from the concurrency limit and a public key's per-address limits, for a request
-        that HAProxy has already counted."""
+        """Return a copy that is exempt from the concurrency limit and the per-address limits of a public API key, for a
+        request that HAProxy has already counted."""
         return replace(self, limits=self.limits._replace(concurrent=SECOND_TRIP))
 
     def without_extra_rules(self) -> Self:
-        """Return a copy that skips HAProxy's optional rules, unless the method's rate limits have yet to count the
-        request. Use it only after `admitted`, for a request without an API key whose headers HAProxy has sanitised."""
+        """Return a copy with which HAProxy takes its fast path, and skips the rules for API keys, header removal and
+        per-method rate limits. The decision is unchanged if the request has yet to count against its method's rate
+        limits.
+
+        Call `admitted` first. The request must have no API key, and HAProxy must already have sanitised its headers."""
         if self.allowed is None or self.allowed.rate_limited:
             return self
         outcome = Outcome.OTHER_LANE if self.allowed.other_lane else Outcome.ALLOWED
@@ -437,8 +452,8 @@ class Decision(Struct, frozen=True, kw_only=True):
         return replace(self, allowed=self.allowed and replace(self.allowed, idempotent=False))
 
     def uncached(self) -> Self:
-        """Return a copy that bypasses the head cache. A request with a large body must, because HAProxy holds only its
-        beginning."""
+        """Return a copy that bypasses the head cache. This is needed for a request with a large body, of which HAProxy
+        sees too little to compute a cache key."""
         return replace(self, allowed=self.allowed and replace(self.allowed, cached_for=CachedFor.NOTHING))
 
     def without_cost(self) -> Self:
@@ -460,8 +475,9 @@ class Decision(Struct, frozen=True, kw_only=True):
         return replace(self, allowed=allowed, call=replace(self.call, lane=lane))
 
     def for_follow_up(self, other: Decision) -> Self:
-        """Return the decision for a free follow-up call that completes this call's result, and so needs equally trusted
-        nodes. `other` is the guard's decision on the follow-up's body."""
+        """Return the decision for an extra call that the relay makes to fill in missing parts of this call's result.
+        The extra call is free for the client, and inherits this call's need for trusted nodes. `other` is the guard's
+        decision on the extra call alone."""
         call = replace(
             other.call, trust=other.call.trust if other.call.trust is TrustNeed.ONLY else self.call.trust
         )
@@ -593,10 +609,11 @@ def internal_call_line(method: str, *, timeout: int, idempotent: bool = True) ->
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BatchCall:
-    """One call of a body, with the guard's decision on it alone. Adjacent calls of one `group` may go to a node
-    together.
+    """One call of a JSON-RPC batch, with the guard's decision on that call alone. Adjacent calls with the same `group`
+    number may go to a node together.
 
-    Parsing a thousand decisions would block the event loop, so the other properties read only the field they need."""
+    The decision is kept as a string, from which properties such as `id` extract single fields. Fully parsing a thousand
+    decisions would block the event loop."""
 
     text: bytes
     group: int

@@ -39,8 +39,9 @@ _CODES = {
     400: INVALID_REQUEST, 405: INVALID_REQUEST, 408: INVALID_REQUEST, 413: INVALID_REQUEST,
     429: LIMIT_EXCEEDED, 502: INTERNAL_ERROR, 503: INTERNAL_ERROR,
 }  # fmt: skip
-"""JSON-RPC codes by HTTP status; the default is a server error. viem retries after an internal error, which is right if
-no node took the call, and wrong if one worked on it until the timeout (504)."""
+"""JSON-RPC codes by HTTP status; the default is a server error. viem retries after an internal error, so that code is
+used for 502 and 503, where no node has served the call. It is not used for a timeout (504), where a retry would repeat
+a call that is too heavy."""
 
 LARGE_BODY_ERRORS = {
     "body-room": (503, INTERNAL_ERROR, "too many large requests at once, try again soon"),
@@ -58,14 +59,15 @@ GRPC_CODES = {
     400: 3, 401: 16, 403: 7, 404: 12, 405: 12, 408: 4, 411: 8, 413: 8, 414: 8, 415: 12, 425: 14, 429: 8, 431: 8, 500: 13,
     501: 12, 502: 14, 503: 14, 504: 4,
 }  # fmt: skip
-"""gRPC codes by HTTP status. Clients retry at once after UNAVAILABLE (14), which is right if no node took the call and
-wrong at a limit. Limits therefore use RESOURCE_EXHAUSTED (8)."""
+"""gRPC codes by HTTP status. Clients retry at once after UNAVAILABLE (14), so it is used where no node has served the
+call. Rate and size limits get RESOURCE_EXHAUSTED (8), because an immediate retry would fail again."""
 
 
 def retry_after(style: Style, seconds: str) -> str:
-    """The Retry-After value for a number or log-format string. ethers 6 reads a plain number as milliseconds and spends
-    all its retries within a second. With a leading zero it uses its own backoff, and other clients read the same
-    seconds."""
+    """Return the Retry-After header's value for `seconds`, which is a number or an HAProxy log-format string.
+
+    For JSON-RPC it gets a leading zero, as in `05`. ethers 6 would misread a plain `5` as milliseconds, and spend all
+    its retries within a second. The zero makes it use its own backoff, while other clients still read five seconds."""
     if style is Style.JSON_RPC:
         return f"0{seconds}"
     return seconds

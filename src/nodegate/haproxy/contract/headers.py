@@ -1,8 +1,8 @@
 """Internal headers between HAProxy and the relay, which sends requests back on behalf of clients. Only the gateway can
 connect to the listeners that trust them.
 
-A value is `PREFIX` and its name in lower case. Renaming one breaks an upgrade, unless `compat` has its former name.
-"""
+Each header is named after its constant: `OWN_CALL` is `x-nodegate-own-call`. Old and new processes work together during
+an upgrade, so a renamed header must keep its former name in `compat.py`."""
 
 PREFIX = "x-nodegate-"
 
@@ -19,20 +19,23 @@ ID = "x-nodegate-id"
 """The request id of the client's original HTTP request."""
 
 ROUTE = "x-nodegate-route"
-"""The route that the request has matched, as in `Var.ROUTE`. The route's prefix is already stripped from the path."""
+"""The route that the request has matched, in the form `POOL/DEPTH/KIND`. The route's prefix is already stripped from
+the path."""
 
 CONNECTION = "x-nodegate-connection"
 """The id of the WebSocket connection that the call came through; empty for plain HTTP."""
 
 CHARGED = "x-nodegate-charged"
-"""Carries a billing receipt: the guard's token for calls that have reserved an API key's quota, and are billed once
-served (`guard/keys/usage.zig`).
+"""Carries the guard's token for calls that have reserved an API key's quota, and are billed once served
+(`guard/keys/usage.zig`).
 
-In a request, it has the start of the original request's receipt, so that the key is not charged twice; it is empty if
-the original was not charged. In a response to the relay, it has the receipt that the relay has to bill."""
+- In a request that passes through the relay, it marks the calls as already reserved, so that the key is not charged
+  twice. It is empty if nothing was reserved.
+- In a response to the relay, it has the token of a new reservation, which the relay must then bill."""
 
 CLIENT_NETWORK = "x-nodegate-client-network"
-"""The client id (`nodegate.common.model.clients`): the client's network, unless it has a valid API key."""
+"""The client id (`nodegate.common.model.clients`): based on the client's API key if it has a valid one, and otherwise
+its network."""
 
 ACCOUNT = "x-nodegate-account"
 """In HAProxy's response to a gRPC call from the relay: the id of the client against whose limit on open streams the
@@ -58,11 +61,12 @@ ANNOUNCED = "x-nodegate-announced"
 and the server id and name of a node that has it."""
 
 SHOWN_TO = "x-nodegate-shown-to"
-"""Sent with `ANNOUNCED`: the sessions of the clients that will see the announced block, or `-` for none. If this header
-is absent, all clients see the block."""
+"""From the relay, when it reports a block that it is about to announce to subscribers: the sticky sessions of the
+clients that will see the block, or `-` for none. If this header is absent, all clients count as having seen it."""
 
 REORG = "x-nodegate-reorg"
-"""Sent with `ANNOUNCED`: 1 if the announced block replaces blocks that were announced earlier."""
+"""From the relay, when it reports a block that it is about to announce to subscribers: 1 if the block replaces ones
+that were announced earlier."""
 
 FLOOR = "x-nodegate-floor"
 """To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
@@ -77,8 +81,8 @@ state (see `contract.referrals`). It also marks a client's request that the rela
 decision."""
 
 GRADES = "x-nodegate-grades"
-"""Response header of a request that the relay has sent again to compare results: one digit per lookup, from 0 (missing)
-to 3 (complete)."""
+"""Response header with which the relay compares two nodes' responses. It has one digit for each requested item, such as
+a transaction, from 0 (not found) to 3 (complete)."""
 
 SERVER = "x-nodegate-server"
 """The name of the server for a request: the one that HAProxy has chosen, or the one that the relay wants for its own
@@ -86,22 +90,22 @@ read."""
 
 ANSWERED = "x-nodegate-answered"
 """Response header with the id and name of the server that has responded. For a call from the relay, the discarded
-attempts follow. If the request had the header `PICK`, the value is only the node's id."""
+attempts follow. If the relay has pinned the request to one node, the value is only the node's id."""
 
 PICK = "x-nodegate-pick"
-"""From the relay: pins a call to one node of its lane, in the form `0 0 =SERVER`. If the lane lacks that node, the
-response has this header.
+"""From the relay: pins a call to one node of its lane, in the form `0 0 =SERVER`. If the lane lacks that node, HAProxy
+responds with a 404 that has this header.
 
-A relay of 0.6.0 also sends `SEED POSITION`, possibly with ` primary`. The response's header then lists the lane: the
-number of its nodes, and their names."""
+A relay of release 0.6.0 may send `SEED POSITION` instead, possibly with ` primary`, to list the lane's nodes. HAProxy
+then returns their number and names in this header."""
 
 TRIED = "x-nodegate-tried"
-"""A request's discarded attempts (`contract.attempts`). In a response, it asks the relay's executor to retry the
-request."""
+"""A request's discarded attempts (`contract.attempts`). In a response, it asks the relay to retry the request."""
 
 WAITED = "x-nodegate-waited"
-"""Milliseconds for which a request has waited for nodes that are behind. Only the executor (the relay's retry loop)
-sends this header with each attempt. The response has the new total."""
+"""Milliseconds for which a request has waited for nodes that are behind. The relay sends it with each attempt of a
+request that it can retry, and HAProxy returns the new total in the response, so that one time limit covers all
+attempts."""
 
 RESENT = "x-nodegate-resent"
 """From the relay: the hash of the request's transaction, which an earlier request may have delivered to a node."""
@@ -110,7 +114,7 @@ ONCE = "x-nodegate-once"
 """From the relay: HAProxy must not retry this call, because the relay has to know whether a node has received it."""
 
 URGENT = "x-nodegate-urgent"
-"""From the relay: HAProxy puts this call at the front of any queue, because admitted requests or streams wait for its
+"""From the relay: HAProxy puts this call at the front of any queue, because clients' requests or streams wait for its
 result."""
 
 BALANCED = "x-nodegate-balanced"
@@ -125,7 +129,8 @@ QUORUM = "x-nodegate-quorum"
 raised."""
 
 SOURCE = "x-nodegate-source"
-"""To the relay: the id of the node that responded. The header for clients may be disabled, or show an alias."""
+"""To the relay: the id of the node that responded. The relay cannot use the public header that names the node, which
+may be disabled or contain an alias."""
 
 DECISION = "x-nodegate-decision"
 """The guard's decision on a request that the relay sends back, in base64. If it is absent, HAProxy validates the
@@ -151,12 +156,12 @@ batch accordingly."""
 
 FILL = "x-nodegate-fill"
 """Marks a miss of the head cache that HAProxy fetches through the relay, because the response is expected to exceed
-HAProxy's buffer. The value is the guard's state from the cache lookup, which the relay sends back unchanged (see
-`caching.cache`)."""
+HAProxy's buffer. The value is the guard's opaque description of the miss. The relay sends it back unchanged, so that
+the guard can store the response (see `caching.cache`)."""
 
 POOLED = "x-nodegate-pooled"
-"""From the relay: an old HAProxy worker may refuse this request, because the relay then sends it again on a new
-connection."""
+"""From the relay: the request comes over a pooled keep-alive connection. An HAProxy worker that is stopping after a
+reload is allowed to refuse it, because the relay then resends it on a new connection."""
 
 LOGGED = "x-nodegate-logged"
 """In a response from the relay: the request is already in the access log, so HAProxy need not log it again."""
@@ -165,24 +170,27 @@ WORKER = "x-nodegate-worker"
 """The process id of the HAProxy that carries the request."""
 
 POLICY_VERSION = "x-nodegate-policy-version"
-"""The version of the policy that admitted a WebSocket or an event stream. To another gateway: its checksum."""
+"""The version of the policy that admitted a WebSocket or an event stream. In a request forwarded to another gateway,
+the header has a checksum of the sender's policy version instead."""
 
 HOME_KEY = "x-nodegate-home-key"
 """In a request forwarded to a home gateway: the client's network and the pool, which form the key under which that
 gateway is assigned to the client."""
 
 JUDGES_HOMES = "x-nodegate-judges-homes"
-"""In a health check of another gateway: the sender decides for itself whether that gateway is dead or cut off from the
-cluster."""
+"""Marks a health check from a gateway that uses heartbeats to detect peers whose daemon is dead or cut off from the
+cluster. Release 0.6.0 does not, and omits this header, so such a peer must fail its health check instead."""
 
 EVENT_STREAM = "x-nodegate-event-stream"
-"""To the relay: the request opens an event stream, which has to outlive its node."""
+"""To the relay: the request opens an event stream, which the relay must continue from another node if its node
+fails."""
 
 GRPC = "x-nodegate-grpc"
 """Why a gRPC call goes through the relay (`nodegate.haproxy.config.relay.grpc`)."""
 
 CALL, STREAM = "call", "stream"
-"""The values of `GRPC`: a short call, or a stream that stays open."""
+"""The values of the header that says why a gRPC call goes through the relay: it is a short call, or a stream that stays
+open."""
 
 HISTORY_RETRY = "x-nodegate-history-retry"
 """From the relay: send this call to the least-pruned nodes, because another node lacked the data."""
@@ -195,12 +203,15 @@ SUBSCRIPTION_LIMIT = "x-nodegate-subscription-limit"
 """How many subscriptions and filters the client may have."""
 
 HITS = "x-nodegate-hits"
-"""From the relay: the decision on calls that it has served from the persistent cache, in base64, so that HAProxy can
-charge them. The relay adds it to the calls' response, or sends it in a separate, empty request. HAProxy's response to
-that request has this header if the calls are within the client's limits."""
+"""From the relay: the guard's decision, in base64, on calls that were served from the persistent cache, so that HAProxy
+can charge the client for them.
+
+The relay adds the header to its response, or sends it in a separate, empty request. HAProxy's response to such a
+request has this header only if the calls are within the client's limits."""
 
 UNFINALIZED = "x-nodegate-unfinalized"
-"""From the relay: `HASH=HEIGHT` for each requested hash that is not final yet."""
+"""From the relay: `HASH=HEIGHT` for each requested hash whose block is not finalized yet, so that HAProxy can bypass
+the persistent cache for it."""
 
 UNITS = "x-nodegate-units"
 """To the relay: the client's cost units in the last 10 s, which determine its place in the queues."""

@@ -29,8 +29,8 @@ HITS_PER_UNIT = 10
 """Number of cache hits that together cost a client one compute unit."""
 
 OVER_LIMIT_RULE = "cost-over-limit"
-"""The name of the rule that refuses a request which alone costs more than the client's rate limit. This refusal is not
-charged, because the charge would use up so small a limit."""
+"""The name of the rule that refuses a request which alone costs more than the client's rate limit. The refusal itself
+costs the client nothing: with so low a rate limit, even the usual charge for a refusal could exhaust it."""
 
 EVIDENCE_TIMEOUT = 30
 """Seconds that a node may take to respond to one of the persistent cache's own requests."""

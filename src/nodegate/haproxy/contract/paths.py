@@ -64,7 +64,7 @@ class Paths:
     good_config = _File("haproxy.cfg.good")
     """The last configuration that HAProxy accepted."""
     stopped_config = _File("stopped.cfg")
-    """The configuration at the last graceful stop, for a start at which no new one can be written."""
+    """The configuration at the last graceful stop. HAProxy starts with it if a full disk prevents writing a new one."""
     new_config = _File("haproxy.cfg.new")
     """A configuration that is still to be validated."""
     runtime_socket = _File("haproxy.sock")
@@ -76,7 +76,8 @@ class Paths:
     health_socket = _File("health.sock")
     """HTTP on a UNIX socket: health checks, each with a PROXY header."""
     challenges_socket = _File("challenges.sock")
-    """HTTP on a UNIX socket: ACME challenges, one at a time, that may be another gateway's."""
+    """HTTP on a UNIX socket: the frontend that asks the cluster's other gateways for the response to an ACME challenge,
+    one challenge at a time."""
     calls_socket = _File("calls.sock")
     """HTTP on a UNIX socket: requests that the relay sends back on behalf of clients."""
     subscriptions_socket = _File("subscriptions.sock")
@@ -89,7 +90,7 @@ class Paths:
     """Where a new `requests_socket` is created, to replace the previous one atomically."""
     ready_socket = _File("ready.sock")
     """A link to `requests_socket`, for requests that HAProxy can also serve without the relay. The link is missing
-    while the relay restarts, so that they do not wait."""
+    while the relay restarts, so that these requests go straight to a node instead of waiting."""
     restart_socket = _File("restart.sock")
     """HTTP on a UNIX socket: where requests that need the relay wait while it restarts."""
     reads_socket = _File("reads.sock")
@@ -103,7 +104,8 @@ class Paths:
     providers_socket = _File("providers.sock")
     """HTTP on a UNIX socket: the frontend that rewrites requests for a provider's node."""
     providers_by_header_socket = _File("providers-by-header.sock")
-    """Like `providers_socket`, for pools that identify the selected node by an internal header instead of Host."""
+    """HTTP on a UNIX socket: the frontend that rewrites requests for a provider's node, in pools that name the selected
+    node in an internal header instead of Host."""
     usage_socket = _File("usage.sock")
     """HTTP on a UNIX socket: the daemon's listener for clients that read their key's usage."""
     peers_socket = _File("peers.sock")

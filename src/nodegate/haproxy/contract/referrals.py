@@ -43,7 +43,7 @@ class Cause(StrEnum):
     """Before an attempt: HAProxy does not know which node load balancing gives the client, in a pool with third
     parties."""
     FAULT = auto()
-    """The node has failed; `Referral.fault` says how."""
+    """The node has returned an error that another node may not return. `Referral.fault` has the error's class."""
     LOOKUP = auto()
     """The responding node has not found an item that another node may have."""
     HISTORY = auto()
@@ -69,29 +69,30 @@ class Action(StrEnum):
     RETRY = auto()
     """Discard the response, and have HAProxy send the request to `Instruction.server_id`."""
     REPEAT = auto()
-    """Reject the response, and leave any retry to the executor (the relay's retry loop), if the request came from
-    there."""
+    """Reject the response without a retry by HAProxy. If the request came through the relay, the relay may then send it
+    again."""
     RESPOND = auto()
     """Replace the node's response with the one in the instruction."""
     CONFIRM = auto()
     """Replace the node's error with a success, because the node has the resent transaction."""
     EXHAUSTED = auto()
-    """Tell the executor (the relay's retry loop) that no attempt is left."""
+    """Do not send this retry to any node, and notify the relay, from which it came, that no node or attempt is left."""
 
 
 class RecordText(Struct, frozen=True, kw_only=True):
     """The guard's snapshot of a pool's nodes and of one client (the *record*), unparsed, as `record.lua` writes it."""
 
     floor: str = ""
-    """Lines on the newest block that the client has seen, and on which nodes have it (`writeState` in
-    `guard/routing/monotonic.zig`). Empty if monotonic reads do not apply."""
+    """The guard's monotonic-read state: the newest block that the client has seen, and a line per node that says
+    whether it has that block (`writeState` in `guard/routing/monotonic.zig`). Empty if monotonic reads do not apply."""
     by_block: str = ""
-    """A line `ID PREFERRED HAS_BLOCK SERVER` per candidate node for the required block (`luaNodesByBlock` in
-    `guard/routing/block_routing.zig`)."""
+    """Which nodes have the block that the request requires, as a line `ID PREFERRED HAS_BLOCK SERVER` per node. A node
+    is preferred unless it is a backup or deprioritised. See `luaNodesByBlock` in `guard/routing/block_routing.zig`."""
     is_plausible: bool = False
     """True if the required block is close enough to the head to be worth waiting for."""
     servers: str = ""
-    """A line `ID SERVER FLAGS` for each node that the other fields or the query name. See `Flag`."""
+    """A line `ID SERVER FLAGS` for each node in this snapshot. For example, `3 a ut` says that server `a` is up and
+    trusted (see `Flag`)."""
     stamp: str = ""
     """The guard's clock when it described the nodes. The relay sends it back with the result of its next probe, so that
     the guard knows the earliest time at which the node can have responded."""
@@ -101,22 +102,24 @@ class RecordText(Struct, frozen=True, kw_only=True):
     seen: int = 0
     """The newest block that the client is known to have seen, if the request reads logs."""
     has_late_nodes: bool = False
-    """True if a trusted node of the pool was seen indexing a block's logs late."""
+    """True if a trusted node of the pool was seen to have a block before it had indexed all of the block's logs."""
     has_checked_logs: bool = False
     learned: int | None = None
-    """The block height that the guard has read from the node's response in `RecordQuery.text`, if any."""
+    """The block height that the guard has read from a node's response to a probe, if the relay's query included such a
+    response."""
     listing: str | None = None
-    """The lane's server names, separated by spaces, if the query has asked for a listing. No other field is then
-    set."""
+    """The names of the servers in the request's lane, separated by spaces, if the relay has asked only for these. No
+    other field is then set."""
     tagged_height: int = 0
-    """The height of the newest block that the client has received for the block tag in `RecordQuery.tagged`."""
+    """The height of the newest block that the client has received for a block tag such as `finalized`, if the relay has
+    asked about that tag."""
     tagged_digest: int = 0
-    """A digest of the hash of the block at `tagged_height`."""
+    """A digest of the hash of the newest block that the client has received for a block tag such as `finalized`."""
 
 
 class Flag(StrEnum):
-    """A property of a server, as a letter in `RecordText.servers`. HAProxy sends the last five, which describe lane
-    membership, only if the relay may have to choose a node for a retry."""
+    """A property of a server, as a letter in HAProxy's description of the nodes for the relay. The flags for lane
+    membership are sent only if the relay may have to choose a node for a retry."""
 
     UP = "u"
     """The server is up in the request's lane."""
@@ -155,14 +158,14 @@ class Referral(RecordText, frozen=True, kw_only=True):
     target: str = ""
     headers: str = ""
     body: bytes | None = None
-    """The request's body; None if it is not needed, or too large for HAProxy to keep. Before an attempt, it may be only
-    the beginning."""
+    """The request's body; None if it is not needed, or too large for HAProxy to keep. If the request has not been sent
+    to a node yet, a large body is truncated to what HAProxy has buffered."""
     client: str = ""
     peer: str = ""
     request_id: str = ""
     connection: str = ""
     affinity: str = ""
-    """What load balancing hashes, if the client sticks to one node."""
+    """The client's sticky session key, which HAProxy hashes to choose its node; empty without a sticky session."""
     ticket: str = ""
     """The guard's state for monotonic reads (`Var.FLOOR`): chiefly the newest block that the client had seen when the
     attempt began."""
@@ -177,8 +180,8 @@ class Referral(RecordText, frozen=True, kw_only=True):
     has_executor: bool = False
     may_hide_gap: bool = False
     is_just_sent: bool = False
-    """True if all items that the request looks up were recently sent through this gateway. Set only if some nodes have
-    more history than others."""
+    """True if all transactions that the request looks up were recently submitted through this gateway, so that no node
+    can have pruned them. Set only if some nodes have more history than others."""
     referred: bool = False
 
     # The request's attempts and routing state so far.
@@ -210,19 +213,20 @@ class Referral(RecordText, frozen=True, kw_only=True):
     is_rechecked: bool = False
     fault: str = ""
     alternatives: str = ""
-    """The ids of the nodes that may have what the response lacks, best first."""
+    """The server ids of the nodes that may have an item, such as a transaction, that the responding node has not found.
+    They are separated by spaces, the most promising first."""
     grades: str = ""
-    """How complete each lookup's result is, as one digit from 0 (missing) to 3 (complete): `Grade` in
-    `guard/failover/sightings.zig`."""
+    """How complete the response is, as one digit for each requested item, such as a transaction: from 0 (not found) to
+    3 (complete). See `Grade` in `guard/failover/sightings.zig`."""
     is_usable: bool = False
-    """True if the response is acceptable though incomplete, such as a pending transaction. Only a better response may
-    replace it."""
+    """True if the response is acceptable though incomplete, such as a pending transaction. The relay replaces it only
+    with a more complete one, such as the same transaction in a block."""
     may_be_old: bool = False
-    """True if the node has not found an item that may be old enough to have been pruned. Any item may be, unless a
-    client has recently submitted it through this gateway."""
+    """True if the node has not found a requested item, such as a transaction, and may have pruned it. Every item counts
+    as possibly that old, unless a client has recently submitted it through this gateway."""
     lacks_old_item: bool = False
-    """True if the node has not found a possibly old item, in a lookup that HAProxy had diverted from the least-pruned
-    nodes to the whole pool. A least-pruned node has to confirm the "not found"."""
+    """True if the node has not found an item by its hash, and the "not found" is final only if it comes from a
+    least-pruned node. HAProxy lets pruned nodes try such lookups first, because most items are recent."""
     needs_heads: bool = False
     """True if the relay should ask the nodes for their heads, and retry a "not found" at the highest (`compare_heads`
     in the policy)."""
@@ -237,8 +241,8 @@ class Referral(RecordText, frozen=True, kw_only=True):
 
 
 class RecordQuery(Struct, frozen=True, kw_only=True):
-    """The relay's request for a new snapshot of the nodes. It may also report a probe's result, which the guard applies
-    first."""
+    """The relay's request for a new snapshot of the nodes. It may include a node's response to a probe, from which the
+    guard updates that node's height before it takes the snapshot."""
 
     pool: str
     backend: str
@@ -257,29 +261,34 @@ class RecordQuery(Struct, frozen=True, kw_only=True):
     """The name of a server that has not responded to the relay's probe."""
     learn: str = ""
     """Asks the guard to learn a node's height from the probe response in `text`. The format is
-    `ID|SERVER|STAMP|EVIDENCE|FIELD`."""
+    `ID|SERVER|STAMP|EVIDENCE|FIELD`: the server's id and name, the guard's clock before the probe, `head` or `present`
+    for a probe of the head or of a given block, and the response field with the height."""
     text: bytes = b""
     listing: str = ""
-    """If set, HAProxy returns only the names of the servers in the request's lane, best first. `all` includes the
-    backups. `balanced` includes them only if no primary is up."""
+    """If set, HAProxy returns only the names of the servers in the request's lane, trusted primaries first. `all`
+    includes the backups. `balanced` includes them only if no primary is up."""
     seed: int = 0
-    """The offset by which equally ranked servers are rotated in a listing."""
+    """The offset by which HAProxy rotates equally ranked servers when it lists a lane's servers, which spreads the load
+    over them."""
     tagged: str = ""
-    """`TAG CLIENT`, if a client is about to get the height in `block` for a tag such as `finalized`. The guard
-    remembers and returns the highest block that this client has got for the tag, so that the relay can keep it from
-    going backwards. If `release` is set, a lower block replaces the remembered one."""
+    """Reports that a client is about to receive a block for a tag such as `finalized`, in the form `TAG CLIENT`. The
+    field `block` has the height.
+
+    The guard returns the highest block that this client has received for the tag, so that the relay can keep the tag
+    from going backwards. If `release` is set, the guard remembers the reported block even if it is lower."""
     digest: int = 0
-    """A digest of the hash of the block that `tagged` reports."""
+    """A digest of the hash of the block that a client is about to receive for a tag such as `finalized`."""
 
 
 class Instruction(Struct, frozen=True, kw_only=True):
-    """The relay's routing decision, for HAProxy to carry out. The fields from `ticket` to `unindexed` overwrite the
-    request's variables (`Var`); "-" removes a variable."""
+    """The relay's routing decision, for HAProxy to carry out. Fields with routing state, such as the next server,
+    overwrite the request's HAProxy variables. An empty value leaves a variable unchanged, and "-" removes it."""
 
     action: Action = Action.PROCEED
     ticket: str = ""
-    """The request's new state for monotonic reads (`Var.FLOOR`), against which the guard checks the next response. "-"
-    lets that response be older than what the client has seen, though its block still counts as seen."""
+    """The request's new state for monotonic reads (`Var.FLOOR`), against which the guard checks the next response. The
+    value "-" makes the guard accept that response even if it is older than what the client has seen. The guard still
+    records the response's block as seen."""
     tried: str = ""
     ahead: str = ""
     """The server for the next attempt."""
@@ -290,8 +299,8 @@ class Instruction(Struct, frozen=True, kw_only=True):
     waited: int = 0
     """Total milliseconds for which the request has waited for lagging nodes so far."""
     log_check: str = ""
-    """`late` if the relay has found a trusted node that has a block, but has not indexed all of its logs; `complete` if
-    it has checked and found none. Empty if it has not checked."""
+    """The result of checking whether the nodes have indexed a block's logs: `late` if a trusted node had the block but
+    not all of its logs, otherwise `complete`. Empty if the relay has not checked."""
     refusal: str = ""
     """The message of the error that the client gets, unless a further attempt follows."""
     server_id: int = 0

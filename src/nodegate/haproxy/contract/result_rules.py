@@ -6,8 +6,8 @@ from __future__ import annotations
 from msgspec import Struct
 
 Argument = tuple[tuple[str, ...], ...]
-"""The path to an argument. Each step lists its spellings: a position, or names. Empty if the method has no such
-argument."""
+"""The path to an argument within a call's `params`. Each step lists the alternative keys at that level: an array index
+for positional parameters, or names for named ones. Empty if the method has no such argument."""
 
 
 class FillRule(Struct, frozen=True, kw_only=True):
@@ -40,9 +40,9 @@ class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """True if a successful result may lack parts, so that the relay must search it for gaps."""
     options: tuple[Argument, ...] = ()
     new_texts: tuple[str, ...] = ()
-    """Strings in a result which show that the node may be behind."""
+    """Strings in a result which indicate that the node may be behind."""
     old_texts: tuple[str, ...] = ()
-    """Strings in a result which show that the node has pruned some of the data."""
+    """Strings in a result which indicate that the node has pruned some of the data."""
     index_texts: tuple[str, ...] = ()
     cursor: Argument = ()
     cursor_is_height: bool = False

@@ -27,7 +27,7 @@ _BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
 
 
 class Encoding(StrEnum):
-    """How JSON-RPC writes an argument."""
+    """How an argument from a URL is encoded in the JSON-RPC call that it is translated to."""
 
     JSON = auto()
     """The JSON value from the URL, unchanged."""
@@ -41,14 +41,14 @@ class Encoding(StrEnum):
 
 
 def method_of(target: str) -> str:
-    """The method that a request's path and query call."""
+    """Return the name of the method that a URL calls, such as `block` for `/block?height=5`."""
     return unquote(target.partition("?")[0]).rpartition("/")[2]
 
 
 def to_json_rpc(target: str, arguments: Mapping[str, str]) -> bytes:
     """Translate a URL's path and query into the body of a JSON-RPC call. `arguments` has the `Encoding` of each of the
-    method's arguments; like nodes, this ignores other names and empty values. Raises Malformed, with a message that
-    quotes nothing from the query."""
+    method's arguments. Unknown and empty query parameters are ignored, as nodes ignore them. Raises Malformed, with a
+    message that quotes nothing from the query."""
     params = {}
     for name, text in _given(target.partition("?")[2], arguments).items():
         if text in {"", "null"}:
@@ -63,12 +63,13 @@ def to_json_rpc(target: str, arguments: Mapping[str, str]) -> bytes:
 
 
 def refusal_for(error: Malformed) -> Refusal:
-    """The refusal of a request for which `to_json_rpc` has raised `error`."""
+    """Build the refusal for a call in a URL that could not be translated to JSON-RPC because of `error`."""
     return Refusal(rule="query", status=400, code=INVALID_PARAMS, reason=str(error))
 
 
 def _given(query: str, arguments: Mapping[str, str]) -> dict[str, str]:
-    """The decoded values of the arguments in `query`. Refuses what servers read in different ways."""
+    """Return the percent-decoded values of the method's `arguments` in a query string. Raises Malformed for an
+    ambiguous query: one with a semicolon, an invalid escape or a repeated argument."""
     if ";" in query or _BAD_ESCAPE.search(query):
         raise Malformed("the query string is not percent-encoded correctly")
     given: dict[str, str] = {}

@@ -10,8 +10,8 @@ class Var(StrEnum):
     """The names of HAProxy's variables, grouped by the module that mainly uses them. To find all writers, search for
     `set.*Var.NAME`.
 
-    `sess` variables last for a connection, `txn` variables for a request and its response. A value is its name in lower
-    case."""
+    `sess` variables last for a connection, `txn` variables for a request and its response. Each variable is named after
+    its member: `NEXT_SERVER` is `txn.next_server`."""
 
     # The client and the pool (`listeners`, `pool_lookup`).
     SESS_CLIENT = "sess.client"
@@ -21,7 +21,8 @@ class Var(StrEnum):
     CLIENT = "txn.client"
     """The client's address: the connection's, or the one that trusted proxies report."""
     ROUTE = "txn.route"
-    """The route that the request has matched, from a routes map: POOL/DEPTH/KIND."""
+    """The route that the request has matched, from a routes map: `POOL/DEPTH/KIND`, where DEPTH is the number of path
+    segments to strip."""
     POOL = "txn.pool"
     DEPTH = "txn.depth"
     """The number of leading path segments to strip."""
@@ -71,7 +72,7 @@ class Var(StrEnum):
     METHOD = "txn.method"
     """The name of the called method."""
     RATED = "txn.rated"
-    """The key of the method's counters, if it has rate limits."""
+    """The stick table key under which the method's calls are counted, if the method has its own rate limits."""
     PAIR = "txn.pair"
     """The key `ACCOUNT|METHOD` of the counters for a method's per-client rate limits."""
     RULE = "txn.rule"
@@ -84,13 +85,15 @@ class Var(StrEnum):
     AUTHORIZATION_KEY = "txn.authorization_key"
     """The API key that was in the Authorization header."""
     ONLY_KEYED = "txn.only_keyed"
-    """The key of the method's counters, if the request needs only the rules for API keys."""
+    """Set to `POLICY/METHOD` if the request has an API key, but needs no other special handling, such as per-method
+    rate limits."""
     CHARGED = "txn.charged"
     """The result of reserving the request's calls in its API key's quota. Normally it is a token `charged:...` by which
     the calls are billed once served. The bare word `charged` means that there is nothing to bill, as for a retry. Any
     other value names the quota rule that refuses the request."""
     TUNNEL = "txn.tunnel"
-    """The API key's name and the connection, for a WebSocket that is tunnelled directly to a node."""
+    """The API key's name and HAProxy's stream id, for a long-lived request such as a WebSocket to a node. It is tracked
+    in a stick table, so that the daemon can find and close the key's streams."""
 
     # The choice of a backend by lane and trust (`backend.credentials`).
     LANE = "txn.lane"
@@ -99,7 +102,8 @@ class Var(StrEnum):
     """Whether the request prefers or requires trusted nodes (`TrustNeed`), in a pool with third parties."""
 
     OWN_KEY = "txn.own_key"
-    """The client's original `HASH_KEY`, saved before a retry is steered to a trusted node (`retries.preference`)."""
+    """A copy of the client's sticky session key, for a call that prefers trusted nodes. Steering a retry overwrites the
+    original, and this copy lets the call fall back to the client's sticky node (`retries.preference`)."""
 
     # Requests that return from the relay (`relay.handover`).
     PEER = "txn.peer"
@@ -123,9 +127,10 @@ class Var(StrEnum):
     AT_NODES = "txn.at_nodes"
     """The number of the lane's requests that are not queued, including this one."""
     BACKLOG = "txn.backlog"
-    """The number of unfinished requests that found a queue when they arrived."""
+    """The number of the lane's unfinished requests that arrived while others were queued."""
     COMPLETED = "txn.completed"
-    """The number of recently completed requests that had found a queue, plus 1 because it is a divisor."""
+    """The lane's recent throughput under load: the number of completed requests that had arrived while others were
+    queued. 1 is added to avoid a division by zero."""
 
     # Retries and pinned nodes (`retries.failover`).
     TRIED = "txn.tried"
@@ -137,7 +142,8 @@ class Var(StrEnum):
     LOOKUPS = "txn.lookups"
     """The items, such as transactions, that the request looks up (`Request` in guard/failover/lookups.zig)."""
     OWN_NODE = "txn.own_node"
-    """`ID HEIGHT SERVER` of the node that load balancing chooses, in a pool with third parties."""
+    """The client's sticky node in a pool with third parties, as the relay has found it: `ID HEIGHT SERVER`, where
+    HEIGHT is the node's head."""
     PICK = "txn.pick"
     """The value of the header `PICK`, with which the relay asks for one particular node."""
     PINNED = "txn.pinned"
@@ -149,9 +155,11 @@ class Var(StrEnum):
     INVALID = "txn.invalid"
     """The server and the status of a third party's invalid response."""
     SUSPECTS = "txn.suspects"
-    """The servers that have returned an invalid response which the request cannot have provoked."""
+    """The third parties' servers that have returned an invalid response through no fault of the request. It counts
+    against them if another node then serves the request."""
     HELD_BACK = "txn.held_back"
-    """The server of a volunteer's gateway that has not taken the request."""
+    """The name of a volunteer's server that has not served the request because of its rate limit, quota or
+    allowlist."""
 
     # Resending of transactions (`retries.transactions`).
     TRANSACTION = "txn.transaction"
@@ -173,7 +181,8 @@ class Var(StrEnum):
     WAITED = "txn.waited"
     """Total milliseconds for which the request has waited for lagging nodes."""
     REFERRED = "txn.referred"
-    """Set on a copy of a client's request that the relay sends while it makes a routing decision for the original."""
+    """Set on a copy of a client's request that the relay sends to fetch a second response, while HAProxy holds the
+    first one and waits for the relay's decision."""
     IN_DOUBT = "txn.in_doubt"
     """Set if Lua still has to check or replace the response in the `http-response` phase. The value is the server's
     name if the response came too late for the `tcp-response` checks. It is `=` if a check is unfinished, or the relay's
@@ -240,9 +249,9 @@ class Var(StrEnum):
     with which the relay has HAProxy charge and log those calls (see `relay.finalized`)."""
     FILL = "txn.fill"
     """Set on a miss of the head cache that returns from the relay, through which HAProxy fetches large responses. The
-    value is the guard's state from the original request's cache lookup."""
+    value is the guard's description of the original miss, which it needs to store the response."""
     RESPONDER = "txn.responder"
-    """The id and name of the server whose response the relay has fetched for this request."""
+    """The id and name of the server from which the relay has fetched a response to replace the first node's."""
     STORED = "txn.stored"
     """A dummy target for `set-var` rules that run only for a side effect, such as storing the response. Nothing reads
     it."""
@@ -266,14 +275,16 @@ class Var(StrEnum):
     """The server for the next attempt, which overrides load balancing. Usually its node has a new block that others may
     lack."""
     BALANCED = "txn.balanced"
-    """Set if the request must not follow the client's last transaction to that node (`WRITTEN_TO`)."""
+    """Set to route the request by plain load balancing. Otherwise, a client that has just sent a transaction is routed
+    to the node that received it."""
     WRITING_KEY = "txn.writing_key"
     """The sticky session name `key:NAME` of the API key that sends a transaction. The receiving node is remembered
     under it, so that the key's reads from other addresses go there too."""
     WRITTEN_TO = "txn.written_to"
     """The server that has just taken a transaction from the client."""
     SERVING = "txn.serving"
-    """The servers that offer the request's method, separated by commas, if several others do not."""
+    """The servers that offer the request's method, separated by commas. It is set only if several of the pool's nodes
+    lack the method."""
     REQUIRED = "txn.required"
     """Set if the request requires a block that some nodes may lack."""
     READS_LOGS = "txn.reads_logs"
@@ -285,8 +296,8 @@ class Var(StrEnum):
     """The servers that may not have indexed the logs that the request reads."""
 
     HISTORY_LANE = "txn.history_lane"
-    """The original lane of a lookup by hash that HAProxy has diverted from the least-pruned nodes to the whole pool. A
-    "not found" is retried at that lane's nodes (see `retries/pruned.py`)."""
+    """The name of the least-pruned nodes' lane, for a lookup by hash that HAProxy first lets any node try, because most
+    items are recent. A "not found" is retried at that lane's nodes (see `retries/pruned.py`)."""
 
     # Monotonic reads (`monotonic`).
     FLOOR = "txn.floor"
@@ -326,24 +337,25 @@ class Var(StrEnum):
     FLAT = "txn.flat"
     """The route that the request would match if doubled slashes were removed from its path."""
     WEIGHTED = "txn.weighted"
-    """The weighted route to pick a target from."""
+    """The matched route, if it splits its traffic between several targets by weight."""
     BUCKET = "txn.bucket"
     """The random number that selects one target of a weighted route."""
     TREATMENT = "txn.treatment"
     """The id of the route's *treatment*: its options for rewriting, redirects and access."""
     STRIP = "txn.strip"
-    """Characters to strip from the path."""
+    """The number of leading characters to strip from the path."""
     NEW_PATH = "txn.new_path"
     """The rewritten path that the node gets."""
     PREPEND = "txn.prepend"
     REDIRECT = "txn.redirect"
     """The status of the redirect."""
     X = "txn.x"
-    """The first of two parts of the request that are inserted into a redirect's Location. `Y` is the second."""
+    """The request's path or host, as the value of the first placeholder in a redirect's Location template. `Y` fills
+    the second placeholder."""
     Y = "txn.y"
     LOCATION = "txn.location"
     URL = "txn.url"
-    """The requested URL."""
+    """The requested URL, which is compared with a redirect's target to detect a loop."""
     LOOP = "txn.loop"
     """Set if the redirect would lead back to the requested URL."""
     QUERY = "txn.query"
@@ -372,13 +384,13 @@ class Var(StrEnum):
     TLS_NAME = "txn.tls_name"
     """The SNI name, unless the node has only an IP address."""
     KEY_FORMS = "txn.key_forms"
-    """The strings to mask in the node's responses (`key_mask`)."""
+    """The encoded forms of the provider's API key, which HAProxy masks in the node's responses (`key_mask`)."""
 
     # Providers' quotas and rate limits (`providers.quotas`).
     TERMS = "txn.terms"
     """The provider's limits (`quotas.Term`)."""
     METER = "txn.meter"
-    """The key of the call counter: the node and this process."""
+    """The stick table key `NODE|PID` under which this HAProxy process counts its calls to a provider's node."""
     NOW = "txn.now"
     """The current time, in seconds since the epoch."""
     COUNTED = "txn.counted"

@@ -5,9 +5,9 @@ snapshot of the nodes and the client. The *executor* is the relay's retry loop. 
 `home` in the code) is the one that sticky sessions give it. `floors` defines *floor*, *open read* and *ticket*.
 
 - `decide`: from a referral to an instruction. Start reading here.
-- `selection`: the node for an attempt. It waits by the policies `blocks`, `floors`, `history` and `logs`.
-- `steps`: the ways to make a further attempt, which `faults`, `lookups`, `heads`, `history`, `floors` and `logs` ask
-  for.
+- `selection`: the node for an attempt. It may wait for one with the requested blocks (`blocks`), the blocks that the
+  client has seen (`floors`), old data (`history`) or indexed logs (`logs`).
+- `steps`: carries out the retries that the other modules choose.
 - `preference`: calls that prefer trusted nodes.
 - `context`: one referral's state, and its requests to nodes. `record`: what the guard knows; pure.
 - `ports`: the I/O that the policies need. `gateway` implements it, and `handler` serves the referrals.

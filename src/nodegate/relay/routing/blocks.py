@@ -24,7 +24,8 @@ def lane_nodes(ctx: RoutingContext, *, takes_any: bool = False) -> list[Node]:
     """List the lane's nodes that may serve the request, the client's sticky node first.
 
     Backups and deprioritised nodes are included only if `takes_any` is set or no other node is left. Nodes that have
-    returned an error are left out while others remain, or the request would not wait for the others."""
+    already returned an error for this request are listed only as a last resort, so that it waits for a working node to
+    catch up instead."""
     record = ctx.record
     own = record.nodes.get(ctx.own.server) if ctx.own else None
     # A pinned request, such as one of a quorum read, may use only its chosen node.
@@ -46,8 +47,9 @@ async def await_block(ctx: RoutingContext) -> None:
     suggested = ctx.next_server
     ctx.next_server = ""
     await ctx.find_own_node()
-    # Do not wait if the lane is empty: HAProxy's own error says more. Nor if it has only third parties that are not
-    # this client's sticky node: load balancing then chooses, and the response is checked afterwards.
+    # Leave the request to HAProxy if there is no node to wait for. With an empty lane, HAProxy returns a more specific
+    # error. With only third parties, none of them the client's sticky node, load balancing picks one, and HAProxy
+    # checks afterwards that it had the required block.
     if not ctx.record.text.lane_size or (ctx.record.text.has_third_parties and not lane_nodes(ctx)):
         return
     for look, delay in enumerate(ctx.delays(SHORT_WAIT)):
@@ -57,8 +59,8 @@ async def await_block(ctx: RoutingContext) -> None:
         if server := _known_server(ctx, nodes, suggested):
             ctx.next_server = server
             return
-        # The relay does not wait for a block far beyond the head. It still asks one node, because a development chain
-        # may jump ahead.
+        # Give up if no node is left, or after one probe if the requested block is far beyond the known head. That one
+        # probe is worthwhile because a development chain can jump many blocks ahead.
         if not nodes or (look and not ctx.record.text.is_plausible):
             break
         server = nodes[(ctx.turn + look) % len(nodes)].server
@@ -71,8 +73,8 @@ async def await_block(ctx: RoutingContext) -> None:
 
 
 def _known_server(ctx: RoutingContext, nodes: list[Node], suggested: str) -> str:
-    """Choose a server that is known to have the required block; "" if there is none. HAProxy's suggestion comes first,
-    then the client's last node, then a random one."""
+    """Choose a server that is known to have the required block; "" if there is none. The server that HAProxy has
+    `suggested` comes first, then the client's sticky node, then a random one."""
     having = {node.id: node.server for node in nodes if ctx.has_block(node.server)}
     is_usable = suggested in ctx.record.nodes and not faults.has_refused(ctx, suggested)
     if is_usable and ctx.has_block(suggested):

@@ -121,8 +121,8 @@ class Recent:
 class RoutingContext:
     """The state of one routing decision that HAProxy has requested.
 
-    The routing policies store their choices here, and the instruction copies them to the request's variables in
-    HAProxy."""
+    Choices such as the next server are collected here. The relay's reply passes them to HAProxy, which stores them in
+    the request's variables."""
 
     def __init__(self, referral: Referral, gateway: Gateway, recent: Recent) -> None:
         self.referral = referral
@@ -131,7 +131,8 @@ class RoutingContext:
         self.record = parse_record(referral)
         """The guard's latest snapshot of the nodes and the client. Each refresh or probe replaces it."""
         self.members = self.record.nodes
-        """The nodes that HAProxy listed when it requested the decision, by server name, best first."""
+        """The nodes that HAProxy listed when it requested the decision, by server name. Among the candidates for a
+        retry, trusted primaries come first."""
         self.attempts = list(parse_attempts(referral.tried))
         self.ticket = referral.ticket
         """The guard's state for monotonic reads: chiefly the newest block that the client had seen when the attempt
@@ -145,7 +146,8 @@ class RoutingContext:
         """The servers that may not have indexed the requested logs yet."""
         self.log_check = ""
         self.invited = ""
-        """A server that may serve this request even if it is a third party's, such as an archive node."""
+        """A server that is exempt from the rule that requests are not diverted to third parties, for example because
+        only it keeps the requested old data; "" for none."""
         self.turn = random.randrange(1000)
         """A random offset that spreads requests over equally suitable nodes."""
         self.own = None
@@ -171,9 +173,10 @@ class RoutingContext:
     def holdings(self) -> Mapping[str, Holdings]:
         """How much old data each node keeps, by server name.
 
-        After a "not found" for a hash that may have been pruned, there are only two ranks: 0 for the least-pruned
-        nodes, and 1 for the others. An extra entry "" with rank 0 stands for least-pruned nodes that are down, so that
-        a pruned node never seems to have the longest history."""
+        Normally this is what the daemon has published. If a lookup by hash needs a least-pruned node to confirm a "not
+        found", it is reduced to two ranks: 0 for the least-pruned nodes, and 1 for the others. A dummy server "" then
+        has rank 0 too, so that a pruned node does not seem to keep the most history while the least-pruned ones are
+        down."""
         if not self.referral.lacks_old_item:
             return self.gateway.members(self.referral.pool).holdings
         ranks = {node.server: int(not node.has(Flag.LEAST_PRUNED)) for node in self.members.values()}
@@ -222,9 +225,10 @@ class RoutingContext:
 
     @property
     def is_repeated_by_executor(self) -> bool:
-        """True if the request comes from the executor (the relay's retry loop), and the executor can retry it.
+        """True if the request has come through the relay's retry loop, and that loop can send it again.
 
-        An executor repeats reads and single transactions. It does not recognise a GraphQL query as a read."""
+        The loop resends idempotent calls and single transactions. It does not resend GraphQL queries, which are not
+        marked as idempotent."""
         if not self.referral.has_executor or (allowed := self.decision.allowed) is None:
             return False
         return allowed.idempotent or (bool(self.referral.transaction) and not self.decision.is_batch)
@@ -237,8 +241,8 @@ class RoutingContext:
     def may_detour_to(self, node: Node) -> bool:
         """True if the request may be diverted from the client's sticky node to `node`.
 
-        Third parties are normally excluded, because they could invent a result where correct nodes fail. But in a lane
-        without trusted nodes, an unexpected error fails over to them, as a lost connection does."""
+        Third parties are normally excluded, because they could invent a result where correct nodes fail. They are
+        allowed if the lane has no trusted node, and a node has returned an error that a correct node would not."""
         if node.is_trusted or node.server == self.invited:
             return True
         errors = _NODE_ERRORS.intersection((self.referral.fault, *(each.reason for each in self.attempts)))
@@ -252,8 +256,8 @@ class RoutingContext:
 
     @cached_property
     def _has_only_third_parties(self) -> bool:
-        """True if load balancing can choose only third parties in this lane. A large pool's `members` are truncated,
-        but trusted nodes are listed first."""
+        """True if load balancing can choose only third parties in this lane. HAProxy reports only some nodes of a large
+        pool, but trusted ones first, so the result is right there too."""
         balanced = [node for node in self.members.values() if node.has(Flag.BALANCED)]
         return bool(balanced) and not any(node.is_trusted for node in balanced)
 
@@ -276,20 +280,20 @@ class RoutingContext:
 
     @property
     def found(self) -> int:
-        """A score for how completely the response has found the requested items: the sum of the guard's grades, from 0
-        (missing) to 3 (complete) per item."""
+        """A score for how complete the node's response is, for comparing it with other attempts. Each requested item,
+        such as a transaction, adds from 0 (not found) to 3 (complete)."""
         return sum(map(int, self.referral.grades))
 
     def has_block(self, server: str) -> bool:
         """True if the server is known to have the last block of the requested range, and is not suspected of lacking
-        its logs. A request without a range needs no block."""
+        its logs. If the request has no range, only the condition on logs applies."""
         if server in self.unindexed:
             return False
         if not self.referral.required or server == self.next_server:
             return True
         if self.own and server == self.own.server and self.own.height >= (self.required_block or 0):
-            # The relay's own probe has found the client's sticky node high enough. That suffices even if the guard does
-            # not track this node's height.
+            # The relay's own probe has found that the client's sticky node has the required block. That suffices even
+            # if the guard does not track this node's height.
             return True
         node = self.record.nodes.get(server) or self.members.get(server)
         return node is not None and node.has(Flag.HAS_BLOCK)
@@ -344,10 +348,11 @@ class RoutingContext:
             self._count_waiting()
 
     def _count_waiting(self) -> None:
-        """Add the time that this decision has taken to the request's total wait.
+        """Add the time that this routing decision has taken to the request's total wait, which is limited to five
+        seconds.
 
-        Only decisions that wait for a node count. Otherwise the quick decisions for the many parts of a split request
-        would add up to the limit on waiting."""
+        Call it only when waiting for a node. If every routing decision counted, the quick ones for the many parts of a
+        split batch would use up the limit."""
         self.waited_ms = round(1000 * (MAX_WAIT - self._deadline + self.gateway.now()))
 
     def _query(self) -> RecordQuery:
@@ -389,8 +394,11 @@ class RoutingContext:
         return (await self.ask(server, height)).height == height
 
     async def find_own_node(self) -> None:
-        """In a pool with third parties, set `own` to the node that load balancing gives the client, by sending a head
-        request in the client's name. No other third party may serve the request."""
+        """In a pool with third parties, find the client's sticky node and store it in `own`. It is normally the only
+        third party that may serve the request.
+
+        To find it, the relay sends a request for the head with the client's session key, and sees which node
+        responds."""
         if not self.record.text.has_third_parties or self.referral.pinned or self.own:
             return
         client = self.referral.affinity or str(random.getrandbits(30))
@@ -399,15 +407,15 @@ class RoutingContext:
             self.own = OwnNode(response.server_id, asked.height or 0, response.server)
 
     async def balanced_server(self) -> str:
-        """Find the server to which load balancing sends the client; "" if unknown. Unlike `find_own_node`, this ignores
-        which node took the client's last transaction."""
+        """Find the server to which load balancing sends the client; "" if unknown. This ignores the temporary
+        redirection of a client to the node that received its last transaction."""
         client = {CLIENT: self.referral.affinity or str(self.turn), BALANCED: "1"}
         _, response = await self._ask(client, None, PROBE_TIMEOUT)
         return response.server if response else ""
 
     async def read(self, node: Mapping[str, str], request: NodeRequest, timeout: float) -> Response | None:
         """Send a cheap read, with retries, to the node that the headers in `node` select. Return None if no attempt
-        gets a response; a named server is then reported to the guard as unreachable."""
+        gets a response. If the headers name a specific server, it is then reported to the guard as unreachable."""
         pool = self.referral.pool
         deadline = self.gateway.now() + timeout / 2
         response = None

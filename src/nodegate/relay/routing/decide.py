@@ -92,13 +92,14 @@ async def _after_lookup(ctx: RoutingContext) -> Instruction | None:
     Return None to accept the response."""
     referral = ctx.referral
     # Accept a partial result, such as 8 of 10 transactions, if the relay's retry loop will fetch the rest and merge it.
-    # A plain retry would lose the 8. Newly submitted transactions are still searched for here, because only the guard
-    # knows which node has taken them.
+    # A plain retry would lose the 8. This does not apply if the missing transactions were just submitted: the guard
+    # knows which node has received them, so they are looked up there.
     if referral.may_be_old and history.is_left_to_executor(ctx) and not is_error(ctx.text):
         return None
     is_first_miss = not ctx.discarded_as(RetryReason.BEHIND)
-    # If the node lacks the newest block that the client has seen, treat its "not found" as a stale response. An
-    # ordinary retry of the lookup would be unsafe, because the guard accepts that retry's result as new enough.
+    # If the node lacks the newest block that the client has seen, treat its "not found" as a stale response. That makes
+    # the retry wait for a node with this block. An ordinary retry after a "not found" does not wait, and its result
+    # could pass as up to date although it is stale too.
     lacks_floor = any(node.server == referral.server and not node.has_floor for node in ctx.record.by_floor)
     has_asked_highest = referral.needs_heads and not is_first_miss and heads.covers_pool(ctx)
     is_open = referral.lacks_old_item or not (has_asked_highest and referral.may_be_old)
@@ -119,8 +120,8 @@ async def _ask_highest(ctx: RoutingContext) -> Instruction | None:
     if not server:
         return None
     can_serve = server == ctx.referral.server or ctx.members[server].has(Flag.LEAST_PRUNED)
-    # A node that has failed the call as pruned may be ahead of the chosen server, and the item may be in its newest
-    # block. So wait until the chosen server has reached that height.
+    # If a pruned node could not serve this call earlier, delay the retry until the chosen server has reached that
+    # node's height. The client may have learned of the requested item from the pruned node's newest block.
     if can_serve and history.unable_servers(ctx):
         return await history.ask_after_catching_up(ctx, server)
     return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(server)))
@@ -142,8 +143,9 @@ async def _after_range(ctx: RoutingContext) -> Instruction | None:
 async def _after_older(ctx: RoutingContext) -> Instruction:
     """Handle a response that may be older than a block that the client has seen: recheck, retry or refuse it."""
     referral = ctx.referral
-    # First ask the nodes that served the client before for their heads, and have HAProxy check the response again.
-    # Usually they turn out not to be ahead of the responding node, so no retry is needed.
+    # The response may only seem stale because the guard does not know how high the client's previous nodes were. So ask
+    # them for their heads, and have HAProxy check the response again. Usually they are not ahead of the responding
+    # node, and no retry is needed.
     if not referral.is_rechecked and await floors.close_reads(ctx, referral.server):
         return Instruction(action=Action.RECHECK)
     if not faults.may_retry(ctx, RetryReason.OLDER):
@@ -155,23 +157,25 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
         return await lookups.settle_branches(ctx)
     if ctx.unindexed and floors.best_node(ctx) is None:
         # The only nodes with the newest block that the client has seen may be those that were excluded for not having
-        # indexed its logs. So retry without naming a node, which checks their logs again.
+        # indexed its logs. So retry without naming a node: the selection of the retry's node checks afresh which nodes
+        # have indexed the logs.
         return await steps.take(ctx, Step(RetryReason.OLDER, refusal=floors.no_floor(ctx)))
     node = await floors.await_floor(ctx, HURRIED_WAIT if referral.is_hurried else MAX_WAIT)
     if node is None:
         return Instruction(action=Action.DEFER) if referral.is_hurried else steps.refuse(floors.no_floor(ctx))
     if nonces.is_pending_nonce(ctx):
         return await nonces.take_greater(ctx, node.server)
-    # If this response was already a retry after a "not found", and has found no more, record its node as lacking the
-    # item rather than as stale. That keeps the search from returning to it.
+    # If an earlier node returned "not found" and this stale response has found no more, record its node as lacking the
+    # item rather than as stale. Later retries may return to a stale node, but skip one that lacks the item.
     is_search = bool(ctx.discarded_as(RetryReason.BEHIND)) and node.server != referral.server
     reason = RetryReason.BEHIND if is_search else RetryReason.OLDER
     return await steps.take(ctx, Step(reason, Advice(node.server), floors.no_floor(ctx)))
 
 
 async def _after_resent_transaction(ctx: RoutingContext) -> Instruction | None:
-    """Ask the node that has rejected a resent transaction whether it already has that transaction. An error such as
-    "nonce too low" does not tell, because it may concern another one."""
+    """Ask the node that has rejected a resent transaction whether it already has that transaction. If so, have HAProxy
+    replace the error with a success; otherwise return None to keep it. An error such as "nonce too low" is ambiguous,
+    because a different transaction may have used the nonce."""
     referral = ctx.referral
     if not referral.transaction_lookup:
         return None

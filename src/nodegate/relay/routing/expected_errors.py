@@ -15,12 +15,14 @@ from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.ports import Gateway
 
 RECENT_STATE = 120
-"""Number of recent blocks whose state every correct node has. Geth keeps 128, and may be ahead of its pool."""
+"""Number of recent blocks whose state every correct node has. Geth keeps 128; the rest is a margin for a node that is
+ahead of the pool's known head."""
 
 
 def is_lack_expected(referral: Referral, decision: Decision, gateway: Gateway) -> bool:
-    """True if the request names a block after the pool's head, or old state that no node is confirmed to have. Old
-    state is not recognised in a request that is too large for HAProxy to keep its body."""
+    """True if even a correct node would lack the requested data: the request names a block after the pool's head, or
+    old state that no node is confirmed to have. Detecting old state needs the request's body, so it is missed if the
+    body was too large for HAProxy to keep."""
     heights = parse_heights(referral.heights)
     if heights.head is None or decision.allowed is None:
         return False
@@ -30,8 +32,9 @@ def is_lack_expected(referral: Referral, decision: Decision, gateway: Gateway) -
     def lanes(assumed: Heights) -> list[str]:
         return [call.decision.call.lane for call in gateway.calls_in(referral, assumed)]
 
-    # Only the guard knows which argument names a call's block. So it validates the calls again as if only archive nodes
-    # had more than the recent state. A call that moves to another lane reads old state.
+    # Find out whether a call reads old state. Only the guard knows which argument names a call's block, so have it
+    # validate the calls again, pretending that ordinary nodes keep only recent state. If it then assigns a call to
+    # another lane, that call reads old state.
     only_recent = Retention(
         old=max(heights.head - RECENT_STATE, heights.state.old), first=heights.state.first
     )

@@ -32,8 +32,8 @@ MAX_OLDER = 4
 `retries` does not limit them, because a stale response must never reach the client."""
 
 TRANSPORT = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID})
-"""Retry reasons for a missing, truncated or invalid response. They say nothing about the call, so only the pool's
-`retries` limits them, and any node may get the next attempt."""
+"""Retry reasons for a missing, truncated or invalid response. These failures are unrelated to what the call asks for,
+so any node may get the next attempt, and the only limit is the pool's `retries` setting."""
 
 BLAMELESS = frozenset(
     {
@@ -53,7 +53,8 @@ def allows_another(attempts: Sequence[Attempt], retries: int) -> bool:
     older = sum(each.reason is RetryReason.OLDER for each in attempts)
     if reason is RetryReason.OLDER:
         return older <= MAX_OLDER
-    # Distinct servers are counted, because HAProxy may return to the first node if a retry's target is dead.
+    # Count the distinct servers that have failed for this reason, not the attempts. One server can fail twice, because
+    # HAProxy may return to it if a retry's target is dead.
     alike = {each.server for each in attempts if each.reason is reason}
     return len(attempts) - older <= retries and len(alike) < MAX_NODES.get(reason, len(alike) + 1)
 
@@ -70,8 +71,11 @@ def has_discarded_response(attempts: Iterable[Attempt]) -> bool:
 def candidates(
     ctx: RoutingContext, *, may_return: bool = False, takes_third_party: bool = False
 ) -> list[Node]:
-    """The untried nodes that load balancing may choose and that can serve the request, best first. With `may_return`, a
-    node that was only behind counts as untried."""
+    """List the candidates for a retry: the untried nodes that load balancing may choose and that can serve the request.
+    Those with the newest block that the client has seen come first.
+
+    - `may_return`: also include tried nodes whose responses were discarded only because they lagged behind.
+    - `takes_third_party`: also include all third parties."""
     nodes = _others(ctx, may_return=may_return, takes_third_party=takes_third_party)
     return sorted((node for node in nodes if ctx.has_block(node.server)), key=lambda node: not node.has_floor)
 
@@ -79,8 +83,9 @@ def candidates(
 def is_worth_waiting(ctx: RoutingContext, fault: RetryReason) -> bool:
     """True if a retry is allowed after `fault`, and another node could take it once that node has the requested blocks
     and logs."""
-    # Do not wait for another node after an error such as "header not found", which may come from one lagging backend of
-    # a provider. The later check for stale responses repeats the request at the same node instead.
+    # Do not wait for another node after an error such as "header not found". It may come from just one lagging backend
+    # behind a provider's URL, so the same node may succeed next time. If HAProxy then finds the response stale, the
+    # request can be repeated at that node.
     if fault is RetryReason.MISSING:
         return False
     return may_retry(ctx, fault) and bool(_others(ctx, may_return=fault not in BLAMELESS))
@@ -122,8 +127,9 @@ def node_after(ctx: RoutingContext, fault: RetryReason) -> Node | None:
         lacking = [ctx.referral.server, *ctx.discarded_as(fault)]
         useless = frozenset().union(*(ctx.holdings_of(server).features for server in lacking))
         nodes.sort(key=lambda node: ctx.holdings_of(node.server).features <= useless)
-    # With no untried node left, return to one that was only behind: its "not found" is better than an error. That
-    # response may be discarded as stale, so return only if the limit on retries of stale responses is not yet reached.
+    # With no untried node left, return to one whose response was discarded only because it lagged: even its "not found"
+    # is better than an error. Its new response may be stale and need yet another retry, so do this only while the limit
+    # on such retries allows one.
     if not nodes and fault not in BLAMELESS and may_retry(ctx, RetryReason.OLDER):
         nodes = candidates(ctx, may_return=True)
     return nodes[0] if nodes else None

@@ -11,7 +11,7 @@ error instead of an old balance.
 - A *ticket* records the floor, the open reads and the time at which an attempt starts. The response is checked against
   what its node was known to have at that time. So what the relay learns counts only once the attempt has a new ticket.
 
-`guard/chain/floors.zig` has the rule. This module gathers the evidence that the guard lacks."""
+`guard/chain/floors.zig` defines when a node is recent enough. This module gathers the evidence that the guard lacks."""
 
 from __future__ import annotations
 
@@ -25,16 +25,17 @@ MAX_ASKS = 3
 """Maximum number of nodes to probe in one poll."""
 
 CLOSE_ROUNDS = 2
-"""Maximum rounds of asking the nodes that a client has read from for their heads. A second round is needed if the first
-reveals a reorg, or a newer block that changes the choice of node."""
+"""Maximum rounds of asking the nodes that a client has read from for their heads, to find the newest block that it may
+have seen. A second round is needed if the first reveals a reorg, or a newer block that changes the choice of node."""
 
 RELEASE_STEPS = 3
 """Number of steps in which the guard relaxes monotonic reads if no node has the newest block that the client has seen:
 it ignores that block's hash, then accepts the highest available block, then any. See `Floor.release` in floors.zig."""
 
 _PATIENT_LOOKS = 2
-"""Number of initial polls that ask nodes only for the newest block that the client has seen. Later polls also ask for
-their heads, and may settle for an older block if no node has that one."""
+"""Number of initial polls, in a wait for a node with the newest block that the client has seen, that ask nodes only for
+that block. In later polls the relay also asks for their heads, and may accept an older block in case the client's was
+orphaned."""
 
 
 def no_floor(ctx: RoutingContext) -> str:
@@ -43,8 +44,8 @@ def no_floor(ctx: RoutingContext) -> str:
 
 
 def usable_nodes(ctx: RoutingContext) -> list[Node]:
-    """List the reachable nodes that may serve the request: the client's sticky node, and those to which it may be
-    diverted. A pinned request can use only its pinned node."""
+    """List the reachable nodes that may serve the request: the client's sticky node, and the nodes that may replace it,
+    normally the trusted ones. A pinned request can use only its pinned node."""
     pinned = ctx.referral.pinned
     return [
         node
@@ -86,7 +87,8 @@ def best_node(ctx: RoutingContext) -> Node | None:
 
 async def close_reads(ctx: RoutingContext, chosen: str = "") -> bool:
     """Ask the nodes that have recently served the client for their heads. A response such as a balance names no block,
-    so only its node's head limits how new a block the client may have seen. Return True if any node was asked.
+    so for monotonic reads the guard assumes that the client has seen everything up to that node's head. Return True if
+    any node was asked.
 
     The server `chosen` for the request is skipped, because it cannot be behind its own earlier responses."""
     servers = [node.server for node in ctx.record.by_floor if node.is_open and node.server != chosen]
@@ -133,9 +135,10 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
     """Wait up to `seconds` for a node that has the newest block that the client has seen, and return it; None if no
     node catches up. Also refresh the request's monotonic-read state, `ctx.ticket`.
 
-    Early in the wait, the guard may settle for an older block if no node has that one. After two seconds it no longer
-    does, because a longer wait must not turn an error into an older result. From then on, even a node that has failed
-    the request will do, and the wait continues only while `Record.is_held` is true."""
+    During the first two seconds, the guard may lower the requirement to an older block if no node has the client's.
+    After that it does not, so a long wait ends in an error rather than a stale result. The relay then also accepts a
+    node that has already failed this request, and keeps waiting only if the client saw its block within the last few
+    seconds."""
     short_end = ctx.gateway.now() + SHORT_WAIT
     node = None
     for look, delay in enumerate(ctx.delays(seconds)):
@@ -174,8 +177,9 @@ def _needs_home(ctx: RoutingContext) -> bool:
 
 
 def _may_have_left_third_party(ctx: RoutingContext) -> bool:
-    """True if the client may have been moved from a third party to a trusted node. Sending a transaction does that,
-    even if the trusted node lacks blocks that the third party has already returned to the client."""
+    """True if the client may have been moved from a third party to a trusted node. That happens when the client sends a
+    transaction, because its next reads go to the trusted node that received it. This node may still lack blocks that
+    the client has seen at the third party."""
     if not ctx.record.text.has_third_parties or not ctx.referral.affinity or ctx.referral.pinned:
         return False
     home = home_of(ctx)
@@ -206,8 +210,8 @@ def _is_futile_to_ask(ctx: RoutingContext, home: Node) -> bool:
     """True if probing the client's sticky node `home` is not worth the round trip: it is distant and probably still
     behind, while another node can serve at once.
 
-    This holds only while the client's requests follow each other closely. After a pause the sticky node is probed
-    again, or all clients would end up at the few trusted nodes."""
+    The probe is skipped only if the client has just read from the other node, or just seen a new block. Otherwise
+    clients would never return to their sticky nodes, and all would end up at the few trusted ones."""
     if ctx.record.is_writing or home.server not in ctx.distant:
         return False
     other = best_node(ctx)
@@ -220,16 +224,16 @@ def _holders(ctx: RoutingContext) -> list[Node]:
 
 
 def _absent_holders(ctx: RoutingContext) -> list[str]:
-    """List the servers that have the newest block that the client has seen, but that HAProxy has marked as down. They
-    need a probe, because the guard requires that block until it knows that they are dead. The list is empty if more
-    nodes have the block than one poll may probe."""
+    """List the servers that have the newest block that the client has seen, but that HAProxy has marked as down. The
+    caller probes them, because the guard keeps requiring that block until it knows that all nodes with it are dead. If
+    too many nodes have the block to probe them all at once, return an empty list."""
     holders = _holders(ctx)
     return [node.server for node in holders if not node.is_up] if len(holders) <= MAX_ASKS else []
 
 
 async def _probe_all(ctx: RoutingContext, servers: Sequence[str], height: int | None) -> None:
-    """Probe servers concurrently for a block, or for their heads if `height` is None. The guard's snapshot is refreshed
-    afterwards, because the probes' own updates may arrive out of order."""
+    """Probe servers concurrently for a block, or for their heads if `height` is None. Then fetch the nodes' state from
+    the guard once more: each probe also fetches it, but an older copy may arrive last."""
     before = ctx.record
     await asyncio.gather(*(ctx.probe(server, height) for server in servers))
     if len(servers) > 1 or (servers and ctx.record is before):
@@ -238,8 +242,9 @@ async def _probe_all(ctx: RoutingContext, servers: Sequence[str], height: int | 
 
 async def _best_after_closing(ctx: RoutingContext) -> Node | None:
     node = best_node(ctx)
-    # The chosen node is normally not asked for its head, because it cannot be behind its own earlier responses. But if
-    # the client has no sticky node and all nodes have caught up, load balancing may pick another, so none is skipped.
+    # The nodes that recently served the client are now asked for their heads, to find the newest block that it may have
+    # seen. The chosen node is normally skipped, because it cannot be behind its own earlier responses. But without a
+    # sticky node, and with all nodes caught up, load balancing may pick a different one, so all are asked.
     is_balanced = home_of(ctx) is None and all_have_floor(ctx)
     for _ in range(CLOSE_ROUNDS):
         if not await close_reads(ctx, node.server if node and not is_balanced else ""):
@@ -251,8 +256,9 @@ async def _best_after_closing(ctx: RoutingContext) -> Node | None:
 async def _best_after_release(ctx: RoutingContext) -> Node | None:
     """Find a node although none has the newest block that the client has seen, by having the guard relax that
     requirement step by step. Return None if the guard still insists on the block, or no node qualifies."""
-    # Keep requiring the newest block that the client has seen if a trusted node has it, and merely lacks the index for
-    # this call. Relaxing the requirement would allow stale results for all of the client's other calls.
+    # Keep requiring the newest block that the client has seen if a trusted node has it, and is unusable only because it
+    # lacks an optional index that this method needs. Relaxing the requirement would allow stale results for all of the
+    # client's other calls.
     if any(node.is_up and node.is_trusted and ctx.lacks_state(node.server) for node in _holders(ctx)):
         return None
     for _ in range(RELEASE_STEPS):

@@ -1,4 +1,4 @@
-"""The routing policies' I/O, over HAProxy's sockets."""
+"""The I/O behind the relay's routing decisions: queries to the guard and requests to nodes, over HAProxy's sockets."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ LOG_CHECK_TIMEOUT = 10.0
 
 
 class HaproxyGateway:
-    """Implements `ports.Gateway` over HAProxy's sockets. `calls` is the HTTP client for the frontend that takes
-    clients' requests back from the relay."""
+    """Gives the relay's routing decisions access to the guard and the nodes, over HAProxy's sockets. `calls` is the
+    HTTP client for the frontend that takes clients' requests back from the relay."""
 
     def __init__(self, paths: Paths, calls: Client, budget: MemoryBudget, guards: Pools) -> None:
         self._calls = calls

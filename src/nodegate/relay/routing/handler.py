@@ -30,8 +30,8 @@ class Referrals:
         self._gateway.close()
 
     async def handle(self, request: Request) -> None:
-        """Respond to HAProxy's request for a routing decision. After an error status, HAProxy falls back to its own
-        simpler rules."""
+        """Respond to HAProxy's request for a routing decision. If the relay returns an error status, for example
+        because it is overloaded, HAProxy falls back to its own simpler rules."""
         size = OVERHEAD_BYTES + 2 * (request.content_length or 0)
         if self._used_bytes + size > MAX_BYTES:
             return await request.respond(HTTPStatus.TOO_MANY_REQUESTS, {})

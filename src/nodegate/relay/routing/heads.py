@@ -1,8 +1,8 @@
 """Policy: retry a "not found" at the node with the highest head. See `compare_heads` in the policy.
 
 A client may have the item's id from a response that names no height, such as a page of events. The guard then cannot
-know that the node which sent it is ahead. And on a chain with several blocks a second, the probes' heights are too old
-to tell.
+know that the node which sent it is ahead. And on a chain with several blocks a second, the heights from health checks
+are too old to identify the highest node.
 
 For example, Bitcoin node A announces a block over ZeroMQ, and the client asks for it at node B, which returns "Block
 not found". The relay asks all nodes for their heads. A is one block higher than the others, so it gets the call."""
@@ -37,13 +37,14 @@ async def highest(ctx: RoutingContext, lacking: str) -> str:
     heights = await current_heights(ctx)
     top = max((heights[server] for server in servers if server in heights), default=None)
     best = [server for server in servers if top is not None and heights.get(server) == top]
-    # The missing item may be pruned rather than new, so among equally high nodes the least-pruned one saves an attempt.
+    # Among equally high nodes, prefer one other than the node that has just returned "not found", and then the least
+    # pruned. If the item turns out to be old rather than new, that saves a further retry.
     return min(best, key=lambda each: (each == lacking, ctx.holdings_of(each).ranks), default="")
 
 
 async def current_heights(ctx: RoutingContext) -> dict[str, int]:
     """Ask the nodes for their heads, and return the heights by server. Concurrent callers share one round of requests,
-    which starts no earlier than their calls."""
+    but never a round that began before they called, whose heights could be outdated."""
     now = ctx.gateway.now()
     shared = ctx.recent.heads.setdefault(ctx.referral.pool, HeadsRound())
     async with shared.lock:
@@ -62,8 +63,8 @@ async def current_heights(ctx: RoutingContext) -> dict[str, int]:
 def _servers(ctx: RoutingContext) -> list[str]:
     """List the servers to ask for their heads: the trusted primaries, beginning with those known to be ahead.
 
-    A node that has failed this request is included, because other requests share the results. HAProxy's server states
-    decide which are up, because the guard learns of a node's return a little later."""
+    A node that has failed this request is included, because other requests share the results. Whether a node is up is
+    taken from HAProxy, because the guard notices a node's recovery slightly later."""
     nodes = [
         node for node in ctx.members.values() if node.is_up and node.is_trusted and not node.has(Flag.BACKUP)
     ]

@@ -5,7 +5,8 @@ responds with "not found". The call then goes to node B, which keeps everything.
 found". If B is down, it gets an error. A is asked first because a hash does not show its age, and A knows best what its
 client has just sent.
 
-`common/model/holdings.py` has the rule, and `requests/results/gaps.py` finds what a response may lack."""
+`common/model/holdings.py` determines which nodes keep more, and `requests/results/gaps.py` finds what a response may
+lack."""
 
 from __future__ import annotations
 
@@ -54,8 +55,8 @@ async def review(ctx: RoutingContext) -> Instruction | None:
     if ctx.text.startswith(b'{"trytes"'):
         return None if referral.referred else await iri_transactions.complete(ctx)
     gaps = _gaps(ctx, referral.server, referral.status, ctx.text, is_whole=referral.is_whole)
-    # If a submitted transaction's result lacks fields, pass the request to the relay's retry loop. Only that can resend
-    # the transaction and fill them in.
+    # For a method that executes a transaction, an incomplete response is handed to the relay's retry loop, which can
+    # resend the transaction and fetch the result's missing fields with further calls.
     if ctx.rules.fill:
         return await steps.hand_over(ctx, RetryReason.BEHIND) if gaps.reason else None
     if not gaps.node_has_data and gaps.need != STATE_INDEX:
@@ -63,8 +64,9 @@ async def review(ctx: RoutingContext) -> Instruction | None:
             return None
         gaps = await _cleared(ctx, gaps)
     if gaps.node_has_data and gaps.kind is ResponseKind.NOT_FOUND and not ctx.rules.compare_heads:
-        # The item is too recent to have been pruned, but the responding node may be lagging. This method does not
-        # compare the nodes' heads, so try a node with more history in case it got the item's block first.
+        # The item is too recent to have been pruned, but the responding node may be lagging. The policy does not have
+        # this method retried at the highest node (`compare_heads`), so try a node with more history in case it got the
+        # item's block first.
         return await _fetch_more(ctx, gaps._replace(need=ctx.query.need), is_optional=True)
     if gaps.node_has_data:
         return None
@@ -89,11 +91,11 @@ async def find_indexes(ctx: RoutingContext) -> Instruction | None:
 
 
 async def _fetch_more(ctx: RoutingContext, own: Gaps, *, is_optional: bool) -> Instruction | None:
-    """Send the call to nodes with more history, even lagging ones, and deliver a better response. Return None to keep
-    the current one.
+    """Send the call to nodes with more history, even lagging ones, and have HAProxy replace the first node's response
+    if one of them returns the missing data. Return None to keep the first response.
 
-    - `own`: what the current response may lack.
-    - `is_optional`: keep the current response if no node with the data responds, instead of raising Unavailable."""
+    - `own`: what the first response may lack.
+    - `is_optional`: keep the first response if no node with the data responds, instead of raising Unavailable."""
     asked = [ctx.referral.server]
     ctx.discard(RetryReason.BEHIND)
     servers = await _candidates(ctx, own.need, asked, only_trusted=is_optional)
@@ -117,8 +119,10 @@ async def _fetch_more(ctx: RoutingContext, own: Gaps, *, is_optional: bool) -> I
 
 
 async def _fetch_from(ctx: RoutingContext, server: str) -> Response | None:
-    """Send the request to `server`, or to the least-pruned nodes' lane if the server is in it. That lane does not wait
-    for nodes to catch up with the client."""
+    """Resend the client's request to `server`, which keeps more history, and return the response or None.
+
+    If it is one of the least-pruned nodes, the request goes to their lane instead, where any of them may serve it.
+    HAProxy does not enforce monotonic reads there, so even a lagging archive node responds at once."""
     if _is_in_history_lane(ctx, server):
         return await steps.execute(ctx, Advice(lane=HISTORY_LANE))
     return await steps.execute(ctx, Advice(), None, **{PICK: named_pick(server)})
@@ -155,8 +159,8 @@ async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
 
     text = ctx.text
     if not referral.is_whole and ctx.rules.is_partial:
-        # HAProxy has passed on only the start of the response, so the relay fetches it again. A node does not regain
-        # pruned data, so the second response shows the same gaps.
+        # HAProxy has passed on only the start of the response, so the relay fetches it again. The second response can
+        # stand in for the first, because whatever the node had pruned is still missing.
         text = await node(referral.body or b"")
         whole = _gaps(ctx, referral.server, referral.status, text, is_whole=True)
         if not text or whole.kind is not ResponseKind.RESULT:
@@ -165,7 +169,7 @@ async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
     return await ctx.gateway.doubts(referral.pool).cleared(ctx.query, gaps, text, node, archive)
 
 
-# Choosing nodes for the executor (the relay's retry loop), which finds gaps itself and keeps the best response
+# Choosing nodes for requests that the relay retries itself, after it has found data missing from a response
 
 
 def is_left_to_executor(ctx: RoutingContext) -> bool:
@@ -199,8 +203,8 @@ async def select_next(ctx: RoutingContext) -> bool:
     need = _open_need(ctx)
     if await _choose(ctx, need, asked):
         return True
-    # A list may have old items that only one node keeps, and new ones that the same node has yet to get. That node is
-    # asked again once it has caught up.
+    # No further node keeps more history. But a tried node that has all the old data may have been lagging, and so have
+    # missed the newest items of a requested list. Ask that node again once it has caught up with the other tried nodes.
     having = [server for server in asked if need.data and ctx.query.has(need, server)]
     if not having or having == asked or _is_just_sent(ctx):
         return False
@@ -211,8 +215,8 @@ async def select_next(ctx: RoutingContext) -> bool:
 def refuse_gaps(ctx: RoutingContext) -> None:
     """After the last attempt, raise Unavailable if some node has old data that all responses so far may lack.
 
-    The best response is accepted if each node has only a part of the data, or the node that has all does not offer the
-    method."""
+    Nothing is raised, and the client gets the most complete response, if no node could do better: each node has only a
+    part of the data, or the node that has all of it does not offer the method."""
     need = _open_need(ctx)
     if not need.data or _is_just_sent(ctx):
         return
@@ -231,8 +235,9 @@ def _open_need(ctx: RoutingContext) -> Need:
 
 
 async def find_old_item(ctx: RoutingContext) -> Instruction | None:
-    """Retry or refuse a lookup that a pruned node has not found. Return None to accept the "not found", if the nodes
-    asked so far have all of the pool's history."""
+    """Handle a "not found" for a hash, such as a transaction's, that the node may have pruned: retry at another node,
+    or return an error to the client if none is left. Return None to accept the "not found" if a least-pruned node has
+    been asked."""
     asked = [ctx.referral.server, *ctx.discarded_as(RetryReason.BEHIND)]
     if ctx.query.has(HISTORY, *asked):
         return None
@@ -247,8 +252,9 @@ async def find_old_item(ctx: RoutingContext) -> Instruction | None:
 
 
 async def await_history(ctx: RoutingContext) -> Instruction | None:
-    """Repeat a lookup at a least-pruned node once it has caught up with the pruned nodes, from which the client may
-    have learned of a new item. Return None if lag cannot explain the "not found"."""
+    """Retry a call for which a least-pruned node has returned "not found", once that node has caught up with the pruned
+    nodes that could not serve the call. The client may have learned of the item from their newer blocks. Return None to
+    accept the response, if lag cannot explain it."""
     referral = ctx.referral
     if not referral.lookups:
         return None
@@ -271,8 +277,9 @@ def unable_servers(ctx: RoutingContext) -> list[str]:
 
 
 async def ask_after_catching_up(ctx: RoutingContext, server: str) -> Instruction:
-    """Send the call to `server` once it has reached the current height of the nodes that lack the data for the call.
-    Raises Unavailable."""
+    """Retry the call at `server` once it has caught up with the pruned nodes that failed the call earlier. Those nodes
+    cannot serve the call, but may be ahead, and the client may have learned of the requested item from their newest
+    block. Raises Unavailable if `server` does not catch up in time."""
     await _wait_for_height(ctx, server, unable_servers(ctx))
     reason = RetryReason.PRUNED if ctx.referral.fault == RetryReason.PRUNED else RetryReason.BEHIND
     return await steps.take(ctx, Step(reason, Advice(server), NO_HISTORY))
@@ -287,8 +294,8 @@ def _member_discarded_as(ctx: RoutingContext, *reasons: RetryReason) -> str:
 
 
 def _is_just_sent(ctx: RoutingContext) -> bool:
-    """True if the call asks only for transactions recently sent through this gateway, which no node has pruned. Calls
-    for pages or current objects are excluded, because they may still lead to old data."""
+    """True if the call asks only for transactions recently sent through this gateway, which no node has pruned. It is
+    False for paginated calls and reads of current objects, whose results can include old data even then."""
     return ctx.referral.is_just_sent and not ctx.rules.cursor and not ctx.query.reaches_head
 
 
@@ -324,16 +331,17 @@ async def _choose(ctx: RoutingContext, need: Need, asked: Collection[str]) -> bo
     """Set `ctx.next_server` to a server that keeps more of the needed data than those already `asked`. Return False if
     none is up. Raises Unavailable."""
     servers = (await _candidates(ctx, need, asked, only_trusted=_is_just_sent(ctx)))[: floors.MAX_ASKS]
-    # HAProxy silently redispatches an attempt whose node has just died. So after several attempts, the relay first
-    # checks which servers respond.
+    # After more than two attempts, probe the candidates and drop those that do not respond. If the chosen node has just
+    # died, HAProxy silently sends the request elsewhere, so the relay could keep choosing the dead node.
     if len(ctx.attempts) > 2:
         servers = [server for server in servers if (await ctx.ask(server)).height is not None]
     return await go_to(ctx, *servers)
 
 
 async def go_to(ctx: RoutingContext, *servers: str) -> bool:
-    """Set `ctx.next_server` to the first of `servers` that is recent enough for the client, waiting if necessary. Only
-    these servers keep the needed old data, so a stale response could not be retried elsewhere.
+    """Route a call for old data to one of `servers`, which keep that data, by setting `ctx.next_server`. If new blocks
+    can affect the result, first wait until one of them has the newest block that the client has seen: no other node
+    could take the retry of a stale response.
 
     Return False if all are down. Raises Unavailable if none catches up."""
     for look, delay in enumerate(ctx.delays(MAX_WAIT)):
@@ -353,8 +361,8 @@ async def go_to(ctx: RoutingContext, *servers: str) -> bool:
 
 
 async def _has_full_page(ctx: RoutingContext, server: str) -> bool:
-    """True if the call is for an ascending page that ends before the server's head. New blocks cannot change a full
-    page."""
+    """Try a paginated, oldest-first call at `server`, and return True if it returns a page that is not the last. New
+    blocks cannot change such a page, so the server may serve it even while it lags."""
     if not ctx.rules.cursor or ctx.query.is_descending:
         return False
     text = await _read(ctx, server, ctx.referral.body or b"")

@@ -1,4 +1,5 @@
-"""Policy: IRI does not report its history, so one node after another is asked for the transactions that are missing."""
+"""Completes an IRI response that lacks some transactions, by asking one node after another for them. IRI nodes do not
+report how much history they keep, so the right node cannot be chosen in advance."""
 
 from __future__ import annotations
 
@@ -30,7 +31,8 @@ async def complete(ctx: RoutingContext) -> Instruction | None:
     transactions = await completed(json_object(referral.body or b""), referral.text, picks, fetch, trust)
     if transactions is None:
         return None
-    # The instruction names no other node as the responder, because the merged response builds on the first node's.
+    # Merge the fetched transactions into the first node's response. That node still counts as the one that has
+    # responded.
     text = to_bytes(json_object(referral.text) | {"trytes": transactions})
     return Instruction(
         action=Action.RESPOND, status=HTTPStatus.OK, headers="content-type: application/json\n", text=text

@@ -4,8 +4,8 @@ For example, block 100 has five logs. Node A has the block, but returns only thr
 five. A call for the logs up to `latest` goes to B. If B imports block 101 meanwhile, its response may have only a part
 of that block's logs. The response is then discarded, and the call is repeated once block 101 has been checked.
 
-`subscriptions/log_index.py` checks the nodes. The response is checked again, because a reorg or a new block may come
-between."""
+So there are two checks. Before the call, the relay asks which nodes have indexed the block
+(`subscriptions/log_index.py`). Afterwards, it verifies that no reorg or new block has invalidated that finding."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ MAX_NODES = 16
 """Maximum number of nodes that are asked at once whether they have indexed a block's logs."""
 
 HASH_CHARACTERS = 18
-"""Characters of a block's hash that are passed to the retry of a call for logs, so that it can detect a reorg of its
-range's last block."""
+"""Length of the block hash prefix that the relay remembers when it retries a call for logs with a fixed last block
+instead of `latest`. The prefix lets it detect a reorg of that block."""
 
 MIN_DELAY = 0.1
 """Minimum seconds between two polls of a request that waits for nodes to index a block's logs. Each poll costs the
@@ -48,7 +48,7 @@ NODE_TIMEOUT = 2.0
 
 REUSE = 0.1
 """Seconds for which the relay caches which nodes have indexed a block's logs. The cache is not used once a node of the
-pool was seen indexing late."""
+pool has been seen with a block whose logs it had not fully indexed."""
 
 REPEATABLE_REUSE = 10.0
 """Seconds for which the relay caches that all nodes have indexed a block's logs, for calls that give their last block
@@ -86,8 +86,8 @@ class Check(NamedTuple):
 async def leave_to_balancing(ctx: RoutingContext) -> bool:
     """True if a call for logs can be left to load balancing, because the client's sticky node has indexed them.
 
-    Checking only that node spares round trips in a pool with distant nodes. Should another node get the call, the relay
-    retries it."""
+    Checking only that node spares round trips in a pool with distant nodes. If HAProxy nevertheless sends the call to
+    another, unchecked node, the relay can retry it."""
     is_unrouted = ctx.ticket.startswith("any") and not ctx.next_server and _is_first_of_executor(ctx)
     if not ctx.referral.logs_method or not is_unrouted or not ctx.distant:
         return False
@@ -140,8 +140,10 @@ def _block_hash(ctx: RoutingContext) -> str:
 
 async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) -> str | None:
     """Check once which nodes have indexed the logs of `block`, and route the request to one of them if others have not.
-    Return None if the request can be sent, or else the block to check in the next poll. That is a height instead of
-    `latest` where possible, so that the wait does not chase the head."""
+
+    Return None if the request can be sent now. If it must wait, return the block to check in the next poll. `latest` is
+    replaced by its current height where possible, because on a fast chain the newest block might never be indexed in
+    time."""
     servers = _servers_to_check(ctx, takes_any=takes_any)
     if not servers or await _stays_with_own_node(ctx, block, end):
         return None
@@ -169,9 +171,9 @@ async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) 
 
 
 async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
-    """Ask a distant node again whether it has indexed the requested logs: the first round stopped waiting for it when a
-    nearer node responded. If it has them and has caught up with the client, set `ctx.next_server` to it and return
-    True."""
+    """Try to route a call for logs to a distant node that was too slow to respond when all nodes were asked whether
+    they have indexed the logs. Ask that node again. If it has the logs and the newest block that the client has seen,
+    set `ctx.next_server` to it and return True."""
     slow = (server for server, index in check.states.items() if index.state is IndexState.SLOW)
     distant = [server for server in slow if server in ctx.distant]
     servers = await floors.with_floor(ctx, distant) if distant else []
@@ -183,8 +185,9 @@ async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
 
 def _servers_to_check(ctx: RoutingContext, *, takes_any: bool) -> list[str]:
     """List the servers to ask whether they have indexed the requested logs. Backups and deprioritised nodes are
-    included only if `takes_any` is set or the request was already routed to them: they may be the only ones with the
-    logs, or with the newest block that the client has seen."""
+    normally left out. They are included with `takes_any`, which is set once the other nodes have kept the request
+    waiting. One that the request was already routed to is included too, because it may be the only node with the newest
+    block that the client has seen."""
     chosen = {ctx.next_server, *ctx.discarded_as(RetryReason.OLDER)}
     preferred = [node.server for node in lane_nodes(ctx)]
     others = (node.server for node in lane_nodes(ctx, takes_any=True) if node.server not in preferred)
@@ -194,8 +197,8 @@ def _servers_to_check(ctx: RoutingContext, *, takes_any: bool) -> list[str]:
 
 async def _stays_with_own_node(ctx: RoutingContext, block: str, end: str) -> bool:
     """True if the request's node is already known, usually by its sticky session, and has indexed the logs of `block`.
-    No other node is then asked. This applies in large pools and those with third parties, where the same few nodes
-    would otherwise be asked on behalf of every client."""
+    The caller then need not check other nodes. This shortcut is for large pools and those with third parties, where
+    checking a fixed set of nodes for every client would overload those few."""
     server = ctx.own.server if ctx.own else _chosen_server(ctx)
     node = ctx.record.nodes.get(server)
     if node is None or not node.is_up or ctx.next_server not in {"", server}:
@@ -215,8 +218,9 @@ async def _has_logs(ctx: RoutingContext, server: str, block: str, end: str) -> b
 
 
 def _is_uncheckable(ctx: RoutingContext, server: str, states: States) -> bool:
-    """True if the server may take a call for logs although there is no way to tell whether it has indexed them: it has
-    the requested block, and no node of the pool was seen indexing late."""
+    """True if the server may take a call for logs although the check of whether it has indexed them was inconclusive.
+    It must have the requested block, and no trusted node of the pool may be known to index logs later than their
+    block."""
     has_no_evidence = all(index.state is IndexState.UNKNOWN for index in states.values())
     return has_no_evidence and ctx.has_block(server) and not _has_late_nodes(ctx)
 
@@ -258,7 +262,7 @@ def _is_about(check: LogCheck, block: str) -> bool:
 
 def _reuse_seconds(ctx: RoutingContext, block: str, end: str, states: States) -> float:
     """Seconds for which this request may rely on `states`, a cached result of which nodes have indexed the logs of
-    `block`. A retry never may.
+    `block`. It is 0 for a retry, which always checks afresh.
 
     The time is long if `block` is a number, all nodes had indexed it, and the relay can retry the call. Only a reorg
     can then invalidate the result, and the relay detects that when it verifies the response."""
@@ -329,8 +333,9 @@ async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | N
         if index.state is IndexState.INDEXED and _has_executor(ctx):
             return None
     if index.state is IndexState.SLOW and not _has_late_nodes(ctx):
-        # The node did not say in time whether it had indexed the logs, so ask again: it may turn out to index late.
-        # Even if the logs are there now, it may have indexed them only after it responded.
+        # The node did not say in time whether it had indexed the logs, so ask again, which detects a node whose log
+        # index lags behind its blocks. Even if the logs are indexed now, they may not have been when the node
+        # responded, so the response is still discarded where a retry is possible.
         states = await _states(ctx, block, [server]) or {}
         if _indexed(ctx, states) and _is_strict(ctx):
             return None
@@ -340,8 +345,8 @@ async def _index_at_response(ctx: RoutingContext, check: Check) -> NodeIndex | N
 async def _gap_since(ctx: RoutingContext, check: Check, index: NodeIndex) -> Advice | None:
     server = ctx.referral.server
     if check.end != NEW and not index.hash.startswith(parse_advice(ctx.referral.tried).head_hash):
-        # This retry replaced `latest` with a particular block, which a reorg or a rewind has since removed. So retry
-        # again.
+        # This attempt was a retry in which the relay had replaced `latest` with a fixed block. The node no longer has
+        # that block, for example after a reorg, so retry again.
         return Advice()
     if index.state is not IndexState.INDEXED:
         is_unchecked = server not in check.states and bool(_indexed(ctx, check.states))
@@ -359,23 +364,26 @@ async def _gap_since(ctx: RoutingContext, check: Check, index: NodeIndex) -> Adv
     if check.end == NEW:
         if gap := await _late_new_block(ctx, index.height):
             return gap
-    # Before the attempt, the node had no block at the range's last height. Ask again, and retry if a reorg has put one
-    # there, because its logs may not have been indexed.
+    # Before the attempt, the node's chain ended below the last block of the requested range. Check the node again, and
+    # retry the call if that has changed, because the logs of a newly arrived block may not have been indexed.
     elif index.height < int(check.block, 16):
         now = (await _states(ctx, check.block, [server]) or {}).get(server)
         if now is None or now.hash != index.hash:
             return Advice()
-    # Fetch the block whose logs were found indexed before the attempt: another hash means a reorg, and so a retry. This
-    # also tells the guard which fork the logs are from, if the response was too long for the guard to read.
+    # Before the attempt, the node had indexed the logs of the block at this height. Fetch that block again: if its hash
+    # has changed, a reorg has happened, and the call is retried. The guard also learns from this probe which fork the
+    # node is on, which it cannot read from a very long response.
     body = (await ctx.ask(server, index.height, NODE_TIMEOUT)).body
     is_same_block = not _has_late_nodes(ctx) if body is None else index.hash.lower().encode() in body.lower()
     return None if is_same_block else Advice()
 
 
 def _may_have_lacked_block(ctx: RoutingContext, check: Check, index: NodeIndex | None) -> bool:
-    """True if the responding node may have lacked the block whose logs the call requests by hash. `check` covers only
-    each node's head before the attempt, and `index` is this node's entry. The highest node is assumed to have had the
-    block, unless another node timed out and so may have been higher."""
+    """True if the responding node may have lacked the block whose logs the call requests by hash.
+
+    Only the nodes' heads were checked before the attempt: `check` has the results, and `index` is this node's. The node
+    is assumed to have had the block if no other node can have been higher, or if the returned logs are from a block at
+    or below its head."""
     if index is None or index.state is not IndexState.INDEXED:
         return True
     if index.height >= _newest(check.states) and not _has_slow_node(check.states):
@@ -386,15 +394,15 @@ def _may_have_lacked_block(ctx: RoutingContext, check: Check, index: NodeIndex |
 
 async def _late_new_block(ctx: RoutingContext, height: int) -> Advice | None:
     """Return hints for a retry if the node has imported a block above `height` during the attempt, so that the response
-    may have only some of that block's logs. Return None to accept the response. Omitting the new block entirely is
-    correct, unless the client has seen it."""
+    may have only some of that block's logs. Return None to accept the response. A response with no logs of the new
+    block is accepted as a result for the previous head, unless the client has already seen the new block."""
     server = ctx.referral.server
     seen = ctx.record.text.seen
     if (newest := _newest_in_response(ctx)) is not None and max(newest, seen) <= height:
         return None
     if (states := await _states(ctx, LATEST, [server])) is None:
-        # Retry to be safe. The relay's main process, which checks the nodes' logs, has died, perhaps before it could
-        # notice that a node indexes late.
+        # The node could not be checked, because the relay's main process, which makes the checks, has not responded.
+        # The response may lack logs, so retry to be safe.
         return Advice()
     _, head, head_hash = states.get(server, NodeIndex(IndexState.SLOW))
     # Accept the response if the node's head has not moved. Otherwise retry where possible, even if the new block's logs
@@ -421,8 +429,9 @@ def _newest_in_response(ctx: RoutingContext) -> int | None:
 async def _states(ctx: RoutingContext, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
     """Return whether each of `servers` has indexed the logs of `block`; None if the check fails.
 
-    A trusted node that has the block but not all of its logs is noted in `ctx.log_check`. That makes the checks
-    stricter for all clients, so a third party must not be able to cause it."""
+    If a trusted node has the block but not all of its logs, that is noted in `ctx.log_check` and reported to the guard.
+    The relay then checks all of the pool's calls for logs more strictly. Third parties are ignored here, so that they
+    cannot slow down every client."""
     states = await ctx.gateway.log_states(ctx.referral.pool, block, servers)
     if states is None:
         return None
@@ -439,12 +448,14 @@ def _has_late_nodes(ctx: RoutingContext) -> bool:
 
 
 def _is_strict(ctx: RoutingContext) -> bool:
-    """True if a response is to be discarded on the mere suspicion that it lacks logs. Until a node has been seen
-    indexing late, that happens only if a retry can follow."""
+    """True if a response is to be discarded on the mere suspicion that it lacks logs. That is always so in a pool where
+    a node is known to index logs later than their block. In other pools, it is so only if the relay can retry the
+    call."""
     if _has_late_nodes(ctx) or _is_first_of_executor(ctx):
         return True
-    # A single call's retry replaces `latest` with a block whose logs are indexed. A batch's cannot, so each retry could
-    # race with another new block. A batch is therefore retried on suspicion only once.
+    # After the first retry, only single calls are retried again for possibly missing logs. For those, the relay
+    # replaces `latest` with a fixed block, so the retries come to an end. It cannot do so in a batch, whose every retry
+    # could race with another new block.
     return _has_executor(ctx) and not ctx.decision.is_batch and faults.may_retry(ctx, RetryReason.OLDER)
 
 

@@ -1,5 +1,5 @@
-"""Policy: retry a lookup that found nothing at nodes that may have the item. `guard/failover/sightings.zig` names those
-nodes.
+"""Policy: if a node has not found an item, such as a transaction, retry at the nodes that may have it.
+`guard/failover/sightings.zig` names those nodes.
 
 For example, a shop asks node A for a receipt that a wallet has just got from node B, and A returns `null`. The guard
 knows that B has returned this receipt, so the call goes there. If A returns the transaction as pending instead, that is
@@ -34,15 +34,16 @@ _SIGNS_OF_PRUNING = (re.compile(rb'"result"\s*:\s*\[\s*\]'), re.compile(rb'"erro
 
 
 async def search(ctx: RoutingContext) -> Instruction | None:
-    """Look at other nodes for the items that a response lacks. Return None to accept the response, if no node has
-    more."""
+    """Ask other nodes for the items, such as transactions, that the responding node has not found or has only as
+    pending. Return None to accept its response, if no other node has more."""
     referral = ctx.referral
     by_id = {str(node.id): node for node in ctx.members.values()}
     named = referral.alternatives.split()
     nodes = [by_id[number] for number in named if number in by_id]
     if not referral.is_usable:
         has_died = any(number not in by_id for number in named) or any(_is_dead(ctx, node) for node in nodes)
-        # If a node that may have had the item is dead, all others are tried: they may have got its block meanwhile.
+        # If a node that the guard expected to have the missing item is dead, consider all other nodes too: they may
+        # have imported the item's block meanwhile.
         others = [node for node in ctx.members.values() if has_died and not _is_dead(ctx, node)]
         nodes += [node for node in others if node not in nodes and node.server != referral.server]
         if node := _next_in_lane(ctx, nodes):
@@ -73,12 +74,14 @@ def _next_in_lane(ctx: RoutingContext, nodes: list[Node]) -> Node | None:
 
 
 def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
-    """True if the relay should fetch this node's response and compare it with the current one. A plain retry does not
-    do in three situations:
+    """True if the relay should fetch `node`'s response and keep the more complete of the two, after the responding node
+    has not fully found a requested item. This replaces a plain retry, which discards the first response, in three
+    situations:
 
-    - The current response is usable, such as a pending transaction, and must be kept unless the other is better.
-    - The node is pruned and outside the lookup's lane, but may have got a new block first.
-    - The node has already served the batch, and the retry for one lookup may have lost its results for others."""
+    - The first response is usable, such as a pending transaction, and the other node may not know the item at all.
+    - `node` is pruned and so outside the request's lane, but may have imported the item's block first.
+    - The request is a batch that `node` has already served. It was retried for one missing item, and the current
+      response may lack others that `node` had."""
     if (
         not node.has(Flag.IN_POOL)
         or node.has(Flag.BACKUP)
@@ -95,8 +98,8 @@ def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
 
 
 def _may_leave_lane(ctx: RoutingContext) -> bool:
-    """True if a node outside the request's lane may serve it: each call either suits any node, or is a lookup by hash
-    that may concern a new block."""
+    """True if a pruned node outside the request's lane may serve it. Each call must either need no special node, or ask
+    for a block or receipt by hash, which may be recent enough for a pruned node to have."""
     calls = [(call.decision, call.text) for call in ctx.gateway.calls_in(ctx.referral)]
     for decision, text in calls or [(ctx.decision, b"")]:  # a REST request has no calls
         lane = decision.call.lane
@@ -126,9 +129,9 @@ async def _replace_if_better(ctx: RoutingContext, node: Node) -> Instruction | N
 
 
 def _is_better(ctx: RoutingContext, response: Response) -> bool:
-    """True if `response` has a more complete result than the current response for some lookup, and no more errors or
-    empty lists. For a batch, `response` already includes other nodes' results for the calls that its sticky node could
-    not serve."""
+    """True if a second node's `response` should replace the first node's. It must be more complete for at least one
+    requested item, for example by having a transaction that the first node did not find. It must also have no more
+    errors or empty lists than the first."""
     own = ctx.referral.grades
     grades = response.headers.get(GRADES, own)
     if not steps.is_result(response) or not any(map(str.__gt__, grades, own)):
@@ -143,7 +146,8 @@ def _is_better(ctx: RoutingContext, response: Response) -> bool:
 
 
 def has_found_more(ctx: RoutingContext) -> bool:
-    """True if the present response has found what an earlier one lacked."""
+    """True if the current response is more complete than all earlier ones that were discarded for lacking a requested
+    item, such as a transaction. False if there were none."""
     earlier = [each.found for each in ctx.attempts if each.reason is RetryReason.BEHIND]
     return bool(earlier) and ctx.found > max(earlier)
 
@@ -152,8 +156,9 @@ async def settle_branches(ctx: RoutingContext) -> Instruction:
     """Decide what to do if only one node has found the requested item, and that node lacks the newest block that the
     client has seen. It may be on another fork.
 
-    If its fork is the newer one, the client follows it. If it is the older one, the result is an orphan. While nobody
-    can tell, either response may be wrong, so the request waits."""
+    The relay compares it with a node that has the client's block. If the node with the item is on the newer fork, it
+    serves the request. If it is on the older fork, the item is orphaned, and the other node serves the request. While
+    neither fork is ahead, the request waits, and fails after two seconds."""
     finder = ctx.referral.server
     again = Step(RetryReason.OLDER, Advice(finder), UNDECIDED)
     is_first = Attempt(finder, RetryReason.OLDER, ctx.found) not in ctx.attempts
@@ -176,7 +181,8 @@ async def settle_branches(ctx: RoutingContext) -> Instruction:
 
 
 async def _position(ctx: RoutingContext, server: str) -> tuple[int, bool] | None:
-    """A node's height, and whether it is on the newest branch; None if it does not respond."""
+    """Probe a node, and return its height and whether it is on the newest fork that the guard knows; None if it does
+    not respond."""
     if (height := (await ctx.ask(server)).height) is None:
         return None
     return height, ctx.record.nodes[server].is_on_newest_branch

@@ -1,12 +1,14 @@
-"""Policy: a pending nonce counts the client's own transactions, and is never below that of a block that it has seen.
+"""Keeps a client's pending nonce from being too low when its sticky node lags, by also asking an up-to-date node and
+returning the greater nonce.
 
-Only the client's sticky node is sure to know the former, and only a node with that block the latter. So the greater one
-counts.
+Neither node suffices alone. Only the sticky node is sure to know the client's pending transactions, but it may lack
+transactions in the newest block that the client has seen.
 
 For example, a wallet sends the transaction with nonce 7 to node A, and gets its receipt in block 100 from node B. A has
 only block 98 and keeps no mempool, so it still returns 7 at `pending`. B returns 8, which the wallet gets.
 
-A batch is compared call by call. The guard batches pending nonces only with each other."""
+For a batch, the two responses are compared call by call. Such a batch has only reads of pending nonces, because the
+guard has them split off from other calls."""
 
 from __future__ import annotations
 
@@ -36,10 +38,11 @@ def is_pending_nonce(ctx: RoutingContext) -> bool:
 
 
 async def take_greater(ctx: RoutingContext, server: str) -> Instruction:
-    """Fetch the pending nonce from `server`, which has caught up with the client, and deliver the greater of that and
-    the current response's.
+    """Handle a pending nonce from a lagging node: also fetch it from `server`, which has the newest block that the
+    client has seen, and give the client the greater nonce.
 
-    A batch that is too long for HAProxy to keep is refused. `LargeBatches` then sends it again in parts."""
+    If the request is a batch too large for HAProxy to keep a copy, it cannot be resent from here and gets an error. The
+    relay's handler for large batches then retries it in smaller parts."""
     step = Step(RetryReason.OLDER, Advice(server), floors.no_floor(ctx))
     ctx.discard(step.reason)
     response = await steps.execute(ctx, step.advice)
@@ -50,7 +53,8 @@ async def take_greater(ctx: RoutingContext, server: str) -> Instruction:
 
 
 def _greater(own: bytes, other: bytes) -> bytes | None:
-    """The response with the greater nonce. None if `other` has no nonce, because `own` may be too low."""
+    """Return whichever response has the greater nonce: a lagging node's (`own`) or an up-to-date node's (`other`).
+    Return None if `other` has no nonce, because the lagging node's alone may be too low."""
     if (other_nonce := _nonce_in(other)) is None:
         return None
     own_nonce = _nonce_in(own)
@@ -58,8 +62,9 @@ def _greater(own: bytes, other: bytes) -> bytes | None:
 
 
 def _greater_by_call(own: bytes, other: bytes) -> bytes | None:
-    """Merge two responses to a batch, taking the greater nonce for each call. An error in `other` is kept. Return None
-    if either response is not a batch."""
+    """Merge two responses to a batch, taking the greater nonce for each call. If the up-to-date node (`other`) has
+    failed a call, its error is kept, because the nonce from the lagging node (`own`) may be too low. Return None if
+    either response is not a batch."""
     own_ids = batch_ids(own)
     other_ids = batch_ids(other)
     if not own_ids or not other_ids:

@@ -74,8 +74,8 @@ class Gateway(Protocol):
     def classify(self, pool: str, status: int, body: bytes) -> Classification: ...
 
     def calls_in(self, referral: Referral, heights: Heights | None = None) -> Sequence[BatchCall]:
-        """Split the request into its calls, each with the guard's decision on it. `heights` replaces the pool's real
-        heights in that validation."""
+        """Split the request into its calls, each with the guard's decision on it. If `heights` is given, the guard
+        assumes that head and those pruning heights instead of the pool's real ones."""
 
     def policy_of(self, pool: str) -> str: ...
 

@@ -1,5 +1,5 @@
-"""Policy: a call with `prefer_trusted` waits briefly for a trusted node, and returns to the client's sticky node if
-those fail it.
+"""Policy: a call with `prefer_trusted` waits briefly for a trusted node, and returns to the client's sticky node if all
+trusted nodes fail it.
 
 For example, a wallet has read a coin at its sticky node V, a volunteer's, and asks for a dry run. The relay asks V for
 its head, and waits until the trusted node T has that checkpoint. If that takes too long, T gets the call anyway: V may
@@ -21,14 +21,15 @@ from nodegate.relay.routing import faults, floors, steps
 from nodegate.relay.routing.context import PROBE_INTERVAL, RoutingContext
 
 CATCH_UP_WAIT = 1.4
-"""Seconds to wait for a trusted node to catch up with the client. Any other request waits equally long for a block that
-only a third party has returned."""
+"""Seconds that a `prefer_trusted` call waits for a trusted node to get the newest block that the client has seen. This
+matches how long other requests wait for a block that only a third party has returned."""
 
 _NOT_TAKEN = frozenset(
     {RetryReason.INTERNAL, RetryReason.ELSEWHERE, RetryReason.REFUSED, RetryReason.UNSUPPORTED}
 )
-"""Faults of a trusted node after which a third party may get the call. They say nothing about the chain: where a
-trusted node finds data missing, a third party must not invent it."""
+"""Errors of a trusted node after which a `prefer_trusted` call may fall back to a third party. They only mean that this
+node could not process the call. Errors for missing data are excluded, because a third party could then invent the
+data."""
 
 
 async def select_first(ctx: RoutingContext) -> Instruction | None:
@@ -56,8 +57,8 @@ async def fall_back(ctx: RoutingContext) -> Instruction | None:
     if len(ctx.attempts) >= referral.retries or faults.candidates(ctx):
         return None
     own = await ctx.balanced_server()
-    # The relay finds the client's sticky node by requesting the head in the client's name. Some kinds of node have no
-    # such request, so any untried node is taken instead.
+    # The client's sticky node may be unknown, because finding it takes a request for the head, which some node kinds
+    # lack. If the call searches for data that only some nodes have, such as blobs, take any untried node instead.
     if not own and referral.fault == RetryReason.ELSEWHERE:
         own = next((node.server for node in faults.candidates(ctx, takes_third_party=True)), "")
     if own in {"", referral.server} or ctx.is_tried(own):

@@ -1,4 +1,4 @@
-"""The requests that show whether a node has a block, as its pool's policy describes them. Pure."""
+"""Builds the probes that ask a node for a block or its head, as its pool's policy defines them. Pure."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from nodegate.relay.jsonrpc import encode_call, to_bytes
 from nodegate.relay.routing.ports import NodeRequest, Response
 
 _HEADER_PREFIX = "@"
-"""Marks the name of a height field as a response header instead of a JSON field, as in
-`guard/chain/shown_block.zig`."""
+"""The prefix that marks a block height as coming from a response header: `@NAME` is the header NAME, whereas a plain
+name is a JSON field. It must match `guard/chain/shown_block.zig`."""
 
 _EMPTY_GRPC_MESSAGE = bytes(5)
 _GRPC_HEADERS = (("content-type", "application/grpc"), ("te", "trailers"))
@@ -24,8 +24,8 @@ def block_requests(referral: Referral, height: int | None) -> tuple[list[NodeReq
     """Build the requests that ask a node for the block at `height`, or for its head if that is None.
 
     Return the requests to try in turn, the response field with the height, and what a response proves: "head" for the
-    node's head, or "present" for a block that it has. If the policy defines the requests in its `monotonic` section,
-    they always ask for the head."""
+    node's head, or "present" for a block that it has. A policy with its own probes (in its section `monotonic`) can ask
+    only for the head, so `height` is then ignored."""
     if referral.head_field:
         requests = [_head_request(referral, name) for name in referral.head_requests.split()]
         return requests, referral.head_field, "head"

@@ -46,12 +46,13 @@ class Record(Struct, frozen=True, kw_only=True):
     text: RecordText
     nodes: Mapping[str, Node]
     by_floor: tuple[Node, ...]
-    """The nodes for which the guard has said whether they have the newest block that the client has seen."""
+    """The candidate nodes for monotonic reads, each marked with whether it has the newest block that the client has
+    seen."""
     by_block: tuple[Node, ...]
-    """The nodes that the guard has listed for a request that needs a certain block or its logs."""
+    """The candidate nodes for a request that needs a certain block or its logs, including those that lack the block."""
     ticket: str = ""
-    """The guard's current monotonic-read state for the client, as text. HAProxy keeps it with an attempt that starts
-    now, to check that the response is not stale."""
+    """The guard's current monotonic-read state for the client, as a string. HAProxy keeps it with an attempt that
+    starts now, to check that the response is not stale."""
     height: int = 0
     """The height of the newest block that the client has seen."""
     is_held: bool = False

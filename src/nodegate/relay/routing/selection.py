@@ -68,13 +68,15 @@ async def _select_by_gaps(ctx: RoutingContext) -> bool:
 
 
 async def _route_by_floor(ctx: RoutingContext) -> None:
-    # For a lane without nodes, HAProxy's own error is more helpful.
+    # Do not wait if the lane has no nodes. HAProxy then returns its own error, which says more than that no node has
+    # caught up.
     if not ctx.record.text.lane_size:
         return
     if ctx.record.text.has_third_parties:
         if floors.home_of(ctx) is None:
             await ctx.find_own_node()
-        # With no node to wait for, load balancing chooses one, and the guard checks the response afterwards.
+        # If the lane has only third parties, none of them the client's sticky node, there is no node to wait for. Load
+        # balancing picks one, and the guard checks afterwards that its response is not stale.
         if not floors.usable_nodes(ctx):
             return
     node = await floors.await_floor(ctx)

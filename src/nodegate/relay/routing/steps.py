@@ -1,9 +1,9 @@
 """Carries out the retry that a routing policy has chosen.
 
-A request that came from the executor (the relay's retry loop) is repeated only there. Any other takes the cheapest way
-that reaches its node. HAProxy's own retry streams a response of any size, but stays in its lane and tier, and avoids
-the node that has just responded. The relay can instead fetch a response from any node, but HAProxy can pass that on
-only if it fits into one buffer.
+If the request has come through the executor (the relay's retry loop), the executor retries it. Otherwise there are two
+ways, of which the first is cheaper. HAProxy's own retry streams a response of any size, but stays in its lane and tier,
+and avoids the node that has just responded. The relay can instead fetch a response from any node, but HAProxy can pass
+that on only if it fits into one buffer.
 
 For example, node A fails a call, and the relay chooses B. If the call came over a WebSocket, its executor sends it to
 B. If it came as an ordinary HTTP request, HAProxy retries it at B. If B is a backup, which that retry cannot reach, the
@@ -70,8 +70,9 @@ async def take(ctx: RoutingContext, step: Step) -> Instruction:
     if ctx.is_repeated_by_executor:
         return _repeat(ctx, step)
     node = ctx.members.get(step.advice.server)
-    # Without sticky sessions, HAProxy's retry cannot be steered to a particular node. That suffices after a fault,
-    # where any other node will do.
+    # Without sticky sessions, HAProxy's retry cannot be steered to a particular node. It is still used after a node's
+    # error, where any other node will do, but not after a stale response or a "not found", where only the chosen node
+    # helps.
     is_exact = referral.is_sticky or step.reason not in {RetryReason.BEHIND, RetryReason.OLDER}
     if node and node.server != referral.server and is_exact and _can_retry_at(ctx, node):
         return _retry(ctx, step, node)
@@ -92,8 +93,8 @@ async def hand_over(ctx: RoutingContext, reason: RetryReason) -> Instruction | N
 
 
 def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instruction:
-    """Build the instruction that replaces the discarded response with `response`. If that is missing or too large, ask
-    for a retry instead."""
+    """Instruct HAProxy to replace the first node's response with `response`, which the relay has fetched. If the fetch
+    has failed, or the body exceeds HAProxy's buffer, ask for a retry of the request instead."""
     if response and response.body is not None:
         return _respond(ctx, response)
     server = response.server if response else step.advice.server
@@ -101,8 +102,9 @@ def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instr
     if node and _can_retry_at(ctx, node) and not ctx.is_repeated_by_executor:
         if node.server != ctx.referral.server:
             return _retry(ctx, step, node)
-        # HAProxy's retry avoids the node that has just responded, so the request can return to it only by way of
-        # another node. That must not be a third party.
+        # The request should go to the same node again, but HAProxy's retry always avoids the node that has just
+        # responded. So retry at another eligible node, from which a further retry can return. Naming that node keeps
+        # HAProxy from picking an arbitrary third party.
         if others := faults.candidates(ctx, may_return=True):
             return _retry(ctx, step, others[0])
         if not ctx.record.text.has_third_parties:
@@ -168,8 +170,8 @@ def _tried(ctx: RoutingContext) -> str:
 
 
 def _retry(ctx: RoutingContext, step: Step, node: Node) -> Instruction:
-    # The relay takes a retry's target for dead if another node responds instead. So the target is not recorded if it is
-    # the node that has just responded, which HAProxy's retry avoids even though it is alive.
+    # Record the retry's target, so that the relay can infer that it is dead if another node responds instead. Do not
+    # record it if it is the node that has just responded: HAProxy's retry avoids that node even though it is alive.
     is_steered = ctx.referral.is_sticky and node.server != ctx.referral.server
     instruction = Instruction(
         action=Action.RETRY,
@@ -193,7 +195,8 @@ def _respond(ctx: RoutingContext, response: Response) -> Instruction:
     fields = ((name.lower(), text) for name, text in response.headers.items())
     lines = (f"{name}: {text}\n" for name, text in fields if _is_for_client(name))
     answered = response.headers.get(ANSWERED, "")
-    # The response's header also lists the attempts that were discarded while the relay fetched it.
+    # HAProxy's header that names the responding node also lists any further attempts that were discarded while the
+    # relay fetched this response.
     further = parse_responder(answered).tried
     return Instruction(
         action=Action.RESPOND,
@@ -211,8 +214,8 @@ def _is_for_client(header: str) -> bool:
 
 
 def _request_headers(ctx: RoutingContext) -> dict[str, str]:
-    """Build the headers for sending the request again. HAProxy keeps the client's headers only where they can change
-    the response; otherwise the protocol's defaults are used."""
+    """Build the headers for sending the request again. They are based on the client's own headers if HAProxy has saved
+    them, as it does for REST requests, and otherwise on the protocol's defaults."""
     referral = ctx.referral
     pairs = (line.partition(": ") for line in referral.headers.split("\r\n") if line)
     given = [(name, text) for name, _, text in pairs] or list(form_headers(referral))

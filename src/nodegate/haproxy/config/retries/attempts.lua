@@ -31,11 +31,11 @@ do
     return count
   end
 
-  -- Add the discarded attempts to the decision's access log fields. A separate variable in the log format would slow
-  -- down all requests, not only retried ones.
+  -- Add the request's discarded attempts to its access log line, by editing the log fields inside the guard's decision.
+  -- A separate variable in the log format would slow down all requests, not only retried ones.
   function attempts.log(txn)
     local start, fields, rest = string.match(txn:get_var(Var.DECISION), "^([^\n]*\n[^\n]*\n)([^\n]*)(.*)$")
-    -- There is nothing to add to for the gateway's own calls, whose decisions have no access log fields.
+    -- Skip the gateway's own calls: the guard's decision on them has no access log fields to extend.
     if not start then return end
     local words = {}
     for index, attempt in ipairs((attempts.of(txn))) do
@@ -56,8 +56,9 @@ do
 
   local NODE_FAULTS = { internal = true, missing = true, pruned = true, unsupported = true, refused = true }
 
-  -- Update the nodes' statistics once a retried request has its final response. A success counts as a rescued call, and
-  -- confirms that the earlier errors were the nodes' faults.
+  -- Update the nodes' statistics once a retried request has its final response. If that is a success, the call counts
+  -- as rescued by failover. The earlier nodes' errors then count as confirmed faults, since the request was evidently
+  -- valid.
   function attempts.conclude(txn, status, body)
     local backend, list, reasons = txn.f:be_name(), attempts.of(txn)
     if #list == 0 then return end

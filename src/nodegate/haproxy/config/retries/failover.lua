@@ -16,8 +16,8 @@
 local failover = { RETRIED_STATUS = 502 }
 
 do
-  -- Retry reasons for a missing, truncated or invalid response. They say nothing about the call, so any node may get
-  -- the next attempt.
+  -- Retry reasons for a missing, truncated or invalid response. These failures are unrelated to what the call asks for,
+  -- so any node may get the next attempt, even a third party's.
   local TRANSPORT = { failed = true, broken = true, invalid = true }
   local CATCHING_UP = { behind = true, older = true }
   -- The usual media types in an Accept header. If a client asks for another one, such as text/html, the node is not
@@ -29,8 +29,10 @@ do
   end
 
   -- True if a retry may go to a third party: a node has returned an error, and the lane has no trusted node. `fault` is
-  -- the current response's fault, if any. The relay's `RoutingContext.may_detour_to` is stricter: it excludes errors
-  -- that correct nodes return too.
+  -- the class of the current response's error, such as "internal", or nil.
+  --
+  -- The relay's counterpart, `RoutingContext.may_detour_to`, is stricter: it ignores errors that every correct node
+  -- would return, such as for a future block.
   function failover.may_detour_to_third_party(txn, fault)
     local errors = attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] and not CATCHING_UP[attempt.reason] end)
     if not fault and errors == 0 then return false end
@@ -49,8 +51,8 @@ do
     txn.http:res_set_status(failover.RETRIED_STATUS)
   end
 
-  -- Iterate over the guard's comparison of each node with the client, for monotonic reads. Each step gives three flags
-  -- ("0" or "1") and the server's name. The flags say whether:
+  -- Iterate over the nodes, with the guard's assessment of whether each is recent enough for the request's client. Each
+  -- step gives three flags ("0" or "1") and the server's name. The flags say whether:
   -- - the node is neither a backup nor deprioritised;
   -- - it has the newest block that the client has seen;
   -- - it has served the client at a height that the guard does not know yet.
@@ -72,9 +74,11 @@ do
     return ranks, all_have_it
   end
 
-  -- Tell the guard which of the nodes that recently served the client are dead. For monotonic reads, the guard would
-  -- otherwise need their heads before it accepts another node's response. Used only while the relay, which normally
-  -- probes them, is down.
+  -- Report to the guard which of the nodes that recently served the client are dead. The relay normally does this, so
+  -- it is needed only while the relay is down.
+  --
+  -- For monotonic reads, the guard accepts another node's response only once it knows how high the client's previous
+  -- nodes were. A dead node cannot be asked, so the guard must stop waiting for its height.
   function failover.close_lost_reads(txn)
     local _, tried = attempts.of(txn)
     for _, _, is_open, name in floor_lines(txn) do
@@ -83,9 +87,11 @@ do
     end
   end
 
-  -- Choose an untried server for a retry, preferably one that has caught up with the client. Return it and its rank
-  -- from `floor_ranks`, or nil. Third parties are eligible only if `takes_third_party` is set, because they could
-  -- invent a result where correct nodes fail.
+  -- Choose an untried server for a retry, preferably one with the newest block that the client has seen. Return nil if
+  -- none is left. Otherwise return the server, and a second value that is truthy if it has that block.
+  --
+  -- Third parties are eligible only if `takes_third_party` is set, because they could invent a result where correct
+  -- nodes return an error.
   function failover.next_server(txn, takes_third_party)
     if takes_third_party and preference.applies(txn) and failover.next_server(txn, false) then takes_third_party = false end
     local _, tried = attempts.of(txn)
@@ -108,13 +114,15 @@ do
   -- True if the call's timeout has expired, so that HAProxy itself has closed the connection. A call that is too heavy
   -- must not be retried at one node after another.
   local function has_timed_out(txn)
-    -- The margin is needed because HAProxy's timers and its clock round differently.
+    -- Milliseconds before its deadline at which a call already counts as timed out. HAProxy's timers and its clock
+    -- round differently, so a timeout can seem to fire early.
     local CLOCK_MARGIN_MS = 50
     return date_ms(txn) - txn:get_var(Var.ARRIVAL) + CLOCK_MARGIN_MS >= tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout"))
   end
 
-  -- End the request with an error that tells the relay which node has failed, so that the relay retries. After losing a
-  -- reused connection, HAProxy would otherwise just close the relay's connection.
+  -- End a request from the relay with a 502 that names the failed node, so that the relay retries elsewhere. Without
+  -- this, HAProxy would react to the loss of a reused node connection by closing the relay's connection with no
+  -- response.
   local function report_to_executor(txn)
     txn:set_var(Var.REJECTED, 1)
     end_uncached(txn)
@@ -126,11 +134,13 @@ do
     local is_unavailable = status == 502 or status == 503
     -- Do not retry if the node is still connected: it is only slow, and HAProxy's `inspect-delay` has expired.
     if not is_unavailable and txn.res:may_recv() then
-      -- A response that has begun is marked, so that HAProxy awaits its rest and checks it afterwards.
+      -- If the headers have arrived but the body is still incomplete, flag the response to be checked later, in the
+      -- `http-response` phase.
       if status then txn:set_var(Var.IN_DOUBT, "=") end
       return
     end
-    -- The gateway's own calls are retried after a truncated response too, because their results may reach a client.
+    -- A call without an arrival time is the gateway's own. If its response is truncated, just trigger HAProxy's retry:
+    -- the result may be passed on to a client, so it must be complete.
     if not txn:get_var(Var.ARRIVAL) then
       if status and not is_unavailable then txn.http:res_set_status(failover.RETRIED_STATUS) end
       return
@@ -138,8 +148,9 @@ do
     if not is_unavailable and has_timed_out(txn) then return end
     if preference.applies(txn) then
       preference.steer(txn, current)
-    -- Choose the retry's node, unless any will do. In a pool with third parties, mere connection failures are left to
-    -- HAProxy's hash ring: choosing would send all clients of a dead node to the few trusted ones.
+    -- Choose the retry's node, unless any will do. In a pool with third parties, a request that has only had connection
+    -- failures just goes to the next node on HAProxy's hash ring. An explicit choice prefers trusted nodes, so those
+    -- few would get all clients of a dead node.
     elseif not takes_any_node(txn) and (failover.has_discarded_response(txn) or not has_third_parties(txn)) then
       local server = failover.next_server(txn, true)
       if server then servers.steer(txn, server.id) end
@@ -155,8 +166,9 @@ do
     failover.discard_response(txn)
   end)
 
-  -- True if the request itself may have caused an unusual response from a correct node or its proxy: by a range, a
-  -- condition, its size, its Accept header, or by reaching a rate limit.
+  -- True if the request itself may have caused an unusual response from a correct node or its proxy, so that the node
+  -- must not be blamed. Examples are a 206 for a Range header, a 304 for a conditional request, a 413, a 429, or HTML
+  -- for `Accept: text/html`.
   local function may_be_provoked(txn, status)
     if status // 100 == 4 or status == 206 or status == 304 or status == 503 then return true end
     for value in string.gmatch("\n" .. (txn:get_var(Var.HEADERS) or ""), "\naccept:([^\r]*)") do
@@ -167,9 +179,9 @@ do
     return false
   end
 
-  -- True if the checks of third parties' responses (backend/screening.py) have discarded the current response. Unless
-  -- the request may have caused that, the node is noted as a suspect, which `attempts.conclude` blames if another node
-  -- succeeds.
+  -- True if the current response is a third party's, and HAProxy has discarded it as invalid (see
+  -- backend/screening.py). Also note the node as a suspect, unless the request itself may have provoked that response.
+  -- If another node then serves the request, the invalid response counts against the suspect.
   function failover.suspect_if_invalid(txn)
     local server, status = match(txn:get_var(Var.INVALID) or "", "^(%S+) (%d+)$")
     if server ~= txn.f:srv_name() or txn.f:status() ~= failover.RETRIED_STATUS then return false end
@@ -208,8 +220,10 @@ do
   end)
 
   -- Return 1 if a retry has unintentionally reached a third party, so that HAProxy refuses the response; otherwise 0.
-  -- That happens if the retry's target is dead. A third party is accepted if it was chosen for the retry, or is the
-  -- client's sticky node, taken to be the first node whose response was discarded for its content.
+  -- HAProxy can redispatch a retry to any node if the intended one is dead.
+  --
+  -- A third party is acceptable if it was deliberately chosen, or is the client's sticky node. The first node whose
+  -- response was discarded, apart from transport failures, is assumed to be the sticky node.
   core.register_fetches("nodegate_is_stray", function(txn)
     if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.NEXT_SERVER) then return 0 end
     if txn.f:srv_name() == txn:get_var(Var.PINNED) then return 0 end

@@ -26,19 +26,21 @@ from nodegate.haproxy.contract.limits import FULL_BUFFER_FREE_BYTES
 from nodegate.haproxy.contract.variables import Var
 
 INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
-"""An HAProxy sample that is present if the guard has found no fault of the node in the response. `syntax._guard_sample`
-explains the environment variable."""
+"""An HAProxy sample that is present if the guard has inspected the response and found no node error in it. The
+expression comes from an environment variable, which Lua sets at startup according to whether the guard's native
+converters are available."""
 
 LOOKUPS = Expanded("${NODEGATE_LOOKUPS-lua.nodegate_lookups}")
-"""An HAProxy sample with the items, such as transactions, that a request looks up. It is also present for a write,
-whose response names the item that it has created."""
+"""An HAProxy sample with the items, such as transactions, that a request looks up. It is also present for a write, so
+that the guard can remember which node has received the new transaction."""
 
 FOUND_ELSEWHERE = Expanded("${NODEGATE_FOUND_ELSEWHERE-status}")
 """An HAProxy sample that is present if a node has not found a requested item, such as a transaction, that another node
 may have."""
 
 INSPECT_DELAY = "1h"
-"""How long a response is awaited for inspection. The lane's own timeouts expire much earlier."""
+"""HAProxy's `inspect-delay`: how long its `tcp-response` rules may wait for a response. It is in effect unlimited,
+because the call's timeout expires much earlier."""
 
 RETRIED_STATUS = 502
 """The status that Lua gives a response to have it retried."""
@@ -98,7 +100,8 @@ def lane_lines(
             *_lookup_rules(referrals, pruned.review_condition(gateway, pool, lane)),
             *lines,
             set_var(Var.LOOKUPS, LOOKUPS),
-            # The routing of a batch depends on the newest blocks that other gateways have reported.
+            # Pass the newest blocks that other gateways have published to the guard before the request is routed,
+            # because they can affect which node gets a batch.
             *(tips.merging_lines(gateway, "http-request") if has_tips else ()),
         ]
         if not streams:
@@ -110,8 +113,9 @@ def lane_lines(
 
 
 def _no_response_rule(statuses: Sequence[int]) -> Words:
-    """Hold a response back until it is complete or fills the buffer, so that the request can be retried if it breaks
-    off. The `statuses` mean that the node is unavailable."""
+    """Return the rule that buffers a response until it is complete or fills the buffer, so that HAProxy can retry if
+    the node disconnects midway. The rule also prepares a retry after the HTTP `statuses`, which mean that the node is
+    unavailable."""
     is_complete = cond("internal.htx.has_eom")
     is_cut_off = ("!", *is_complete, "!", *cond("internal.htx.free", "lt", FULL_BUFFER_FREE_BYTES))
     is_unavailable = (*cond("status", *statuses), *is_complete)
@@ -128,9 +132,9 @@ def finishing_line(referrals: Referrals) -> Words:
 
 
 def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str, referrals: Referrals) -> tuple[Words, ...]:
-    """The rule for a lane that has only some of the pool's nodes: if the client's sticky node is not among them, send
-    the request to a trusted node. Load balancing could otherwise choose another third party. The rule must follow those
-    that route by block height."""
+    """Return the rule that sends a request to a trusted node if its lane does not include the client's sticky node.
+    Load balancing could otherwise expose the client to a further third party. Only lanes with a subset of the pool's
+    nodes need the rule, which must follow those that route by block height."""
     config = gateway.guarded.lanes(pool).get(lane)
     is_partial = (
         config is not None and config.feature is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
@@ -141,7 +145,8 @@ def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str, referrals: Re
 
 
 def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
-    """Find an untried node for a call that is beyond a volunteer's capacity or allowlist."""
+    """Return the rules that retry a call at an untried node if it exceeds a volunteer's rate limit or quota, or is not
+    on the volunteer's allowlist."""
     traffic = gateway.traffic_of(pool)
     if not (traffic.metered and traffic.third_parties):
         return ()
@@ -167,8 +172,8 @@ def _lookup_rules(referrals: Referrals, by_history: Words) -> tuple[Words, ...]:
 
 
 def encoding_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
-    """Rules that remove br and zstd from Accept-Encoding, because the guard cannot inflate those JSON-RPC responses. A
-    flag in the decision lets most other requests skip the header search."""
+    """Rules that remove br and zstd from Accept-Encoding, because the guard cannot inflate those JSON-RPC responses. To
+    save CPU, they run only for requests that the guard has flagged as possibly accepting these encodings."""
     rule = words("http-request", "replace-value", "Accept-Encoding", "(?i)^(br|zstd).*", "identity")
     policies = (policy for policy in gateway.policies if policy.style is Style.JSON_RPC)
     return tuple((*rule, "if", *if_guard("encoding"), *gateway.under(policy), *when) for policy in policies)
@@ -194,8 +199,9 @@ def header_lines() -> tuple[Words, ...]:
             *from_lane,
             *if_found(Var.REFERRED),
         ),
-        # If the relay has replaced a lagging node's response with another node's, the header must name the second node.
-        # The cache would otherwise credit the response's height to the lagging one, which breaks monotonic reads.
+        # If the relay has replaced a lagging node's response with another node's, the header that identifies the
+        # responder must name the second node. The cache would otherwise credit the response's height to the lagging
+        # one, which breaks monotonic reads.
         (*answered, f"%[var({Var.RESPONDER})] {tried}", "if", *if_found(Var.RESPONDER), *is_named),
         # A node must not be able to forge this internal header.
         words("http-response", "del-header", TRIED, "if", *from_lane),
@@ -208,13 +214,14 @@ def header_lines() -> tuple[Words, ...]:
 
 
 def free_repeat_line() -> Words:
-    """The rule that makes a retry by the relay free, and exempts it from the method's rate limits. It must follow the
-    validation."""
+    """The rule that makes a retry by the relay free, and exempts it from the method's rate limits. It edits the guard's
+    decision, so it must follow the rule in which the guard validates the request."""
     cost = DecisionField.COST.value
     without_cost = f'regsub("^(o.{{{cost.start - 1}}}).{{{cost.length}}}","\\1{"0" * cost.length}")'
     is_rated = f"^(o.{{{DecisionField.RULES.value.start - 1}}}){Rules.RATE_LIMITS}"
     without_rates = f'regsub("{is_rated}","\\1{Rules.BY_OUTCOME}")'
-    # The pattern relies on `cost` being the last of the decision's log fields.
+    # Set the cost to 0 in the access log too. This pattern relies on `cost` being the last log field in the guard's
+    # decision.
     in_log = 'regsub("(cost.:)[0-9]+([[:cntrl:]])","\\10\\2")'
     return set_var(
         Var.DECISION, f"var({Var.DECISION}),{without_cost},{without_rates},{in_log}", *if_found(Var.TRIED)

@@ -2,12 +2,12 @@
 
 HAProxy cannot have a request at two nodes, so it closes the connection to the first, which triggers a retry. A plain
 read is hedged when it exceeds its method's hedge delay, which the guard derives from recent response times
-(`guard/latency`). Other requests may be heavy, so they leave only hung nodes.
+(`guard/latency`). Other requests may be heavy, so they are moved only if their node hangs.
 
-To notice a slow request, HAProxy needs a short `inspect-delay`. But a backend has only one, so a response that arrives
-later is checked too late for HAProxy to retry, and only the relay can. Therefore only the default lane, `read`, hedges.
-In the other lanes, whose calls may take long, the daemon moves requests away from hung nodes (see
-`runtime.release`)."""
+To notice a slow request, HAProxy needs a short `inspect-delay`. But the same delay limits all of a backend's
+`tcp-response` checks. If a faulty response arrives after it, HAProxy can no longer retry, and the relay has to resend
+the request. Therefore only the default lane, `read`, hedges. In the other lanes, whose calls may take long, the daemon
+moves requests away from hung nodes (see `runtime.release`)."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from nodegate.haproxy.contract.variables import Var
 
 CHECK_DELAY = "2s"
 """How long a request waits for its response before HAProxy checks for the last time whether to move it to another node.
-A hung node is suspected within a second, or two with 1,000 nodes (`nodegate.gateway.daemon.hanging`), and is then
-listed in the map `HUNG_SERVERS`."""
+This leaves the daemon time to detect a hung node and report it to HAProxy, which takes a second, or two with 1,000
+nodes (`nodegate.gateway.daemon.hanging`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,8 +34,8 @@ class Hedging:
     timer: tuple[Words, ...] = ()
     """Rules that start the hedge timer, and act when it expires. They precede all rules that wait for the response."""
     check: tuple[Words, ...] = ()
-    """Rules that move a request which still waits after `CHECK_DELAY`. They follow the rules that wait for the
-    response."""
+    """Rules that may move a request to another node if it still has no response after two seconds (`CHECK_DELAY`). They
+    follow the rules that wait for the response."""
     latency: tuple[Words, ...] = ()
     """Rules that measure response times, and set the request's hedge delay."""
 
@@ -47,7 +47,8 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     latency: tuple[Words, ...] = ()
     if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE}:
         latency = _record_lines(gateway)
-    # Closing an HTTP/2 connection would also end its other requests.
+    # Only retryable requests in the default lane are hedged, and never over HTTP/2: hedging closes the connection to
+    # the slow node, which would also end the other requests on it.
     if (
         lane != MAIN_LANE
         or not repeatable
@@ -65,8 +66,8 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     leave_hung = [_on_response(f"set-var({Var.MOVED}) int(1)", *hangs, *each) for each in repeatable]
     leave_hung.append(_on_response("close", *moved))
     if not is_guarded:
-        # On HAProxy 2 the daemon moves waiting requests as soon as it detects the hang, by ending their streams
-        # (`protocol.streams`).
+        # In a pool without a policy, the rules that move requests away from a hung node are only for HAProxy 3. On
+        # HAProxy 2, the daemon moves them instead, by ending their streams (`protocol.streams`).
         check = (words(".if", "version_atleast(3.0)"), *wait, *leave_hung, words(".endif"))
         return Hedging(check=check, latency=latency)
 
@@ -74,8 +75,8 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     if gateway.traffic_of(pool).third_parties:
         return Hedging(check=(*wait, *leave_hung), latency=latency)
     hedge = _if_hedged(gateway)
-    # The time is compared through a variable, because a condition on `date` itself would hold the response back until
-    # it is true.
+    # Compute how long ago the hedge timer expired, and store that in a variable for the next condition to test. If a
+    # condition compared `date` directly, HAProxy would delay the response until the condition became true.
     overdue = cond(f"date(0,ms),sub({Var.HEDGE_AT}),set-var({Var.OVERDUE})", "-m", "found")
     due = (*if_found(Var.HEDGE_AT), *overdue, *cond(f"var({Var.OVERDUE})", "ge", 0))
     start = cond(f"date(0,ms),add({Var.HEDGE_DELAY}),set-var({Var.HEDGE_AT})", "-m", "found")
@@ -92,8 +93,8 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
 
 
 def _if_hedged(gateway: GatewaySpec) -> Words:
-    """The condition that a waiting request is hedged now. If it holds, the hedge counts against the hedging budget, and
-    `Var.MOVED` is set."""
+    """Return the condition under which HAProxy hedges a waiting request now. When it matches, it has two side effects:
+    the guard counts the hedge against its limit on hedges, and the request is flagged so that it is not moved again."""
     start = f"{gateway.node},{_request_fields()},lua.nodegate_start_hedge,set-var({Var.MOVED})"
     return (
         *if_guard("idempotent"),
@@ -103,8 +104,8 @@ def _if_hedged(gateway: GatewaySpec) -> Words:
 
 
 def _record_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Time a sample of the responses to clients. Hedged requests are skipped, because their wait was recorded for the
-    slow node when they were hedged.
+    """Return the rules that report the nodes' response times to the guard, for a sample of clients' requests. Hedged
+    requests are skipped, because their wait was recorded for the slow node when they were hedged.
 
     Queues, handshakes and earlier attempts are left out, because they depend on other clients and other nodes."""
     sampled = cond("be_name,lua.nodegate_sampled", "-m", "found")

@@ -2,7 +2,8 @@
 pool's history.
 
 The client's sticky node is tried first, because it knows best what the client has just sent. REST reports "not found"
-with a 404, other protocols in the body. For gRPC, the relay has the request from the start."""
+with a 404, other protocols in the body. gRPC calls need none of these rules: they pass through the relay, which checks
+their responses itself."""
 
 from __future__ import annotations
 
@@ -31,19 +32,21 @@ from nodegate.haproxy.contract.referrals import NOT_FOUND
 from nodegate.haproxy.contract.variables import Var
 
 IS_HISTORIC = if_found(Var.HISTORIC)
-"""The condition that the request reads what some nodes may have pruned. It may then be sent again."""
+"""The condition that the request reads data which some nodes may have pruned. Such a request may be retried at a node
+with more history."""
 
 IS_UNREAD = (*unless_found(Var.HAS_EXECUTOR), *cond(from_guard(Part.ROUTE), "-m", "str", Route.HELD))
-"""The condition that the guard wanted the relay to read the whole response (`Route.HELD`), but the request has not gone
-through the relay."""
+"""The condition that a request went straight to a node, although the guard had marked it for the relay to buffer and
+check its whole response (`Route.HELD`)."""
 
 _MUTATION = "mutation"
 """The GraphQL keyword of a write. A request whose body contains it is never retried at a node with more history."""
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
-    """The initial entries of the map of pools whose nodes keep different amounts of history, which `planner.holdings`
-    fills. An IRI pool is always in it, because its nodes do not report their history."""
+    """Return the initial entries of HAProxy's map of pools whose nodes keep different amounts of history. IRI pools are
+    listed from the start, because their nodes do not report how much they keep. The daemon adds other pools at runtime
+    (`planner.holdings`)."""
     lanes = {pool: lane for pool in gateway.pools if (lane := gateway.guarded.lanes(pool).get(HISTORY_LANE))}
     return {HOLDINGS: {pool: SERVED for pool, lane in lanes.items() if not lane.feature}} if lanes else {}
 
@@ -58,8 +61,8 @@ def if_nodes_differ(pool: str) -> Words:
 
 
 def if_node_has(pool: str, data: str) -> Words:
-    """The condition that the responding node keeps as much of a kind of data (`HAS_HISTORY` or `HAS_STATE`) as any node
-    of its pool."""
+    """Return the condition that no node of the pool keeps more old data than the responding node. `data` selects what
+    is compared: the chain's history (`HAS_HISTORY`) or its state (`HAS_STATE`)."""
     return cond(_entry(f"srv_name,concat(/{pool})"), "-m", "sub", data)
 
 
@@ -112,7 +115,8 @@ def request_lines(pool: str, config: LaneConfig, *, is_rest: bool) -> tuple[Word
 
 
 def _hidden_gap_lines(config: LaneConfig) -> Iterator[Words]:
-    """Mark the requests whose responses may lack old data without saying "not found"."""
+    """Yield the rules that flag requests for which a pruned node may silently return an incomplete result, such as a
+    list without its oldest items."""
     if config.paged:
         yield from _method_acl("paged", config.paged)
         yield set_var(Var.MAY_HIDE_GAP, "int(1)", *IS_HISTORIC, "paged")
@@ -141,7 +145,8 @@ def review_rules(pool: str, config: LaneConfig, referrals: Referrals) -> Iterato
     if config.state_indexed:
         yield from _method_acl("state_indexed", config.state_indexed)
         causes.append(("state_indexed", *is_ok, "!", *if_node_has(pool, HAS_STATE)))
-    # One rule for all causes would exceed HAProxy's limit on the words in a line.
+    # Each sign of pruning gets its own rule, because a combined rule would exceed HAProxy's limit on the words in a
+    # line.
     for cause in causes:
         yield words(
             "tcp-response", "content", f"set-var({Var.MAY_LACK})", "srv_name", "if", *IS_HISTORIC, *cause
@@ -158,7 +163,7 @@ def counting_acl(config: LaneConfig) -> Iterator[Words]:
 def counting_conditions(pool: str) -> tuple[Words, ...]:
     """Alternative conditions under which a response may be cached, in a lane where pruned nodes may return partial
     results: the request reads no prunable data, its method never has partial results, or the node has the pool's full
-    history. The relay may still discard any other response."""
+    history. Other responses must not be cached, because the relay may yet discard them as incomplete."""
     return (unless_found(Var.HISTORIC), ("!", "partial"), if_node_has(pool, HAS_HISTORY))
 
 

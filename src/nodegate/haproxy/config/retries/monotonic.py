@@ -15,8 +15,9 @@ from nodegate.haproxy.config.retries.referrals import IS_REJECTED, Referrals, ha
 from nodegate.haproxy.contract.variables import Var
 
 MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
-"""An HAProxy sample that is present if the response may be older than a block that the client has seen.
-`syntax._guard_sample` explains the environment variable."""
+"""An HAProxy sample that is present if the response may be older than a block that the client has seen. The expression
+comes from an environment variable, which Lua sets at startup according to whether the guard's native converters are
+available."""
 
 BODY_TIMEOUT = "1s"
 """How long HAProxy waits for the first bytes of a streamed response, from which the guard reads the block height for
@@ -32,7 +33,8 @@ _IS_OLDER = (*_HAS_RESULT, *cond(MAY_BE_OLDER, "-m", "found"))
 
 
 def applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
-    """True if a sticky lane enforces monotonic reads. The other functions of this module are only for lanes that do."""
+    """True if HAProxy enforces monotonic reads in this lane, which must have sticky sessions. The other functions of
+    this module are only for such lanes."""
     policy = gateway.guarded.of(pool)
     if policy is None or not has_referrals(gateway, pool, lane):
         return False
@@ -41,12 +43,13 @@ def applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
 
 def request_lines() -> tuple[Words, ...]:
     """Rules that route a request to a node with the newest block that the client has seen. They must follow the other
-    rules that set `Var.NEXT_SERVER` or read `Var.HASH_KEY`."""
+    rules that choose the request's server or read its load balancing key."""
     fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.TARGET, Var.DECISION)
     request = ",".join((f"var({Var.POOL})", *(f"concat(|,{name})" for name in fields)))
     return (
-        # Pass the time of the cache miss to the guard as the request's start time. The cache entry gets the same time,
-        # so the guard counts this response and later hits on it as one read from the node.
+        # After a miss in the head cache, give the guard the time of that miss as the request's start time for monotonic
+        # reads. The new cache entry gets the same timestamp, so the guard treats this response and later hits on the
+        # entry as the same read from the node.
         set_var(Var.FLOOR, f"var({Var.CACHE}),field(5,|)"),
         set_var(Var.FLOOR, f"{request},lua.nodegate_floor_route"),
         set_var(
@@ -63,8 +66,8 @@ def review_rule(referrals: Referrals) -> Words:
 
 
 def stream_lines() -> tuple[Words, ...]:
-    """Rules that mark a possibly stale response by the start of its body. They replace `review_rule` in a lane that
-    streams its responses."""
+    """Return the rules that enforce monotonic reads in a lane that streams its responses. They wait only for the start
+    of the body, and flag a response that may be stale, so that a later rule asks the relay about it."""
     return (
         words(
             "http-response",

@@ -48,8 +48,9 @@ do
     end
   end
 
-  -- Leave the request to load balancing, because no trusted node has a free slot. A node that was already chosen is
-  -- kept if the client's sticky node may be unable to serve the request.
+  -- Leave the request to load balancing, because no trusted node has a free slot. If earlier rules have chosen a node
+  -- for a special need, such as a required block or a rare method, that choice stays: the client's sticky node may not
+  -- meet the need.
   local function overflow(txn)
     -- Without this flag, the request would go to the node that took the client's last transaction.
     txn:set_var(Var.BALANCED, "1")
@@ -72,7 +73,8 @@ do
     local first = chosen or own or list[1]
     if not first then return overflow(txn) end
     txn:set_var(Var.NEXT_SERVER, first.name)
-    -- The retry is steered in advance, because no rule runs after a refused connection.
+    -- Choose the node for a possible retry now: if the first node refuses the connection, HAProxy retries without
+    -- running any rule.
     preference.steer(txn, first.name)
   end)
 end

@@ -1,8 +1,8 @@
 """Calls with `prefer_trusted`: they go to a trusted node, and to the client's sticky node if all are down, failing or
 full.
 
-Such a call stays in its lane's usual backend, where only its node is chosen differently. So HAProxy's own retry can
-reach a third party when the last trusted node dies, and no node gets more connections than its lanes allow."""
+Such a call uses its lane's usual backend, not a separate one with only trusted nodes. So HAProxy's own retry can reach
+a third party when the last trusted node dies, and the call counts against the lane's usual connection limits."""
 
 from __future__ import annotations
 

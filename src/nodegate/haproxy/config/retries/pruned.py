@@ -1,9 +1,9 @@
-"""Routes lookups by hash in a pool where some nodes are pruned. This applies to kinds that a kind file defines.
+"""Routes lookups by hash in a pool where some nodes are pruned. This applies to node kinds that are defined in a file.
 
 A hash does not reveal its item's age, and most items are recent. So a lookup starts at the client's sticky node, and
-the relay retries a "not found" at a least-pruned node. While those are down, pruned nodes still serve the items that
-they keep, but the client gets an error instead of their "not found". A least-pruned node's "not found" is not final
-either while it lags behind a pruned node, which may have given the client the hash."""
+the relay retries a "not found" at a least-pruned node. While the least-pruned nodes are down, pruned nodes still serve
+the items that they keep, but the client gets an error instead of their "not found". A least-pruned node's "not found"
+is not final either while it lags behind a pruned node, which may have given the client the hash."""
 
 from __future__ import annotations
 

@@ -35,23 +35,27 @@ do
     return fields
   end
 
-  -- Return the guard's text on the newest block that the client has seen, with a line per node that says whether it has
-  -- that block. For a large pool the guard returns nil at first, and is asked again for a subset of the nodes that
-  -- includes the `named` servers.
+  -- Return the guard's monotonic-read state for a client, as a string: the newest block that the client has seen, then
+  -- a line per node that says whether the node has that block. In a large pool, only a subset of the nodes is listed,
+  -- which always includes the `named` servers.
   function record.floor(backend, ticket, named, release)
     return guard.floor_state(ticket, release) or guard.floor_state(ticket, release, servers.ids(backend), named, now_ms() // TURN_MS)
   end
 
-  -- Return the guard's lines on which nodes have `block`, and whether the block is worth waiting for. Calls for logs
-  -- always get the same subset of a large pool, so that the relay can reuse its checks of whether those nodes have
-  -- indexed the logs.
+  -- Return a string with a line per node that says whether it has `block`, and a flag that is true if the block is
+  -- close enough to the head to wait for.
+  --
+  -- In a large pool, only a rotating subset of the nodes is listed. For calls such as eth_getLogs the subset is fixed,
+  -- so that the relay can reuse its cached knowledge of which nodes have indexed the logs.
   local function nodes_by_block(query, block, named)
     local lines, is_plausible = guard.nodes_by_block(query.pool, block)
     if lines then return lines, is_plausible end
     return guard.nodes_by_block(query.pool, block, servers.ids(query.backend), named, query.logs_method and 0 or now_ms() // TURN_MS)
   end
 
-  -- Return an empty list of servers, a table of their flags by name, and a function `add(id, name)` that fills both.
+  -- Create a collector for the servers that are described to the relay. Return an empty list, an empty table of flags
+  -- by server name, and a function `add(id, name)` that enters a server in both. The flags are `u` (up), `t` (trusted)
+  -- and `k` (has `block`).
   local function server_list(f, query, block)
     local list, flags = {}, {}
     local function add(id, name)
@@ -63,9 +67,11 @@ do
     return list, flags, add
   end
 
-  -- Collect the candidates for a retry, by calling `add(id, name)` for the best servers of up to three lanes. Return
-  -- each lane's servers under a letter: `b` for the request's lane and, if needed, `m` for the default lane and `h` for
-  -- that of the least-pruned nodes.
+  -- Collect the candidates for a retry, by calling `add(id, name)` for a limited number of servers per lane, trusted
+  -- primaries first. Return the lanes' full server lists under these keys:
+  -- - `b`: the request's lane;
+  -- - `m`: the pool's default lane, if the request looks up an item, such as a transaction, that other nodes may have;
+  -- - `h`: the lane of the least-pruned nodes, if the requested data may have been pruned.
   local function members_of(query, add)
     local main = "pool_" .. query.pool
     local lanes = { b = servers.balanced(query.backend) }

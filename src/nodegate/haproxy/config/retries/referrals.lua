@@ -14,10 +14,12 @@ do
   -- How long to wait for the relay's decision. The first request may start the relay, which takes seconds on a busy
   -- machine.
   local RELAY_TIMEOUT_MS = 10 * 1000
-  -- How long to keep trying to reach the relay. Within this time, the daemon takes over a dead relay's socket.
+  -- How long HAProxy keeps trying to connect to the relay before it decides alone. If the relay has crashed, this is
+  -- normally enough for the daemon to take over its socket.
   local RELAY_WAIT_MS = 120
-  -- How long HAProxy keeps trying to reach the relay for a call such as eth_getLogs. That call fails without the relay,
-  -- so the wait is long enough even for a busy daemon to take over a dead relay's socket.
+  -- How long HAProxy keeps trying to reach the relay for a call such as eth_getLogs. Only the relay can check that a
+  -- node has indexed the logs, so the call may fail without it. The wait is therefore long enough even for a busy
+  -- daemon to take over the socket of a crashed relay.
   local LOG_CHECK_WAIT_MS = 1020
   -- The backoff delays before each try to reach the relay.
   local RELAY_DELAYS_MS = { 0, 20, 100, 300, 300, 300, 500, 500 }
@@ -97,8 +99,8 @@ do
     return response.status, length and #(response.body or "") == tonumber(length[0]) and response.body
   end
 
-  -- Ask the relay for a routing decision, and return its instruction; nil if the relay is down or overloaded. Asking is
-  -- idempotent, so it is repeated if the relay dies.
+  -- Ask the relay for a routing decision, and return its instruction; nil if the relay is down or overloaded. If the
+  -- relay crashes before it responds, HAProxy asks again, which is safe because the question is idempotent.
   function referrals.refer(txn, lane, referral)
     -- HAProxy never asks the relay about the relay's own calls, which it recognises by their missing arrival time.
     if not txn:get_var(Var.ARRIVAL) then return end
@@ -119,8 +121,8 @@ do
     end
   end
 
-  -- Return the request's monotonic-read state, changed to accept an older response (`Route.old` in
-  -- guard/routing/monotonic.zig); nil if it has none.
+  -- Return a copy of the request's monotonic-read state with which the guard accepts even a response that is older than
+  -- what the client has seen (`Route.old` in guard/routing/monotonic.zig). Return nil if monotonic reads do not apply.
   function referrals.waived_ticket(txn)
     local ticket = txn:get_var(Var.FLOOR)
     return ticket and (string.gsub(ticket, "^%a+", "old"))
@@ -147,7 +149,8 @@ do
   end
 
   -- Return the name of the method for logs, such as eth_getLogs, if the request may read logs so recent that some nodes
-  -- have not indexed them; otherwise nil or false. A batch always counts as recent, because only the relay can tell.
+  -- have not indexed them; otherwise nil or false. A batch always counts as recent, because only the relay works out
+  -- which blocks its calls read.
   local function checked_logs_method(txn)
     if not txn:get_var(Var.READS_LOGS) then return end
     local pool, decision = txn:get_var(Var.POOL), txn:get_var(Var.DECISION)
@@ -156,8 +159,8 @@ do
     return not is_old and guard.logs_method(pool)
   end
 
-  -- Choose the request's node while the relay is unavailable, and return the choice in the form of the relay's reply.
-  -- The response is checked in any case, so a guess does no harm.
+  -- Choose the request's node while the relay is unavailable, and return the choice in the form of the relay's reply. A
+  -- wrong guess is safe, because HAProxy still checks the response for staleness and missing blocks.
   local function select_without_relay(txn, logs_method)
     local has_late_nodes, has_checked_logs = guard.log_checks(txn:get_var(Var.POOL))
     if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = referrals.NOT_INDEXED } end
@@ -177,8 +180,9 @@ do
     if not (needs_body or is_repeat or txn:get_var(Var.REQUIRED) or match(txn:get_var(Var.FLOOR) or "", "^ask")) then return end
     if is_repeat then attempts.log(txn) end
     local referral = { cause = "undecided", logs_method = logs_method }
-    -- For some retries the relay needs the body: the calls determine whether a third party may serve them, and whether
-    -- a least-pruned node must first catch up with the client.
+    -- Send the relay the body of a retried request if the pool has third parties or the data may be pruned. The relay
+    -- reads the calls in it to decide whether a third party may serve them, or whether to wait for a lagging archive
+    -- node.
     local depends_on_calls = is_repeat and (has_third_parties(txn) or txn:get_var(Var.HISTORIC)) and not txn:get_var(Var.UNBUFFERED)
     if needs_body or depends_on_calls then referral.body = txn.f:req_body() end
     local instruction = referrals.refer(txn, lane, referral) or select_without_relay(txn, logs_method)

@@ -18,8 +18,8 @@ from nodegate.haproxy.contract.referrals import RECORD_PATH
 from nodegate.haproxy.contract.variables import Var
 
 IS_REJECTED = cond(f"var({Var.IN_DOUBT})", "-m", "str", "=")
-"""The condition that an earlier rule has asked the relay about the response, and `nodegate_finish` has yet to carry out
-the relay's instruction."""
+"""The condition that the response is not accepted yet: a check of it is unfinished, or the relay has made a decision on
+it that HAProxy will carry out in the `http-response` phase."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,8 @@ class Referrals:
     """Builds the rules with which one lane asks the relay for routing decisions."""
 
     arguments: Words
-    """The lane's arguments for each Lua action: `SOCKET RETRIES MAX_BYTES TRAITS` (see `referrals.lua`)."""
+    """The lane's settings, as arguments for each Lua action: the relay's socket, the number of retries, the size limit
+    of a response that the relay supplies, and flags such as `sticky,grpc`."""
 
     def action(self, phase: str, name: str, *when: str) -> Words:
         return words(phase, f"lua.nodegate_{name}", *self.arguments, *(("if", *when) if when else ()))
@@ -48,7 +49,7 @@ def referrals_of(
     """Create the builder for a lane's rules that call the relay.
 
     - `is_sticky`: the lane balances by hash, so that a retry can be steered.
-    - `is_hurried`: the lane stops inspecting a response after two seconds."""
+    - `is_hurried`: HAProxy's `inspect-delay` in the lane is only two seconds, so the relay must decide quickly."""
     policy = gateway.guarded.of(pool)
     has_room = policy is not None and policy.buffer > MAX_HISTORY_BYTES
     traffic = gateway.traffic_of(pool)
@@ -74,8 +75,9 @@ def keeping_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
 
 
 def header_lines() -> tuple[Words, ...]:
-    """Rules for the frontend `calls` that read the relay's headers `WAITED` and `REFERRAL` before they are removed. A
-    request that the relay resends during a routing decision is not logged, because its original is."""
+    """Return the rules that read two internal headers of a request from the relay, before they are removed: how long
+    the request has waited for lagging nodes, and whether it is a copy sent to fetch a second node's response. Such a
+    copy is kept out of the access log, which has the original."""
     waited = f"%[var({Var.WAITED})]"
     return (
         set_var(Var.WAITED, f"req.hdr({WAITED})"),
@@ -87,8 +89,8 @@ def header_lines() -> tuple[Words, ...]:
 
 
 def admission_line() -> Words:
-    """The rule that admits a request which the relay resends during a routing decision. The original has already
-    counted for methods, rate limits and API keys."""
+    """Return the rule that lets a request skip the remaining firewall rules if it is a copy that the relay sends to
+    fetch a second node's response. The original has already counted against the rate limits and the API key's quota."""
     return words("http-request", "allow", "if", *if_found(Var.REFERRED))
 
 

@@ -25,7 +25,8 @@ do
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local UNAVAILABLE = "no node is known to have the newest block, try again soon"
   local NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
-  -- The value of txn.in_doubt while a check of the response, or the relay's instruction for it, is pending.
+  -- The value of txn.in_doubt for a node's response that is not accepted yet: HAProxy has not finished checking it, or
+  -- has yet to carry out the relay's decision on it.
   local REFERRED = "="
   -- HTTP statuses with which a node refuses a call. Other rules handle them, so they are never corrected to 200.
   local REFUSALS = { [401] = true, [402] = true, [403] = true, [425] = true, [429] = true }
@@ -106,9 +107,12 @@ do
 
   function checks.invalid(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "invalid" } end
 
-  -- Return fields for the relay if the response may lack pruned data, or nil to accept it. In the `tcp-response` phase
-  -- (`is_inspecting`), the rules of history.py must have found signs of pruning. Later, every read of prunable data
-  -- goes to the relay, because those rules have not seen the whole response.
+  -- Check whether a node's response may lack pruned data. Return the fields with which to ask the relay about it, or
+  -- nil to accept it.
+  --
+  -- In the `tcp-response` phase (`is_inspecting`), the relay is asked only if HAProxy's rules have found a sign of
+  -- pruning, such as a null result. Those rules miss a response that arrives after that phase, so the relay is then
+  -- asked about every read of prunable data.
   function checks.history(txn, _, is_inspecting)
     local may_lack = not is_inspecting or txn:get_var(Var.MAY_LACK) == txn.f:srv_name()
     local is_discarded = txn.f:status() == failover.RETRIED_STATUS
@@ -137,7 +141,8 @@ do
   end
 
   -- Handle a response that may lack old data while the relay is unavailable: retry at a trusted least-pruned node, or
-  -- else refuse it. IRI's responses pass, because all IRI nodes count as least pruned.
+  -- else refuse it. IRI's responses are accepted, because IRI nodes do not report their history, so no node is known to
+  -- keep more.
   local function history_without_relay(txn, referral)
     local oldest = servers.balanced("pool_" .. referral.pool .. ":history")
     local is_doubted = txn:get_var(Var.MAY_LACK) == referral.server and referral.form ~= "command"
@@ -151,7 +156,8 @@ do
     return { action = "repeat", refusal = NO_HISTORY }
   end
 
-  -- The first untried trusted server of those that may have what a lookup has not found.
+  -- Choose the server for a retry after a node has not found an item, such as a transaction. Return the first trusted,
+  -- untried server among those that the guard thinks may have the item, or nil.
   local function alternative_for(txn, referral)
     local _, tried = attempts.of(txn)
     local balanced = servers.balanced(txn.f:be_name())
@@ -173,8 +179,8 @@ do
       if not is_older(txn) then return { action = "proceed" } end
     end
     local is_miss = cause == "lookup" and not referral.is_usable and not referral.lacks_old_item
-    -- A stale response is not retried if the next node could silently lack old data, or the client's pending
-    -- transactions.
+    -- A stale response is normally retried at another node. It is refused instead if that node could silently return an
+    -- incomplete result, because it has pruned old data or does not know the client's pending transactions.
     local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) and not reads_pending(txn)
     local is_worth_retry = is_older_worth_retry or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
     local untried = is_miss and alternative_for(txn, referral)
@@ -207,8 +213,8 @@ do
     referral.is_hurried = is_inspecting and lane.hurried
   end
 
-  -- Ask the relay about a response. If it is complete, first release the node's connection slot, which the relay's own
-  -- calls may need.
+  -- Ask the relay what to do with a node's response. If the whole body has arrived, first free this request's share of
+  -- the node's `maxconn`. The relay may call the same node to decide, and would otherwise queue behind this request.
   local function refer_response(txn, lane, referral)
     local f = txn.f
     if has_whole_body(txn) then guard.release_slot(txn[0], f:be_name(), f:srv_name(), f:queue(f:be_name()) > 0) end
@@ -228,12 +234,15 @@ do
     if instruction and instruction.server == txn.f:srv_name() then return instruction end
   end
 
-  -- Run `checks[name]` on the response, and ask the relay if it is doubtful. Return true if no further check should
-  -- run. `nodegate_finish` later carries out an instruction that replaces the response, or repeats a review that the
-  -- end of HAProxy's inspection has interrupted.
+  -- Run the check `name` on a node's response. If it fails, ask the relay what to do. Return true if no further check
+  -- should run.
+  --
+  -- A retry by HAProxy is triggered at once. Other decisions, such as to replace the response, are saved for the
+  -- `http-response` phase. That phase also repeats the check if HAProxy's `inspect-delay` expires while the relay
+  -- decides.
   --
   -- - `is_inspecting`: HAProxy is in its `tcp-response` rules, and so can still retry.
-  -- - `is_checked`: a rule's converter has already counted the fault, or found the response stale.
+  -- - `is_checked`: the calling rule's condition has already counted the node's error, or found the response stale.
   local function review(txn, lane, name, is_inspecting, is_checked)
     if kept_instruction(txn) then return true end
     for _, is_rechecked in ipairs({ false, true }) do
@@ -260,7 +269,8 @@ do
     review(txn, referrals.lane_of(...), name, true, native or name == "older")
   end, 5)
 
-  -- Undo the discarding of a response for which HAProxy had no retry left, and mark it to be checked again.
+  -- Restore the HTTP status of a response that was set to 502 to trigger a retry, when HAProxy had no retry left.
+  -- Remove it from the discarded attempts, and flag it to be checked again.
   local function restore_response(txn, status)
     txn.http:res_set_status(status)
     txn:set_var(Var.TRIED, (string.gsub(txn:get_var(Var.TRIED), " ?#?%d* ?%S+$", "")))
@@ -271,7 +281,8 @@ do
     if txn:get_var(Var.FORMER_FLOOR) then txn:set_var(Var.FLOOR, txn:get_var(Var.FORMER_FLOOR)) end
   end
 
-  -- Run all checks on a response whose inspection HAProxy has not completed.
+  -- Run all checks on a response in the `http-response` phase, if they were not completed in the `tcp-response` phase,
+  -- for example because the node responded too late.
   local function review_again(txn, lane)
     local doubt = txn:get_var(Var.IN_DOUBT)
     local is_uninspected = doubt == txn.f:srv_name()
@@ -299,8 +310,8 @@ do
     for name, value in string.gmatch(instruction.headers or "", "([^:\n]+): ([^\n]*)") do reply:add_header(name, value) end
     local id, server = match(instruction.responder or "", "^(%d+) (%S+)")
     if id then txn:set_var(Var.RESPONDER, id .. " " .. server) end
-    -- The guard must record which block the client is about to see. That has not happened if the relay fetched the
-    -- response from a pinned node or the least-pruned nodes' lane.
+    -- For monotonic reads, report the block in this replacement response to the guard as seen by the client. The usual
+    -- rule for that has not run if the relay fetched the response from a pinned node or the least-pruned nodes' lane.
     local ticket = id and txn:get_var(Var.HISTORIC) and referrals.waived_ticket(txn)
     if ticket then guard.floor_check(id .. "|=behind|" .. ticket, server, text) end
     if instruction.resent_to then txn:set_var(Var.RESENT_TO, instruction.resent_to) end
@@ -326,8 +337,9 @@ do
   -- True if a response that the relay wants retried is safe to give to the client should no retry follow: it is not
   -- stale, and omits no blocks of a requested range.
   --
-  -- A plain error passes unchecked. The check for staleness would note that the client has read from the failing node,
-  -- and the next node would then have to catch up with that one.
+  -- A node's error for a single call is always safe, and is deliberately not checked for staleness. That check would
+  -- record that the client has read from the failing node, so the retry's node would first have to reach the failing
+  -- node's height.
   local function may_reach_client(txn, instruction)
     if instruction.is_fault and is_only_error(txn) then return true end
     return not (checks.range(txn) or checks.older(txn))

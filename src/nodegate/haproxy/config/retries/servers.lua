@@ -11,7 +11,7 @@ local function now_ms()
   return time.sec * 1000 + time.usec // 1000
 end
 
--- True if the server with this id is a trusted node. guard/chain/trust.zig has the rule.
+-- True if the server with this id is a trusted node. See guard/chain/trust.zig.
 local function is_trusted(txn, id) return guard.is_trusted(txn:get_var(Var.POOL), tonumber(id)) end
 local function has_third_parties(txn) return not is_trusted(txn, 0) end
 
@@ -87,8 +87,9 @@ do
     return all
   end
 
-  -- Return the name of the backend for the decision's lane, or the pool's main backend if the lane has none. A call
-  -- that requires trusted nodes gets the backend's trusted variant (backend/credentials.py).
+  -- Return the name of the backend for the lane in the guard's `decision`, or the pool's default backend if that lane
+  -- has none. For a call that requires trusted nodes, return the copy of that backend without third parties
+  -- (backend/credentials.py).
   local function backend_of(pool, decision)
     local lane = "pool_" .. pool .. ":" .. (guard.cut(decision, "lane") or "")
     local backend = core.backends[lane] and lane or "pool_" .. pool
@@ -96,7 +97,8 @@ do
     return guard.cut(decision, "trust") == "only" and core.backends[trusted] and trusted or backend
   end
 
-  -- The names of the servers in the decision's lane, as `servers.ranked` orders them.
+  -- List the names of the servers in the lane that the guard's `decision` names: trusted nodes, then third parties,
+  -- then backups.
   function servers.listing(pool, decision, seed, only_balanced)
     local list_of = only_balanced and servers.balanced or servers.of
     local listed = {}
@@ -146,12 +148,13 @@ do
 
   -- By server id, a cached key that HAProxy hashes to that server.
   local hash_keys = {}
-  -- Have HAProxy's next retry go to the server with this id. A retry ignores `use-server`, but hashes txn.hash_key
-  -- again.
+  -- Have HAProxy's next retry go to the server with this id. HAProxy ignores `use-server` on a retry, but hashes
+  -- txn.hash_key again, so this sets that variable to a key which hashes to the server.
   function servers.steer(txn, id)
     local FACTOR, position, number = 65599, not hash_keys[id] and ring_position(id), 0
     local square = FACTOR * FACTOR & MASK
-    -- Try numeric prefixes until three more bytes can give the key the wanted hash. That takes a few hundred rounds.
+    -- Construct a key whose SDBM hash is the server's position on the hash ring. Try the prefixes "1", "2" and so on,
+    -- until three bytes can be appended that give exactly this hash. That takes a few hundred rounds.
     while not hash_keys[id] do
       number = number + 1
       local prefix, hash = tostring(number), 0

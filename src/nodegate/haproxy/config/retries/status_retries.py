@@ -1,4 +1,5 @@
-"""`retry_statuses`: data that only some nodes have, such as blobs, is looked for at one node after another."""
+"""Retries a request at one node after another while they return an HTTP status in its method's `retry_statuses`, such
+as 404. This finds data that only some nodes have, such as blobs."""
 
 from __future__ import annotations
 
@@ -8,15 +9,16 @@ from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.config.retries.referrals import Referrals
 
 MIN_RETRIES = 5
-"""Minimum retries in a lane whose methods all have `retry_statuses`, since only a single node may have the data."""
+"""Minimum retries in a lane whose methods all search the nodes for rare data, such as blobs (`retry_statuses` in the
+policy). It is high because only one node may have the data."""
 
 METHODS_PER_LINE = 30
 """Maximum method names in one rule, because a configuration line has at most `syntax.MAX_WORDS` words."""
 
 
 def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
-    """Rules that try another node after one of a method's `retry_statuses`. Methods with the same statuses share a
-    rule, because HAProxy evaluates each rule for every response."""
+    """Rules that try another node if a response's HTTP status, such as 404, is in the policy's `retry_statuses` for its
+    method. Methods with the same statuses share a rule, because HAProxy evaluates each rule for every response."""
     if lane is None:
         return ()
     methods: dict[tuple[int, ...], list[str]] = {}
@@ -31,8 +33,9 @@ def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
 
 
 def retries(configured: int, lane: LaneConfig | None) -> int:
-    """The lane's number of retries: the `configured` one, raised to `MIN_RETRIES` if all of its methods have
-    `retry_statuses`. 0 stays 0."""
+    """Return a lane's number of retries. That is normally the `configured` one, but at least `MIN_RETRIES` if all of
+    the lane's methods search the nodes for rare data (`retry_statuses` in the policy). A configured 0 always disables
+    retries."""
     searches = lane is not None and 0 < len(lane.methods) == len(lane.retry_statuses)
     if configured and searches:
         return max(configured, MIN_RETRIES)

@@ -2,8 +2,9 @@
 
 The first node may have accepted the transaction and passed it on, so that the next one returns an error such as
 "already known". `reviews.lua` then responds with the transaction's hash, which the guard has computed from the request.
-It does so only if an earlier attempt has reached a node, because a client's own duplicate must get the node's error.
-The relay resends what HAProxy cannot, and says so in the header `RESENT`. See docs/decisions/failover.md."""
+It does so only if an earlier attempt has reached a node, because a client's own duplicate must get the node's error. If
+HAProxy cannot retry, for example because the request exceeds its buffer, the relay resends the transaction and marks it
+with the header `RESENT`. See docs/decisions/failover.md."""
 
 from __future__ import annotations
 
@@ -21,8 +22,8 @@ def attempt_lines() -> tuple[Words, ...]:
     """Rules that note when a node may have accepted a transaction although its attempt failed. They must precede the
     rules that accept a response.
 
-    These rules start again for each attempt that gets a connection. A condition on the status waits until there is one,
-    the connection is closed, or the lane's inspect delay is over."""
+    HAProxy runs these rules anew for each attempt that connects to a node. An attempt counts as failed if the node
+    returns 502 or 503, or if no status arrives before the connection closes or the `inspect-delay` expires."""
     on_response = ("tcp-response", "content")
     is_repeated = (*if_found(Var.DOUBTFUL), *unless_found(Var.RESENT))
     note_doubt = (*on_response, f"set-var({Var.DOUBTFUL})", "int(1)", "if", *IS_TRANSACTION)
@@ -34,8 +35,8 @@ def attempt_lines() -> tuple[Words, ...]:
 
 
 def request_line(*when: str) -> Words:
-    """The rule that stores the hash of a resendable transaction. It must precede the rules that read
-    `IS_TRANSACTION`."""
+    """Return the rule that marks a request as a transaction which may be resent, by storing its hash in a variable. It
+    must precede the rules that test for such a transaction."""
     return set_var(Var.TRANSACTION, "lua.nodegate_transaction", *when)
 
 
