@@ -1,4 +1,5 @@
--- Sets ${NODEGATE_LOG_TARGET} to a log target that drops no lines: see access_log.c.
+-- Sets the environment variable NODEGATE_LOG_TARGET, from which HAProxy's configuration takes the access log's address.
+-- Unlike a plain descriptor, that address loses no lines when threads log at once (see access_log.c).
 --
 -- Loaded with `lua-load access_log.lua LIBRARY DESCRIPTOR`, also by gateways without a policy.
 

@@ -1,13 +1,15 @@
-//! Who a request counts for. This is the only definition of a *client*; docs/concepts/firewall.md explains it.
+//! Defines who counts as one client for rate limits and bans. See also docs/concepts/firewall.md.
 //!
-//! The decision's last line is the *account*, which has the counters for rate limits, concurrency and fair queuing:
+//! An *account* is the stick table key under which HAProxy counts requests for rate limits, concurrency and fair
+//! queuing. The guard writes it as the last line of its decision on a request:
 //!
 //!     POLICY|ADDRESS      without a valid API key; an IPv6 address stands for its /64
 //!     POLICY|key:NAME     with a key that has only the policy's limits
 //!     *|key:NAME          with a key that has its own rate limit, which applies to all pools together
 //!     (empty)             from a trusted network
 //!
-//! The *client id* is what is banned, and what holds subscriptions, streams and the relay's memory:
+//! A *client id* is the name under which a client is banned, and under which its subscriptions, streams and use of the
+//! relay's memory are limited:
 //!
 //!     ADDRESS             without a valid key, or from a trusted network
 //!     key:NAME            with a key that has a plan and is not public (`Key.isOneClient`)
@@ -23,7 +25,8 @@ const Key = @import("keys/key.zig").Key;
 
 const key_prefix = contract.key_client_prefix;
 
-/// Write the decision's last line: the account to which the client's requests are charged.
+/// Write the last line of the guard's decision on a request: the stick table key under which HAProxy counts the request
+/// for rate limits, such as `POLICY|ADDRESS` or `POLICY|key:NAME`.
 pub inline fn write(out: *decisions.Output, client: *const clients.Client, policy: []const u8) void {
     if (client.trusted or client.address.length == 0) return;
     const key = client.key orelse {
@@ -36,7 +39,8 @@ pub inline fn write(out: *decisions.Output, client: *const clients.Client, polic
     out.put(key.name);
 }
 
-/// Return who is charged for a request: the `ADDRESS` or `key:NAME` in the decision's last line. Empty if nobody is.
+/// Return whose rate limits a request counts against: `ADDRESS` or `key:NAME`. The result is empty for a client that is
+/// exempt from limits.
 fn holderOf(decision: []const u8) []const u8 {
     const account = decisions.extract(decision, .account);
     const bar = find(account, 0, '|') orelse return "";
@@ -48,7 +52,8 @@ pub fn hasKey(decision: []const u8) bool {
 }
 
 fn isKey(holder: []const u8) bool {
-    // The first letter suffices to recognise `key:`, because no IP address begins with a k.
+    // A client is named either by `key:NAME` or by its IP address. The first letter suffices to distinguish the two,
+    // because no IP address begins with a k.
     return holder.len > key_prefix.len and holder[0] == key_prefix[0];
 }
 
@@ -63,8 +68,8 @@ pub fn publicKey(decision: []const u8) ?*const Key {
     return if (key.isPublic()) key else null;
 }
 
-/// Return `key:NAME` for a request with a valid API key that is not public. Return null for any other request, and for
-/// one from a trusted network.
+/// Return `key:NAME` for a request with a valid API key. Return null without one, if the key is public (shared by many
+/// users, as in a web page), or if the client's network is exempt from limits.
 pub inline fn privateKeyId(decision: []const u8) ?[]const u8 {
     if (decisions.isPlain(decision)) return null;
     const holder = holderOf(decision);
@@ -88,8 +93,8 @@ pub fn clientId(decision: []const u8) []const u8 {
     return withNetwork(holder, "/", decision);
 }
 
-/// Return the client id of a request with a valid API key: `key:NAME` or `key:NAME/ADDRESS`. Return an empty string for
-/// a request without one, or from a trusted network.
+/// Return the id under which the user of a valid API key is banned: `key:NAME` or `key:NAME/ADDRESS`. Return an empty
+/// string if the request has no valid key, or comes from a network that is exempt from limits.
 pub fn keyClientId(decision: []const u8) []const u8 {
     const holder = holderOf(decision);
     if (!isKey(holder)) return "";

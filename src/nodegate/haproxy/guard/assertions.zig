@@ -1,8 +1,9 @@
-//! Assertions. Each states what the guard's own code guarantees. What a client, a node, a file or another process can
-//! make false is checked instead, and refused.
+//! Assertions for the guard's own invariants. Input from a client, a node, a file or another process must be validated
+//! with ordinary checks instead.
 //!
-//! A failed assertion is a panic. Under `guard.protected` that fails one operation, and discards the head cache if it
-//! was locked. Anywhere else it ends the process: HAProxy, the relay or the daemon.
+//! A failed assertion panics. Inside a call to `guard.protected`, the panic is caught: only that operation fails, and
+//! the head cache is discarded if the operation had locked it. Any other panic ends the process that has loaded the
+//! guard.
 
 const std = @import("std");
 
@@ -13,11 +14,11 @@ pub const is_fuzzing = @import("builtin").fuzz;
 /// compile time, and not in per-byte loops.
 pub const assert = std.debug.assert;
 
-/// An assertion that is checked only while fuzzing. Use it on hot paths, outside `guard.protected`, and for shared
-/// memory, where a killed worker can leave an update unfinished.
+/// An assertion that is checked only while fuzzing. Use it on hot paths, in code whose panics nobody catches, and for
+/// shared memory, where a killed worker can leave an update unfinished.
 ///
-/// Other builds drop a simple condition, but keep its calls and bounds checks. Wrap such a condition in `if
-/// (is_fuzzing)`.
+/// Release builds ignore the condition's result, but may still run the function calls and bounds checks in it. To avoid
+/// that cost, put the assertion inside `if (is_fuzzing)`.
 pub inline fn verify(ok: bool) void {
     if (is_fuzzing) assert(ok);
 }

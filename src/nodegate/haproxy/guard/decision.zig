@@ -1,5 +1,5 @@
-//! The guard's decision on a request: a string that tells HAProxy's rules whether the request is allowed, what it costs
-//! and where it goes. This file writes it and extracts its parts. `contract/decision.py` documents the format.
+//! The guard's decision on a request: a string from which HAProxy's rules read whether the request is allowed, what it
+//! costs and where it goes. This file writes it and extracts its parts. `contract/decision.py` documents the format.
 
 const std = @import("std");
 const contract = @import("contract.zig");
@@ -28,7 +28,8 @@ pub const TrustNeed = enum {
     preferred,
     only,
 
-    /// The text that precedes the value of the access log's field `trust` in a decision.
+    /// The JSON fragment that introduces the access log field `trust`, which the guard writes into its decision on a
+    /// request.
     pub const label = "\",\"trust\":\"";
 
     pub inline fn max(self: TrustNeed, other: TrustNeed) TrustNeed {
@@ -75,7 +76,7 @@ pub const Output = struct {
 
 pub const Part = contract.Part;
 
-/// True if this part of a decision is one of the fixed-width numbers in its first line.
+/// True if this field of the guard's decision on a request is a fixed-width number, such as the request's cost.
 pub fn isNumber(part: Part) bool {
     return @backingInt(part) < @backingInt(Part.key);
 }
@@ -126,13 +127,12 @@ pub inline fn isPlain(decision: []const u8) bool {
     return isAllowed(decision) and !hasOutcome(decision, .fan_out) and !hasOutcome(decision, .extra_rules);
 }
 
-/// True for a batch with both cacheable and uncacheable calls.
+/// True for a batch in which the head cache may serve some calls, but not all.
 pub fn isMixed(decision: []const u8) bool {
     return isCachedFor(decision, .some);
 }
 
-/// True if the head cache may serve all calls of an allowed request, which means that none names another block than the
-/// latest.
+/// True if every call of an allowed request is eligible for the head cache.
 pub fn isCacheable(decision: []const u8) bool {
     return isCachedFor(decision, .head) or isCachedFor(decision, .chain) or isCachedFor(decision, .calls);
 }
@@ -143,7 +143,7 @@ pub fn isFinalized(decision: []const u8) bool {
 }
 
 /// Return the height of the newest block that the request asks for, if some of the pool's nodes may still lack that
-/// block. Otherwise return 0. `NEWEST_BLOCK` in contract/decision.py lists the special values.
+/// block. Otherwise return 0. Some values are markers instead of heights: see `NEWEST_BLOCK` in contract/decision.py.
 pub fn newestOf(decision: []const u8) u64 {
     if (!isAllowed(decision)) return 0;
     const digits: []const u8 = span(decision, fields.newest_block);
@@ -159,14 +159,15 @@ pub inline fn aroundLoggedCost(decision: []const u8) ?struct { []const u8, []con
     return .{ decision[0 .. colon + 1], decision[end..] };
 }
 
-/// True if an allowed request is JSON-RPC. The decision's second line has the call's id, and is empty for other
-/// requests.
+/// True if an allowed request is JSON-RPC, as opposed to REST for example. Only then does the guard's decision carry a
+/// call id.
 pub fn hasCallId(decision: []const u8) bool {
     const end = find(decision, @min(key_offset, decision.len), '\n') orelse return false;
     return end + 1 < decision.len and decision[end + 1] != '\n';
 }
 
-/// Return one part of a decision. `Part` in contract/decision.py describes each part.
+/// Return one field of the guard's decision on a request, such as its cost or lane. `Part` in contract/decision.py
+/// describes the fields.
 pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     const allowed = isAllowed(decision);
     const needs_relay = allowed and hasOutcome(decision, .fan_out);
@@ -214,8 +215,8 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
         for (0..fields_before_reason) |_| _ = refusal.next();
         return refusal.rest();
     }
-    // Input without a newline is not a whole decision, but just its line of access log fields. It is returned unchanged
-    // if the caller wants that line, and all other parts are empty.
+    // The guard's decision normally has several lines, one of which holds the access log fields. Input without a
+    // newline is taken to be that line alone, so fields from the other lines are empty.
     if (end == decision.len) return if (part == .call) decision else "";
     const lines: usize = switch (part) {
         .id => 1,
@@ -242,14 +243,14 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     return line[start .. find(line, start, '"') orelse return "-"];
 }
 
-/// The number of `|`-separated fields before the reason in a refusal's first line: the outcome with the limits, the
-/// rule, the status, the method and the error code.
+/// The number of `|`-separated fields that precede the error message in the guard's decision to refuse a request. They
+/// include the violated rule, the HTTP status, the method and the error code.
 const fields_before_reason = 5;
 
 /// The JSON text before the values of the first four access log fields in a decision, in order.
 const labels = [_][]const u8{ "\"key\":\"", "\",\"method\":\"", "\",\"class\":\"", "\",\"lane\":\"" };
 
-/// Parse one of a decision's fixed-width numbers. Return null if the decision lacks it.
+/// Parse a numeric field of the guard's decision on a request, such as its cost. Return null if the field is absent.
 pub fn numberPart(decision: []const u8, comptime part: Part) ?i64 {
     const digits = extract(decision, part);
     const length = @field(fields, @tagName(part)).length;
@@ -267,7 +268,7 @@ pub fn numberPart(decision: []const u8, comptime part: Part) ?i64 {
     return @bitCast(number *% 100_000_000 +% eight);
 }
 
-/// The value of a limit in a decision if the client has no such limit.
+/// The number that the guard gives HAProxy as a client's rate or concurrency limit to mean "unlimited".
 pub const unlimited = 9_999_999_999;
 
 /// A client's current usage: its requests in flight, including this one, and its compute units in each time window.
@@ -298,8 +299,9 @@ pub const Limits = struct {
     }
 };
 
-/// Return a request's penalty in HAProxy's queue in ms, which lets light clients go before heavy ones. It grows only
-/// logarithmically with usage, so that a busy client's later requests do not overtake its earlier ones.
+/// Return the ms that HAProxy adds to a request's arrival time when it orders its queue, so that light clients go
+/// before heavy ones. The delay rises by 2 s whenever the client's usage doubles. With such coarse steps, one client's
+/// requests mostly get the same delay, and so stay in order.
 ///
 /// - `units`: the compute units that the client has spent in the last 10 s; null for a client exempt from limits.
 pub fn queueDelay(units: ?i64) i64 {

@@ -1,19 +1,20 @@
 -- The guard's Lua program: loads the native library into HAProxy and supplies it with policies. It is appended to
--- contract.lua, whose names it uses.
+-- contract.lua, and uses that file's constants.
 --
--- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,… [lua]`; `lua` forces the Lua binding.
+-- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,… [lua]`. MAP is the HAProxy map that holds the
+-- policies. The optional `lua` makes HAProxy call the guard through Lua instead of native converters.
+--
 -- The program provides
 --   ${NODEGATE_GUARD}              a sample: the decision on the current request, for the pool in txn.pool
 --   ${NODEGATE_LIMIT}              the limit, if any, that refuses the request whose decision is in txn.decision
---   ${NODEGATE_QUEUE_DELAY}        the request's fair queuing delay in ms, based on its account's usage
+--   ${NODEGATE_QUEUE_DELAY}        the request's fair queuing delay in ms, based on its client's usage
 --   lua.nodegate_cost and others   converters that extract a part of a decision: see `Part` in contract/decision.py
---   lua.nodegate_policy(POLICY)    the version active on this thread, "none" before the first
---   lua.nodegate_heights           a converter from a pool to its heights
---   nodegate heights POOL HEIGHTS  a command on the runtime socket
+--   lua.nodegate_policy(POLICY)    the policy's version on this thread, or "none" if it is not loaded yet
+--   lua.nodegate_heights           a converter from a pool's name to its head, finalized and pruning heights
+--   nodegate heights POOL HEIGHTS  the runtime command with which the daemon sets those heights
 --
--- Policies are read from the map, so a map transaction changes them without a reload. Activation is atomic.
--- The old version stays active until then. Without any, every request is refused. Each thread has its own copy of
--- a policy and replaces it between requests.
+-- Updating the map changes a policy without a reload. Each thread enforces its copy of the old version until it has
+-- loaded the whole new one, and switches between requests. A pool without a loaded policy refuses every request.
 
 local MAP_FILE, LIBRARY, POOLS, BINDING = ...
 
@@ -72,8 +73,9 @@ local function read_source(name, version, count)
   return table.concat(lines, "\n")
 end
 
--- Load a policy's current version from the map into this thread, if it has changed. A version that is incomplete during
--- a map update is retried at the next poll. An invalid one is skipped until the policy's map entry changes.
+-- Load a policy's current version from HAProxy's map of policies into this thread, if it has changed. A version that is
+-- incomplete during a map update is retried at the next poll. An invalid one is skipped until the policy's map entry
+-- changes.
 local function activate(name, state, at_start)
   local pointer = entries:lookup(name)
   if not pointer or pointer == state.pointer then return end
@@ -108,7 +110,8 @@ core.register_cli({ "nodegate", "heights" }, "nodegate heights POOL HEAD|OLD|FIR
 end)
 
 -- In a response header, the relay lists block and transaction hashes that are not finalized yet, as `HASH=HEIGHT`. This
--- action stores them in the guard, so that lookups of them skip the persistent cache (chain/recent_hashes.zig).
+-- action stores them in the guard, so that later requests for these hashes bypass the persistent cache, which holds
+-- only finalized data.
 core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
   for hash, height in string.gmatch(txn.f:res_fhdr(Header.UNFINALIZED), "(%S+)=(%d+)") do
     guard.unfinalized(txn:get_var(Var.POOL), hash, tonumber(height))

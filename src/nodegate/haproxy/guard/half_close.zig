@@ -9,8 +9,8 @@ const api = @import("lua.zig");
 const clock = @import("clock.zig");
 const sockets = @import("sockets.zig");
 
-/// The minimum time after a request, in ms, within which a client's EOF counts as a half-close instead of an abort. The
-/// client's process may be preempted between sending and closing.
+/// The shortest grace period after a request, in ms, in which a client's EOF counts as a half-close instead of an
+/// abort. Even a local client needs some time, because its process may be preempted between sending and closing.
 const min_grace_ms = 25;
 /// A client's EOF counts as a half-close, not an abort, if it follows the request within a grace period. That period
 /// includes this many round trips, because the FIN may wait for an acknowledgement, or be lost and sent again.
@@ -94,9 +94,11 @@ const Connection = extern struct {
         return fields[offset / @sizeOf(c_int)];
     }
 
-    /// Find and record the offset of the socket's descriptor in `struct connection`, which varies within HAProxy 3.2.
-    /// The landmark is `tlv_list`, at a fixed distance after the descriptor: this list head points to itself, unless a
-    /// proxy has sent PROXY protocol fields.
+    /// Find and record the offset of the socket's descriptor in `struct connection`, which differs between releases of
+    /// HAProxy 3.2. Return null if this connection does not reveal it.
+    ///
+    /// The right offset is recognised by HAProxy's list of PROXY protocol fields (`tlv_list`), which follows at a fixed
+    /// distance. That list is usually empty, and an empty list's head points to itself.
     fn findDescriptor(self: *const Connection) ?usize {
         const list_distance = 40;
         for ([_]usize{ 104, 120 }) |offset| {
@@ -125,13 +127,14 @@ var layout: Layout = undefined;
 const End = enum(u8) { unseen, half_close, departure };
 const Input = struct { read_at_ms: i64 = 0, end: End = .unseen };
 
-/// Each client connection's last read time and EOF state, indexed by socket descriptor. A connection's first read
-/// resets the entry. Unused entries take no memory.
+/// Each client connection's last read time and EOF state, indexed by socket descriptor. When a descriptor is reused,
+/// the new connection's first read resets its entry. The kernel allocates the array's pages only once they are written.
 var inputs: []Input = &.{};
 const max_descriptors = 1 << 20;
 
-/// Return a connection's last read time and EOF state. Return null unless it is a client's working HTTP/1 connection
-/// with `transport` as its top layer.
+/// Return a connection's last read time and EOF state, which serve to detect a half-close. Return null for connections
+/// that are not tracked: all but clients' error-free HTTP/1 connections. Also return null if `transport` is only a
+/// lower layer, such as the raw socket under TLS.
 fn inputOf(connection: *const Connection, transport: ?*const Transport) ?*Input {
     if (connection.transport != transport or connection.flags & has_failed != 0) return null;
     const target_type = connection.target_type orelse return null;
@@ -155,13 +158,14 @@ fn awaitsResponse(connection: *const Connection) bool {
     return flags & (request_is_complete | layout.has_unparsed_input) != 0;
 }
 
-/// Decide whether a client's EOF is a half-close or an abort, by how soon it followed the request. The kernel's times
-/// are used, because HAProxy may read late. An EOF on a Unix socket, as from the relay, is always an abort.
+/// Decide whether a client's EOF is a half-close or an abort, by how soon it followed the request. Arrival times come
+/// from the kernel's TCP statistics, because a busy HAProxy may read the socket late. An EOF on a Unix socket, as from
+/// the relay, is always an abort.
 fn classify(descriptor: c_int, ms_since_read: i64, is_tls: bool) End {
     const info = sockets.tcpInfo(descriptor) orelse return .departure;
-    // The request's age normally comes from the kernel's time of the last received data. With TLS, HAProxy's last read
-    // is used instead: the kernel counts the closing alert as data too, and the handshake's acknowledgements look like
-    // an EOF.
+    // The request normally arrived when the kernel last received data. With TLS, the kernel's timestamps mislead,
+    // because they also reflect the handshake and the closing alert. So the time at which HAProxy last read request
+    // bytes is used instead.
     const ms_since_request: i64 = if (is_tls) ms_since_read else @max(ms_since_read, info.ms_since_data_received);
     const ms_since_end = @min(info.ms_since_ack_received, info.ms_since_data_received);
     const delay_ms = ms_since_request - ms_since_end;
@@ -211,8 +215,9 @@ fn Wrapper(comptime index: usize) type {
             const input = inputOf(connection, registered_xprt.?[index]) orelse return bytes;
             if (bytes > 0) input.* = .{ .read_at_ms = clock.monotonic() };
             if (connection.flags & input_has_ended == 0) return bytes;
-            // A half-closing client's EOF is hidden from HAProxy while a response is due. It is also hidden if it comes
-            // with new bytes, which may complete a request. If they do not, the next read reports the EOF.
+            // HAProxy would abort the request on EOF, so a half-close is hidden from it while a response is due. An EOF
+            // that arrives together with data is hidden too, because that data may complete a request. If it does not,
+            // the next read reports the EOF.
             if (bytes > 0 or awaitsResponse(connection)) hideHalfClose(connection, input);
             return bytes;
         }
@@ -233,8 +238,8 @@ fn Wrapper(comptime index: usize) type {
     };
 }
 
-/// Install the half-close wrappers in HAProxy's raw and TLS transports, unless its version is unknown. The first call
-/// must come before HAProxy starts its threads.
+/// Wrap HAProxy's raw and TLS transport functions, so that a client that closes its sending side still gets its
+/// response. Do nothing in an unknown version of HAProxy. The first call must come before HAProxy starts its threads.
 pub fn install() void {
     if (inputs.len > 0) return;
     layout = knownLayout() orelse return;

@@ -1,7 +1,7 @@
 //! The HAProxy binding: functions for the guard's Lua program, and native converters that bypass Lua.
 //!
-//! HAProxy has no public API for converters, so the layout of its structs is verified at every start. If it differs,
-//! the Lua binding is used instead.
+//! HAProxy has no public API for converters, so the layout of its structs is verified at every start. If the layout is
+//! not as expected, no native converters are registered, and HAProxy calls the guard through Lua instead.
 
 const std = @import("std");
 const accounts = @import("accounts.zig");
@@ -41,7 +41,7 @@ fn luaRegister(lua: *Lua) callconv(.c) c_int {
 
 extern "c" fn setenv(name: [*:0]const u8, value: [*:0]const u8, overwrite: c_int) c_int;
 
-/// setenv(NAME, VALUE): set a variable for the configuration that HAProxy is parsing.
+/// setenv(NAME, VALUE): set an environment variable for the configuration that HAProxy is parsing.
 fn luaSetenv(lua: *Lua) callconv(.c) c_int {
     // The casts to C strings are safe, because Lua ends every string with NUL.
     const name: [*:0]const u8 = @ptrCast(api.toString(lua, 1).ptr);
@@ -58,7 +58,9 @@ fn luaLogTarget(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, std.mem.span(target));
 }
 
-/// limit(DECISION, CONCURRENT, UNITS_10S, UNITS_1M): the limit that the request would exceed, if any.
+/// limit(DECISION, CONCURRENT, UNITS_10S, UNITS_1M): return the name of the rate or concurrency limit that a request
+/// would exceed, if any. The numbers are its client's requests in flight, and the compute units spent in the last 10
+/// seconds and minute.
 fn luaLimit(lua: *Lua) callconv(.c) c_int {
     const used: decisions.Usage = .{
         .concurrent = api.toInteger(lua, 2),
@@ -78,8 +80,8 @@ inline fn admit(decision: []const u8, used: decisions.Usage) ?[]const u8 {
     return address_limits.admit(key, decision, limits, exceeded);
 }
 
-/// Return one value of the guard's decision on a request, such as its cost or lane. The client id and the session id
-/// are not in the decision's text, and are derived from its address and API key.
+/// Return one value of the guard's decision on a request, such as its cost or lane. The ids under which the client is
+/// banned or kept on one node are computed here, from the decision's client address and API key.
 inline fn partOf(decision: []const u8, comptime part: decisions.Part) []const u8 {
     return switch (part) {
         .client_id => accounts.clientId(decision),
@@ -96,7 +98,8 @@ fn luaQueueDelay(lua: *Lua) callconv(.c) c_int {
     return api.pushInteger(lua, decisions.queueDelay(if (counted) api.toInteger(lua, 2) else null));
 }
 
-/// cut(DECISION, PART): the named part of a decision (`decisions.Part`), or nil if it is empty or unknown.
+/// cut(DECISION, PART): return the named field of the guard's decision on a request, such as `cost`. Returns nil if the
+/// field is empty or unknown.
 fn luaCut(lua: *Lua) callconv(.c) c_int {
     const part = std.meta.stringToEnum(decisions.Part, api.toString(lua, 2)) orelse return 0;
     const found = switch (part) {
@@ -233,8 +236,8 @@ pub fn findFetch(name: []const u8) error{Unknown}!*const Fetch {
     return found;
 }
 
-/// Look up one of HAProxy's sample fetches by name. Unlike with `findFetch`, it may take an optional stick table
-/// argument.
+/// Look up one of HAProxy's sample fetches by name. Unlike `findFetch`, this also accepts fetches that take arguments,
+/// such as those that read stick table counters.
 fn findTableFetch(name: []const u8) error{Unknown}!*const Fetch {
     const find = find_sample_fetch orelse return error.Unknown;
     const found = find(name.ptr, @intCast(name.len)) orelse return error.Unknown;
@@ -329,8 +332,10 @@ pub fn addConverter(keyword: [:0]const u8, process: @FieldType(Converter, "proce
     return addTypedConverter(keyword, process, private, string_type);
 }
 
-/// Register a converter that returns `out_type` with HAProxy. It gets a keyword list of its own, in a zeroed page, so
-/// that the list ends after one entry whatever size HAProxy's entries have.
+/// Register a converter that returns `out_type` with HAProxy.
+///
+/// HAProxy expects an array of converters that ends with a zeroed entry, and the entries' size may vary with its
+/// version. So each converter is put alone into a zeroed page, which terminates the array for any size.
 fn addTypedConverter(
     keyword: [:0]const u8,
     process: @FieldType(Converter, "process"),
@@ -380,7 +385,8 @@ fn verbOf(sample: *const Sample) []const u8 {
     return if (other.area) |area| area[0..other.data] else "";
 }
 
-/// The converter that takes a pool's name and returns its block heights as text.
+/// The converter that takes a pool's name, and returns its head, finalized and pruning heights as `|`-separated
+/// numbers.
 fn heights(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     setString(sample, pools.formatHeights(sample.bytes()));
     return 1;
@@ -410,7 +416,8 @@ fn formatTime(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c
 }
 
 fn formatSecond(seconds: u64) void {
-    // Counting years from March puts the leap day last.
+    // Days are counted from 1 March of the year 0 instead of from 1970. A year that starts in March ends with its leap
+    // day, which simplifies computing the month.
     const days = seconds / 86_400 + 719_468;
     // An era is the Gregorian calendar's cycle of 400 years.
     const era = days / 146_097;
@@ -457,7 +464,8 @@ fn queueDelay(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c
     return 1;
 }
 
-/// Generate the converter that extracts one part from a decision. A separate function per part needs few instructions.
+/// Generate the HAProxy converter that extracts one field, such as the cost, from the guard's decision on a request.
+/// Each field gets its own function, so that the compiler drops the code for all other fields.
 fn Cut(comptime part: decisions.Part) type {
     return struct {
         fn convert(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {

@@ -1,24 +1,26 @@
 //! Lets HAProxy 3.3 and 3.4 send each node its own Host header. See docs/decisions/providers.md.
 //!
-//! They send the header of `http-send-name-header` just as earlier versions do. Only their parser refuses the name
-//! Host, which it recognises with `strcasecmp`. This file replaces that function with one that does not recognise it.
+//! That takes the directive `http-send-name-header Host`, which still works in these versions, but which their
+//! configuration parser refuses. The parser recognises the name Host with `strcasecmp`, so this file replaces that
+//! function with one that does not match this name.
 
 const std = @import("std");
 const api = @import("lua.zig");
 
-/// The HAProxy versions that are patched to allow per-node Host headers. Only their parsers and multiplexers are known:
-/// another version may have a real reason to refuse the header.
+/// The HAProxy versions whose configuration parser the guard patches to accept `http-send-name-header Host`. The
+/// directive is known to work in these. Later versions are left alone, because they may have a real reason to refuse
+/// it.
 const versions = [_][]const u8{ "3.3.", "3.4." };
 
-/// The environment variable that tells HAProxy's configuration that it may use `http-send-name-header Host`. See
-/// config/backend/backends.py.
+/// The environment variable that the guard sets once it has patched HAProxy to accept `http-send-name-header Host`.
+/// HAProxy's configuration tests it (config/backend/backends.py).
 const variable = "NODEGATE_HOST_HEADER";
 
 extern fn guard_replace_import(name: [*:0]const u8, function: *const anyopaque) bool;
 extern "c" fn setenv(name: [*:0]const u8, value: [*:0]const u8, overwrite: c_int) c_int;
 
-/// The replacement for HAProxy's `strcasecmp`. It differs only in reporting "Host" and "host" as unequal, so that the
-/// configuration parser does not recognise the header that it would refuse.
+/// The replacement for HAProxy's `strcasecmp`. It differs only in reporting "Host" and "host" as unequal. That defeats
+/// the check by which the configuration parser refuses `http-send-name-header Host`.
 fn compare(configured: [*:0]const u8, known: [*:0]const u8) callconv(.c) c_int {
     const left = std.mem.span(configured);
     const right = std.mem.span(known);

@@ -125,13 +125,15 @@ def _library() -> ctypes.CDLL:
 
 
 def refresh_keys(file: Path) -> None:
-    """Load the stored API keys for all guards of this process, if `file` has changed. Raises GuardUnavailable."""
+    """Load the API keys that `nodegate keys` manages, if `file` has changed. They apply to every `Guard` in this
+    process. Raises GuardUnavailable."""
     _library().guard_refresh_keys(bytes(file))
 
 
 def key_refusal(secret: str, pool: str, origin: str, guard: Guard | None = None) -> str:
     """Check an API key for a pool and an origin, and return why it is refused, such as `key-expired`, or "" if it is
-    allowed. The key may be a stored one, or defined in the policy of `guard`. Raises GuardUnavailable."""
+    allowed. The key may be managed by `nodegate keys`, or declared in the policy of `guard`. Raises
+    GuardUnavailable."""
     policy = None if guard is None else guard._policy
     rule = ctypes.create_string_buffer(32)
     strings = (_slice(text.encode(errors="replace")) for text in (secret, pool, origin))
@@ -140,7 +142,7 @@ def key_refusal(secret: str, pool: str, origin: str, guard: Guard | None = None)
 
 
 def classify_status(status: int) -> CallOutcome:
-    """Return the outcome of a REST call from its HTTP status, with the same code that HAProxy uses. Raises
+    """Classify a node's response to a REST call by its HTTP status, exactly as the guard does inside HAProxy. Raises
     GuardUnavailable."""
     return CallOutcome(_library().guard_classify_status(status).decode())
 
@@ -149,7 +151,7 @@ class Guard:
     """A loaded policy that validates requests. Thread-safe."""
 
     def __init__(self, name: str, parts: Iterable[str]) -> None:
-        """Load a compiled policy into the guard. `parts` are the JSON strings from `guard_entries`, in order. Raises
+        """Load a compiled policy into the guard. `parts` are the policy's lines of JSON, in order. Raises
         InvalidPolicy, GuardUnavailable."""
         self._policy: int | None = None
         self._library = _library()
@@ -175,7 +177,8 @@ class Guard:
         """Validate an HTTP request, and return the guard's decision.
 
         - `size`: the body's size as far as it is known; `body` may be only its beginning.
-        - `peer`: the connection's address; without it the network rules are skipped."""
+        - `peer`: the client connection's IP address. Without it, the policy's rules about client networks are
+          skipped."""
         request = _request(headers, body, heights, peer)
         request.verb, request.target = _slice(method.encode()), _slice(target)
         request.size = -1 if size is None else size
@@ -199,11 +202,12 @@ class Guard:
         return parse_batch(self._invoke(self._library.guard_calls, request, MAX_BATCH_DECISION_BYTES), body)
 
     def classify(self, status: int, body: bytes, method: str = "") -> Classification:
-        """Classify a node's JSON-RPC response as a success or as one of the errors that the policy lists, with the same
-        code that HAProxy uses.
+        """Classify a node's JSON-RPC response as a success or as one of the errors that the policy lists, exactly as
+        the guard does inside HAProxy.
 
         - `body`: the response's body. It may be truncated or compressed.
-        - `method`: the called method. It is needed only to recognise a null result that is the node's fault."""
+        - `method`: the called method. It matters only for a null result, which is a valid result for some methods and a
+          node's failure for others."""
         found = _Classification()
         self._library.guard_classify(
             self._policy, _slice(method.encode()), status, _slice(body), ctypes.byref(found)
@@ -218,8 +222,9 @@ class Guard:
         )
 
     def may_lack(self, responses: bytes) -> bool:
-        """Scan part of a batch's response, and return True if it may contain an error, or a null, unconfirmed or pruned
-        result. False lets the caller skip parsing it. The text may be cut off at both ends."""
+        """Quickly scan a fragment of a batch's response for signs that the node lacks data: an error, or a result that
+        is null, pruned or not yet in a block. If this returns False, the caller need not parse the fragment. It may
+        start and end in the middle of a JSON value."""
         return bool(self._library.guard_may_lack(self._policy, _slice(responses)))
 
     def is_miss(self, method: str, response: bytes) -> bool:
@@ -228,8 +233,8 @@ class Guard:
         return bool(self._library.guard_is_miss(self._policy, _slice(method.encode()), _slice(response)))
 
     def transaction(self, method: str, body: bytes) -> str | None:
-        """Return the hash of the transaction that a call submits, or `-` if the hash is unknown. Return None if the
-        method may not be resent."""
+        """Return the hash of the transaction that a call submits, or `-` if the guard cannot compute it. Return None
+        unless the policy marks the method as a transaction that is safe to send again after a failure."""
         out = ctypes.create_string_buffer(_HASH_CHARS)
         length = self._library.guard_transaction(self._policy, _slice(method.encode()), _slice(body), out)
         return out.raw[:length].decode() or None

@@ -1,4 +1,4 @@
-//! Per-pool state inside HAProxy: the active policy and the block heights.
+//! Per-pool state inside HAProxy: the active policy, and the chain's head, finalized and pruning heights.
 
 const std = @import("std");
 const arguments = @import("validation/arguments.zig");
@@ -27,7 +27,7 @@ const Pool = struct {
     /// The index of the pool's policy in the list of policy names.
     policy: u32,
     heights: validation.Heights = .{},
-    /// The counter of the seqlock that protects `heights`. The writer must hold the lock of `shared.zig`.
+    /// The counter of the seqlock that protects `heights`. A writer must hold the lock of the guard's shared memory.
     sequence: std.atomic.Value(u32) = .init(0),
 
     fn readHeights(self: *Pool) validation.Heights {
@@ -43,7 +43,8 @@ const Pool = struct {
 const max_policies = 1024;
 var pools: std.StringHashMapUnmanaged(Pool) = .empty;
 var names: std.StringArrayHashMapUnmanaged(void) = .empty;
-/// The policies loaded at startup, by index in `names`. A thread uses them until it loads a newer version.
+/// The policies that were loaded at startup, in the order of the list of policy names. Each thread uses these shared
+/// copies until it loads a newer version of its own.
 var initial: [max_policies]?*guard.LoadedPolicy = @splat(null);
 threadlocal var per_thread: [max_policies]?*guard.LoadedPolicy = @splat(null);
 
@@ -64,7 +65,8 @@ pub fn cacheableOf(pool: []const u8) i64 {
     return (pools.getPtr(pool) orelse return -1).readHeights().cacheable;
 }
 
-/// Publish a pool's block heights to all threads. The caller must hold the lock of `shared.zig`.
+/// Publish a pool's head, finalized and pruning heights to all threads. The caller must hold the lock of the guard's
+/// shared memory.
 pub fn setHeights(name: []const u8, heights: validation.Heights) void {
     verify(node_heights.isLocked()); // a seqlock allows only one writer
     const pool = pools.getPtr(name) orelse return;
@@ -103,16 +105,17 @@ fn isBatch(body: []const u8) bool {
     return std.mem.startsWith(u8, std.mem.trimStart(u8, body, " \t\r\n"), "[");
 }
 
-/// True if the pool's nodes may disagree about a recent reorg. This is read from shared memory instead of being stored
-/// with the heights, because it can change with any response, and with time.
+/// True if the pool's nodes may disagree about a recent reorg. The result is computed anew at each call, because any
+/// node's response can change it, and so can the passing of time.
 fn isContested(name: []const u8) bool {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return false;
     return pool.isContested(clock.monotonic());
 }
 
-/// Whether the request that this thread is validating is a write, such as a transaction. For read-your-writes, it must
-/// be recorded for its API key's session. That happens after validation, when the key is known.
+/// Whether the request that this thread is validating is a write, such as a transaction. The flag is read after
+/// validation, when the request's API key is known, so that read-your-writes also covers other client addresses with
+/// the same key.
 threadlocal var is_write = false;
 
 fn addWriter(pool: []const u8, client: []const u8) void {
@@ -185,14 +188,15 @@ fn luaRestoreHeights(_: *Lua) callconv(.c) c_int {
     while (names_of_pools.next()) |name| {
         defer node_heights.unlock();
         const shared = node_heights.lock(name.*) orelse continue;
-        // The persistent cache is bypassed until the daemon's next update, because the reload may have turned it off.
+        // Marking no block as cacheable makes requests bypass the persistent cache until the daemon next sends the
+        // pool's heights. The reloaded configuration may have turned that cache off.
         shared.heights.cacheable = -1;
         setHeights(name.*, shared.heights);
     }
     return 0;
 }
 
-/// form(POOL): the request format that the pool's policy expects, or nil if the pool has no policy.
+/// form(POOL): the request format that the pool's policy expects, such as `rest`, or nil if the pool has no policy.
 fn luaForm(lua: *Lua) callconv(.c) c_int {
     const loaded = policyOf(api.toString(lua, 1)) orelse return 0;
     const name = @tagName(loaded.policy.form);
@@ -230,7 +234,8 @@ fn luaRangeBlocks(lua: *Lua) callconv(.c) c_int {
 threadlocal var heights_buffer: [10 * 21]u8 = undefined;
 
 /// Format a pool's block heights (head, pruning boundaries, finalized, newest cacheable) as `|`-separated numbers. A
-/// last number is 1 if its nodes may disagree about a recent reorg. The slice is valid until this thread's next call.
+/// flag follows them: 1 if the pool's nodes may disagree about a recent reorg, or else 0. The slice is valid until this
+/// thread's next call.
 pub fn formatHeights(name: []const u8) []const u8 {
     const heights: validation.Heights = if (pools.getPtr(name)) |pool| pool.readHeights() else .{};
     return std.fmt.bufPrint(&heights_buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
@@ -247,7 +252,8 @@ pub fn formatHeights(name: []const u8) []const u8 {
     }) catch "";
 }
 
-/// get_heights(POOL): the pool's block heights as text, in the format of `formatHeights`.
+/// get_heights(POOL): return the pool's head, finalized and pruning heights as `|`-separated numbers. See
+/// `formatHeights`.
 fn luaGetHeights(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, formatHeights(api.toString(lua, 1)));
 }
@@ -284,7 +290,6 @@ fn luaCalls(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, result);
 }
 
-/// The functions for pools that this file exports to Lua, with their names there.
 pub const functions = .{
     .{ "pools", luaPools },
     .{ "load", luaLoad },

@@ -1,7 +1,8 @@
-"""Python bindings for the guard's billing of API keys (`keys/usage.zig`). Calls into the guard raise GuardUnavailable.
+"""Python bindings for the guard's quota checks and usage counting for API keys (`keys/usage.zig`). They raise
+GuardUnavailable if the guard cannot be loaded.
 
-Admitting a request reserves its calls in the key's quotas. That reservation is a *hold*, and the *receipt* is the text
-by which it is later billed or released."""
+Admitting a request reserves its calls in the key's quotas. That reservation is a *hold*. A *receipt* is the string that
+names the hold and the calls, so that they can be added to the key's usage after the response."""
 
 from __future__ import annotations
 
@@ -12,8 +13,9 @@ from pathlib import Path
 from nodegate.haproxy.guard.library import load
 
 CHARGED = "charged"
-"""The word with which `charge` reports that an API key's quota admits a request. It is followed by the data for billing
-the request later, unless there is nothing to bill."""
+"""The word that starts the result of a quota check if the API key's quota admits the request. Normally the id of the
+quota reservation, the key's name and the calls follow. The word alone means that the request will not count as
+usage."""
 
 _NO_TICKET = "a" * 16
 _MAX_RECEIPT_BYTES = 4096
@@ -58,33 +60,35 @@ def charge(decision: str) -> str:
 
 
 def without_hold(key: str, tally: str) -> str:
-    """Build the string with which `settle` bills calls to the API key named `key`. Unlike `charge`, this reserves no
-    quota, so it is for calls that are reserved already.
+    """Build the string that makes `settle` add calls to the usage of the API key named `key`. It names no quota
+    reservation, so use it only for calls that another reservation already covers.
 
     - `tally`: the calls, as `METHOD CALLS UNITS` for each method."""
     return f"{CHARGED}:{_NO_TICKET}|{key}|{tally}"
 
 
 def is_served(status: int, *, is_own_error: bool) -> bool:
-    """Whether a response is billed: it is no error of the gateway's own, nor from an unavailable or overloaded node."""
+    """True if a call with this response counts towards its API key's usage. It does not if the gateway itself generated
+    an error, or if the HTTP status says that the node was unavailable or overloaded."""
     return bool(_library().guard_is_served(status, is_own_error))
 
 
 def settle(receipt: str, pool: str, *, is_served: bool) -> None:
     """Finish a request's billing: release its quota reservation and, if it was served, add its calls to the API key's
-    usage. `receipt` is the string that identifies both, as `charge` returns it."""
+    usage. `receipt` is the string that `charge` returned for the request."""
     _library().guard_settle(_encode(receipt), _encode(pool), is_served)
 
 
 def adopt(receipt: str) -> bool:
-    """Take over a request's quota reservation from HAProxy, so that this process must bill or release it with `settle`.
-    Return False if `receipt` names no current reservation, for example because a node has forged it."""
+    """Take over a request's quota reservation from HAProxy, which this process must then end with `settle`. `receipt`
+    is the value of the response header in which HAProxy names the reservation. Return False if there is no such
+    reservation, for example because a node has forged the header."""
     return bool(_library().guard_adopt(_encode(receipt)))
 
 
 def void(receipt: str) -> None:
-    """Mark the request that `receipt` identifies as free of charge, so that HAProxy adds nothing to its API key's usage
-    when the response is sent."""
+    """Mark a request in flight as free of charge, so that HAProxy adds nothing to its API key's usage when the response
+    is sent. `receipt` is the string that names the request's quota reservation."""
     _library().guard_void(_encode(receipt))
 
 

@@ -1,5 +1,5 @@
 //! The guard's shared memory. For consistent reads, it holds each node's chain head, each client's recent writes, and
-//! the newest block that each client has seen. It also holds the counters of `keys/address_limits.zig`.
+//! the newest block that each client has seen. It also holds the counters for API keys' per-address rate limits.
 //!
 //! All threads share it, and so do the old and the new worker of a reload, because both serve clients for a while. It
 //! is a System V segment that is marked for removal at once, so the kernel frees it when the last worker exits. Until
@@ -61,8 +61,8 @@ pub const State = struct {
 };
 
 const Segment = extern struct {
-    /// A pseudo-random value that tells this shared memory segment from another program's with the same id, for example
-    /// after a reboot.
+    /// A pseudo-random value that distinguishes this shared memory segment from another program's with the same id, for
+    /// example after a reboot.
     token: u64,
     mutex: Mutex,
     state: [@sizeOf(State)]u8 align(@alignOf(State)),
@@ -71,12 +71,12 @@ const Segment = extern struct {
 var current: ?*Segment = null;
 threadlocal var locked = false;
 
-/// Lock the guard's shared state and return it; null if out of memory. Call `unlock` in both cases. The cache's lock
-/// may be held before this one, but must not be taken after it.
+/// Lock the guard's shared state and return it; null if out of memory. Call `unlock` in both cases. To avoid deadlock,
+/// a thread that also needs the head cache's lock must take that one first.
 pub fn lock() ?*State {
     verify(!locked); // the mutex is not recursive
-    // Without shared memory, the state is allocated privately on first use. Threads cannot race here, because in
-    // HAProxy the state is set up before they start.
+    // If no shared memory segment is attached, the guard's state is allocated in this process's own memory on first
+    // use. Threads cannot race here, because HAProxy sets the state up before it starts them.
     if (current == null) current = createPrivate();
     const segment = current orelse return null;
     // If a worker was killed while it held the mutex, the mutex is recovered. The worker's unfinished update corrupts
@@ -138,7 +138,8 @@ extern "c" fn pthread_mutexattr_setrobust(attributes: *MutexAttributes, value: c
 extern "c" fn pthread_mutex_init(mutex: *Mutex, attributes: *const MutexAttributes) c_int;
 extern "c" fn pthread_mutex_consistent(mutex: *Mutex) c_int;
 
-/// The id and token by which another worker attaches a shared memory segment.
+/// What another worker needs to attach a shared memory segment: its System V id, and a random token that proves that
+/// the id still names the same segment.
 const Handle = struct {
     id: c_int,
     token: u64,

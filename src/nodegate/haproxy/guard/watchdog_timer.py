@@ -10,8 +10,8 @@ from nodegate.common.errors import Unavailable
 from nodegate.haproxy.guard.library import load
 
 PERIODS = 4
-"""The number of timer ticks into which the watchdog's timeout is divided. Each tick sends SIGCONT, which resumes a
-stopped daemon. After this many ticks without a reset, the daemon is restarted."""
+"""The number of timer ticks per watchdog timeout: after this many ticks without a reset, the daemon is restarted. Each
+tick also sends SIGCONT, so a daemon that was merely stopped by a signal resumes before that."""
 
 
 class WatchdogTimer:

@@ -1,8 +1,8 @@
 """Corrects HAProxy's error counters for *blameless* redispatches: retries on another node that were not the first
 node's fault. Pure.
 
-HAProxy counts every redispatch alike, even that of a lookup whose node was only a moment behind. The guard reports the
-blameless ones separately, just before HAProxy counts them."""
+HAProxy counts every redispatch against the first node, even if that node merely did not know a brand-new transaction
+yet. The guard counts the blameless ones separately, so that they can be subtracted here."""
 
 from __future__ import annotations
 
@@ -21,15 +21,17 @@ class ErrorCount(NamedTuple):
     errors: int = 0
     """The part of HAProxy's count that is the node's fault."""
     credit: int = 0
-    """The redispatches that were not the node's fault, and have yet to be subtracted from HAProxy's count."""
+    """The redispatches that were not the node's fault, and have yet to be subtracted from HAProxy's count of the
+    server's errors."""
 
 
 ErrorCounts = Mapping[ServerKey, ErrorCount]
 
 
 def with_blameless(counts: ErrorCounts, blameless: Mapping[ServerKey, int]) -> ErrorCounts:
-    """Return the counts with a credit for redispatches that were not the nodes' fault. The credit offsets later
-    increases of HAProxy's counters, so that a node's error count never decreases."""
+    """Return the servers' error counts, having noted `blameless`: the new redispatches that were not the nodes' fault.
+    These are subtracted from later increases of HAProxy's counters instead of at once, so that a node's error count
+    never decreases."""
     updated = dict(counts)
     for key, number in blameless.items():
         last = counts.get(key, ErrorCount())

@@ -35,7 +35,7 @@ class IdleConnection(NamedTuple):
 
 
 def parse_descriptors(reply: str) -> list[Connection]:
-    """The clients' idle HTTP/2 connections in the reply to `SHOW_DESCRIPTORS`."""
+    """Return the clients' idle HTTP/2 connections from HAProxy's reply to `show fd`."""
     matches = (_IDLE.match(line) for line in reply.splitlines() if " fe=clients mux=H2 " in line)
     return [Connection(int(match[1]), int(match[2])) for match in matches if match]
 
@@ -46,7 +46,8 @@ def show_socket(connection: Connection) -> str:
 
 
 def parse_socket(connection: Connection, reply: str) -> IdleConnection | None:
-    """Parse the reply to `show_socket`. None if the connection has ended."""
+    """Parse the guard's reply with a connection's peer address and idle time. Return None if the connection has
+    ended."""
     match = _SOCKET.fullmatch(reply.strip())
     if match is None:
         return None
@@ -71,8 +72,8 @@ def to_close(
 
     - `excess`: how many connections the whole gateway has too many.
     - `excess_by_address`: how many connections each client address has too many.
-    - `balancers`: the networks of load balancers that use the PROXY protocol. Any of their connections may belong to an
-      address that has too many."""
+    - `balancers`: the networks of load balancers that use the PROXY protocol. The client behind a balancer's connection
+      is not known here, so any of these connections may be closed while some client address has too many."""
     remaining = Counter(excess_by_address)
     unattributed = remaining.total()
     networks = [ip_network(each, strict=False) for each in balancers]

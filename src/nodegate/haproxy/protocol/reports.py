@@ -29,8 +29,8 @@ _DRAIN = 0x08 | 0x10
 _MAINT = 0x01 | 0x02 | 0x20 | 0x40
 """The bits of a server's admin state that mean maintenance: forced, inherited, by DNS and by host name.
 
-0x04 (disabled in the configuration file) is left out, because it stays set after the server is made ready. The file
-sets 0x01 along with it."""
+The bit 0x04 (disabled in the configuration file) is left out, because it stays set after the server is made ready. A
+disabled server is recognised anyway, because it also starts in forced maintenance (0x01)."""
 _NON_NODE_BACKENDS = (
     registration.BACKEND,
     acme.BACKEND,
@@ -48,8 +48,8 @@ _NON_NODE_BACKENDS = (
 """Name prefixes of the backends whose servers are not nodes."""
 _STOPPED = 0
 _UNIX = "-"
-"""The address that HAProxy reports for a server on a Unix socket. A node has this address if its requests take a detour
-through a local socket to be rewritten."""
+"""The address that HAProxy reports for a server on a Unix socket. A node's server has this address if HAProxy first
+passes its requests to an internal listener, which rewrites them for that node, for example to add a provider's key."""
 _SERVER_ROW = "2"
 _STATE_COLUMNS = (
     "be_name", "srv_name", "srv_id", "srv_addr", "srv_port", "srv_op_state", "srv_admin_state", "srv_uweight",
@@ -165,7 +165,8 @@ class ServerReport:
     servers: Mapping[Key, Server]
     traffic: Mapping[Key, ServerTraffic]
     ids: Mapping[int, Server]
-    """One server for each numeric id. A node's servers in different lanes have the same id."""
+    """HAProxy's servers by numeric id. A node's servers in different lanes share one id, and only one of them is
+    listed."""
     state_rows: Sequence[Row] = field(compare=False)
     """The raw rows of `show servers state`, kept so that the next poll need not parse unchanged servers."""
     stat_rows: Sequence[Row] = field(compare=False)
@@ -173,15 +174,14 @@ class ServerReport:
 
 
 def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -> ServerReport:
-    """All servers and their counters, from the replies to `show servers state` and `show stat`. The `previous` report
-    only saves time.
+    """All servers and their counters, from the replies to `show servers state` and `show stat`. Rows that are unchanged
+    since the `previous` result are not parsed again.
 
     A server that is in only one reply (added or deleted in between) is omitted until the next poll. Servers that are
     not nodes are always omitted. Raises Malformed for a missing column or an invalid value.
 
-    A node whose server was renamed has two servers until the old one is deleted. HAProxy lists them oldest first; the
-    old one gets a key that matches no node.
-    """
+    A node whose Host header has changed has two servers until the old one is deleted. The new one is returned under the
+    node's id, and the old one as `NODE_ID:SERVER_NAME`, so that it is not mistaken for the node."""
     stats = list(stat_rows(stat))
     states = list(_state_rows(state))
     if previous is not None and (updated := _updated(previous, states, stats)):
@@ -211,8 +211,8 @@ def parse_servers(state: str, stat: str, previous: ServerReport | None = None) -
 
 def _updated(previous: ServerReport, states: Sequence[Row], stats: Sequence[Row]) -> ServerReport | None:
     """Update the previous poll's servers and counters by parsing only the rows that have changed. Return None if
-    servers may have been added, deleted or renamed. This relies on HAProxy listing servers in the same order in both
-    replies."""
+    servers may have been added, deleted or renamed, in which case the caller parses all rows. This relies on HAProxy
+    listing servers in the same order in `show servers state` and `show stat`."""
     if stats == previous.stat_rows and states == previous.state_rows:
         return previous
     if not len(stats) == len(states) == len(previous.stat_rows) == len(previous.state_rows):
@@ -234,8 +234,8 @@ def _updated(previous: ServerReport, states: Sequence[Row], stats: Sequence[Row]
         server, counters = _parse_server(cells, row)
         key = (server.backend, server.name)
         old = servers[key]
-        # After its Host header has changed, a node has two servers until the old one is deleted. If this row is the old
-        # one, the caller must parse all rows to keep the two apart.
+        # After its Host header has changed, a node has two servers until the old one is deleted. Updating in place
+        # would let the old server's row overwrite the new one's, so the caller must parse all rows instead.
         if old.host != server.host:
             return None
         servers[key] = server
@@ -261,7 +261,8 @@ def _parse_server(cells: Row, row: Row) -> tuple[Server, ServerTraffic]:
 
 
 def unreachable_gateways(stat: str, sharing: Sharing) -> frozenset[str]:
-    """The names of the peers to which no client can be forwarded, from the reply to `show stat`."""
+    """Return the names of the cluster's other gateways that fail HAProxy's health checks, so that no requests can be
+    forwarded to them. `stat` is the reply to `show stat`."""
     down = _DOWN_GATEWAY.findall(stat) if sharing.others else ()
     return frozenset(each.name for each in sharing.others if str(gateway_number(each.name)) in down)
 
@@ -282,8 +283,8 @@ def parse_failures(stat: str) -> dict[tuple[str, str], int]:
     return {(backend, name): count for backend, name, *counts in rows if (count := sum(map(_count, counts)))}
 
 
-# Parsed servers are cached, because HAProxy is polled every second and most rows are unchanged. Rows are read in a
-# cycle, so an LRU cache helps only if it holds them all: this one fits 10,000 nodes with their lanes.
+# Parsed servers are cached, because HAProxy is polled every second and most rows are unchanged. Each poll reads every
+# row once, so an LRU cache helps only if it holds them all. This one fits 10,000 nodes with their lanes.
 @fleet_cache
 def _server(
     backend: str, name: str, cells: tuple[str, ...], cookie: str, limit: str, current: str, backup: str
@@ -317,7 +318,8 @@ def _server(
 def _traffic(total: str, errors: tuple[str, ...], current: str) -> ServerTraffic:
     return ServerTraffic(
         requests=_count(total),
-        # The sum includes redispatches that were not the node's fault. `error_counts` subtracts them later.
+        # The sum includes redispatches that were not the node's fault. The daemon subtracts them later
+        # (error_counts.py).
         errors=sum(map(_count, errors)),
         sessions=_count(current),
     )
@@ -345,8 +347,9 @@ def _state_rows(reply: str) -> Iterator[tuple[str, ...]]:
 
 
 def stat_rows(reply: str, columns: Sequence[str] = _STAT_COLUMNS) -> Iterator[tuple[str, ...]]:
-    """Yield the given columns of each server's row in the reply to `show stat`. The first column must be `type`, which
-    is not returned, and at least two must follow. Raises Malformed."""
+    """Yield the given columns of each server's row in the reply to `show stat`. `columns` must start with `type`, which
+    serves only to recognise servers' rows and is not yielded. At least two more columns must follow. Raises
+    Malformed."""
     header, *lines = check_reply(reply).split("\n")
     positions = _positions("show stat", header.removeprefix("# ").split(","), columns)
     kind = positions[0]

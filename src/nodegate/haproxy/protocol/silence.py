@@ -30,10 +30,9 @@ class NodeActivity:
 
 
 def parse_activity(reply: str) -> dict[str, NodeActivity]:
-    """Parse the reply to `SHOW_SERVERS` into counters by node id, summed over lanes. Raises Malformed.
+    """Parse the reply to `show stat` into counters by node id, summed over lanes. Raises Malformed.
 
-    The WebSocket lane is excluded, because its requests stay in flight for hours.
-    """
+    The WebSocket lane is excluded, because its requests stay in flight for hours."""
     found: dict[str, list[int]] = {}
     for backend, name, in_flight, requests, cookie, *responses in stat_rows(reply, _COLUMNS):
         if not backend.startswith(BACKEND_PREFIX) or backend.endswith(f":{UPGRADE_LANE}"):
@@ -55,10 +54,11 @@ def parse_activity(reply: str) -> dict[str, NodeActivity]:
 def silent_nodes(
     before: Mapping[str, NodeActivity], now: Mapping[str, NodeActivity], known: Mapping[str, int]
 ) -> list[str]:
-    """The nodes that had requests in flight in both samples and started no response in between.
+    """Return the nodes that seem hung: they had requests in flight at both polls of HAProxy's counters, and began no
+    response in between.
 
-    `known` maps nodes that were already probed to their request count at that time; they are skipped until it changes.
-    """
+    - `known`: for each node that has already been probed on this suspicion, its request count at that time. The node is
+      not returned again until it has got new requests."""
     return [
         node
         for node, counters in now.items()

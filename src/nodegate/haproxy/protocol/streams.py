@@ -1,4 +1,5 @@
-"""HAProxy's streams (requests in flight and long-lived connections): listing, ending and moving them. No I/O."""
+"""HAProxy's streams (requests in flight and long-lived connections): listing them, ending them, and making them fail
+over to another node. No I/O."""
 
 from __future__ import annotations
 
@@ -55,8 +56,9 @@ def parse_paths(reply: str) -> list[StreamPath]:
 
 
 def has_requests(reply: str) -> bool:
-    """Whether the reply to `show sess` lists work that ends by itself: an ordinary request, or the transfer of stick
-    tables to a new worker."""
+    """Whether a worker's reply to `show sess` lists work that is worth waiting for before the worker is stopped: an
+    ordinary request, or the transfer of stick tables to a new worker. WebSockets and event streams do not count,
+    because they may never end."""
     for line in reply.splitlines():
         match = _PATH.search(line)
         if match is None:
@@ -87,7 +89,7 @@ class Stream:
     id: str
     """The stream's memory address, by which runtime commands name it. HAProxy reuses it for later streams."""
     label: str
-    """A text that identifies the stream and, unlike its memory address, is never reused."""
+    """A string that identifies the stream and, unlike its memory address, is never reused."""
     backend: str
     server: str
     """The server's name in HAProxy, which may differ from the node's id."""
@@ -96,12 +98,15 @@ class Stream:
     internal: bool
     """Whether the stream belongs to the relay's own subscriptions, not to a client."""
     movable: bool
-    """Whether the request still awaits its response, and HAProxy or the relay would retry it if it lost its node.
+    """Whether the request can be moved to another node by cutting its connection: it still awaits its response, and
+    HAProxy or the relay would retry it.
 
-    False while it is connecting, when it would end without a response. HAProxy retries it after the connect timeout."""
+    This is False while HAProxy is still connecting to the node, because ending the request then would leave the client
+    without a response. HAProxy retries that request by itself after the connect timeout."""
     retries: int
     connection: Connection | None
-    """The stream's connection to its node. Only with HTTP/1 does a stream have one of its own."""
+    """The stream's connection to its node. None unless it uses HTTP/1, because HTTP/2 streams share their
+    connections."""
 
 
 def parse_streams(reply: str, at: Container[tuple[str, str]]) -> tuple[Stream, ...]:
@@ -154,8 +159,8 @@ def move_request(stream: Stream, version: str) -> str | None:
     """Return the command that makes a waiting request fail over to another server. Return None if this HAProxy version
     has no command for that, or if HAProxy moves the request itself (`config.retries.hedging`)."""
     is_main_lane = pool_and_lane(stream.backend)[1] == MAIN_LANE
-    # In the pool's default lane, HAProxy itself retries slow requests on another node. A request is moved at most once,
-    # so one that has been retried is left alone.
+    # In the pool's default lane, HAProxy itself retries slow requests on another node. A request there that has already
+    # been retried is left alone, so that it is not moved a second time.
     if is_main_lane and stream.retries:
         return None
     # The guard's `disconnect` command cuts the connection to the node, which makes HAProxy retry. The guard is sure to

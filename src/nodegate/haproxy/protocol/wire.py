@@ -47,7 +47,8 @@ _TABLE = re.compile(r"([a-z]+/)?[a-z0-9_]+")
 
 
 def command_word(text: str) -> str:
-    """Escape `text` as one command word. Raises Unsafe if it would end the command or open a payload."""
+    """Escape `text` as one command word. Raises Unsafe if it is empty, or contains a control character or `<<`, which
+    HAProxy would take for the end of the command or the start of a payload."""
     if _UNWRITABLE.search(text) or not text:
         raise Unsafe(f"{text!r} cannot be written in a runtime command")
     return text.replace("\\", "\\\\").replace(" ", "\\ ").replace(";", "\\;")
@@ -80,9 +81,9 @@ def update_node_map(
 ) -> tuple[str, ...]:
     """The commands that enter these servers into HAProxy's map from server names to node ids.
 
-    - `known`: the map's current entries. They are not sent again, because removing an entry makes HAProxy scan the
-      whole map.
-    - `key`: the secret from which the nodes' aliases are derived."""
+    - `known`: the map's current entries. Only new and changed entries are sent, because HAProxy scans the whole map to
+      replace one.
+    - `key`: the secret for deriving the aliases that clients see in place of node ids; None if aliases are off."""
     names: dict[str, str] = {}
     for each in servers:
         names |= node_entries(each.backend, server_name(each), each.name, key)
@@ -116,7 +117,8 @@ def set_address(server: Server) -> tuple[str, ...]:
 
 def delete_server(server: Server) -> tuple[str, ...]:
     """The commands that delete a server. HAProxy refuses that while the server has connections, even idle ones. It
-    closes idle ones only on entering maintenance, so the server is first set to drain, and then to maintenance."""
+    closes idle ones only at the transition into maintenance. Setting the server to drain first forces that transition,
+    even if it is in maintenance already."""
     name = target(server)
     return (f"set server {name} state drain", f"set server {name} state maint", f"del server {name}")
 
@@ -136,7 +138,8 @@ def prepare_map(name: str) -> str:
 
 
 def fill_map(name: str, version: int, entries: Mapping[str, str]) -> tuple[str, ...]:
-    """Fill a prepared map version with `entries` and commit it atomically. Raises Unsafe for an invalid entry."""
+    """The commands that fill a prepared map version with `entries` and commit it atomically. Raises Unsafe for an
+    invalid entry."""
     file = command_word(map_reference(name))
     adds = [f"add map @{version} {file} <<\n{chunk}" for chunk in _chunks(map_lines(entries))]
     return (*adds, f"commit map @{version} {file}")
@@ -153,14 +156,17 @@ def map_lines(entries: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def set_heights(pool: str, heights: Heights) -> str:
-    """The command that sends a pool's block heights to the guard. The pool's head must be known."""
+    """The command that sends a pool's head, finalized height and pruning boundaries to the guard. The pool's head must
+    be known."""
     return f"nodegate heights {command_word(pool)} {encode_heights(heights)}"
 
 
 def encode_heights(heights: Heights) -> str:
     """Encode a pool's block heights for the guard, as `HEAD|OLD|FIRST|OLD|FIRST|OLD|FIRST|FINAL|CACHEABLE`.
 
-    The pairs are for state, blocks and receipts: only some nodes have the data below OLD, and none below FIRST."""
+    The three pairs of OLD and FIRST are the pruning boundaries for state, blocks and receipts: only some nodes have the
+    data below OLD, and none below FIRST. FINAL is the finalized height, and CACHEABLE the newest block that the
+    persistent cache may serve. Each of these two is -1 if there is none."""
     final = (-1 if each is None else each for each in (heights.final, heights.cacheable))
     return "|".join(map(str, (heights.head, *heights.state, *heights.blocks, *heights.receipts, *final)))
 
@@ -173,13 +179,14 @@ SHOW_CACHE_STATS = "nodegate stats"
 
 
 def set_cache_trust(pool: str, chain: int, distrusted: Iterable[int]) -> str:
-    """Set a pool's chain id (0 if unknown), and the server ids of the nodes whose responses must not be cached."""
+    """The command that sends the head cache a pool's chain id (0 if unknown), and the server ids of the nodes whose
+    responses must not be cached."""
     return f"nodegate trust {command_word(pool)} {','.join(map(str, (chain, *distrusted)))}"
 
 
 def set_cache_state(pool: str, *numbers: int) -> str:
-    """The command that sends the head cache a pool's height, block time and other values that decide when its entries
-    are stale. `numbers` are described by `PoolState` in `guard/cache/store.zig`."""
+    """The command that updates the head cache's knowledge of a pool's chain, such as its height and block time, so that
+    stale entries are invalidated. `PoolState` in `guard/cache/store.zig` lists the `numbers`."""
     return f"nodegate seen {command_word(pool)} {' '.join(map(str, numbers))}"
 
 

@@ -22,14 +22,15 @@ def alive(pid: int) -> bool:
 
 
 def find_processes(program: str | tuple[str, ...], path: Path) -> list[int]:
-    """Find processes that have one argument ending in `program` and another that is `path`, including those that do not
-    respond or that an earlier nodegate started. Blocks."""
+    """Return the ids of the processes whose command line has one argument ending in `program`, and another that names
+    `path`. It scans /proc, so it also finds hung processes, and those that an earlier daemon started. Blocks."""
     found = []
     for pid in filter(str.isdigit, os.listdir("/proc")):
         # The process may have exited, or belong to another user.
         with suppress(OSError):
             arguments = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
-            # Paths are resolved from the process's root: in a container, the same path belongs to another gateway.
+            # Each path on the command line is resolved from that process's own root directory. Otherwise another
+            # gateway that uses the same path inside a container would be mistaken for this one.
             paths = (f"/proc/{pid}/root{word}" for word in arguments if word.startswith("/"))
             if any(word.endswith(program) for word in arguments) and any(
                 map(path.samefile, filter(os.path.exists, paths))

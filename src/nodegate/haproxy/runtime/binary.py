@@ -34,7 +34,7 @@ SYSTEM_PATH = ("/usr/local/sbin", "/usr/sbin")
 """Directories that are searched for HAProxy after PATH, which includes them only for root."""
 
 FEATURES = {"LUA": "Lua", "OPENSSL": "TLS", "PROMEX": "its Prometheus exporter"}
-"""The build options that HAProxy must have, each with its name in error messages. Lua loads the guard."""
+"""The build options that HAProxy must have, each with its name in error messages. Lua is needed to load the guard."""
 
 MAX_RELEASE_AGE = timedelta(days=90)
 """The age after which an HAProxy that is not from a system package counts as outdated. Stable branches have a release
@@ -90,7 +90,8 @@ class Binary:
 
     @property
     def drawback(self) -> str | None:
-        """Why another binary is preferred to this one, if there is a reason."""
+        """The reason to use this HAProxy only as a last resort: it is newer than the tested versions, or cannot send
+        each node its own Host header. None if neither applies."""
         if _parse_version(self.version) > NEWEST_VERSION:
             return f"{self.path} is HAProxy {self.version}, too new: nodegate is tested with {PREFERRED_VERSIONS}"
         if not self.names_nodes:
@@ -117,11 +118,11 @@ class Binary:
 
 
 def find_haproxy(setting: Path | None = None) -> Binary:
-    """Find HAProxy, in this order: `setting`; the system's if it has no drawback, because it gets the distribution's
-    security fixes; the bundled PyPI build; any other usable one on the system. Raises Unsafe if `setting` is not
-    usable, or NoHaproxy.
+    """Choose the HAProxy binary. The path `setting` is used if given, and raises Unsafe if it is not usable.
 
-    The choice ignores the settings and the nodes: a pool that needs its nodes' Host headers may appear at any time."""
+    Otherwise the system's HAProxy is preferred to the build bundled from PyPI, because it gets the distribution's
+    security fixes. A binary is only the last resort if it is newer than the tested versions, or cannot send each node
+    its own Host header, which a new node may need at any time. Raises NoHaproxy if none is usable."""
     if setting is not None:
         try:
             return _inspect(setting)
@@ -147,7 +148,8 @@ def find_haproxy(setting: Path | None = None) -> Binary:
 
 
 def _system_binaries() -> list[Path]:
-    """List the HAProxy binaries in PATH and `SYSTEM_PATH`, each only once even if /sbin links to /usr/sbin."""
+    """List the HAProxy binaries in PATH and the system's sbin directories, each only once even if /sbin links to
+    /usr/sbin."""
     by_file: dict[Path, Path] = {}
     for folder in filter(os.path.isabs, (*os.get_exec_path(), *SYSTEM_PATH)):
         if found := shutil.which("haproxy", path=folder):
@@ -189,8 +191,8 @@ def _inspect(path: Path) -> Binary:
 
 
 def _accepts_host_header(path: Path) -> bool:
-    """Whether this HAProxy accepts per-node Host headers once it has loaded the guard. The test configuration is passed
-    on standard input, because the disk may be full."""
+    """Whether this HAProxy accepts per-node Host headers once it has loaded the guard. To find out, HAProxy validates a
+    small configuration. That is passed on standard input instead of in a file, because the disk may be full."""
     files = {
         "NODEGATE_PROGRAM": str(library.FILE.with_name("access_log.lua")),
         "NODEGATE_LIBRARY": str(library.FILE),
@@ -239,7 +241,8 @@ def bundled_path() -> Path | None:
 
 
 def is_bundled(path: str) -> bool:
-    """Whether a program or library search path is that of the bundled HAProxy, in any installation of nodegate."""
+    """Whether `path`, a program's path or an LD_LIBRARY_PATH, points into the PyPI package with the HAProxy that
+    nodegate bundles. It also matches other installations of nodegate."""
     return f"/{_WHEEL}/bin/" in path
 
 

@@ -1,4 +1,5 @@
-"""Warns of TLS that leaves this host through the bundled HAProxy, whose OpenSSL is out of date."""
+"""Warns if the HAProxy that nodegate bundles from PyPI uses TLS with other hosts, because its OpenSSL is out of
+date."""
 
 from __future__ import annotations
 
@@ -22,19 +23,22 @@ _CONSEQUENCE = (
 
 
 def listeners_warning(addresses: Iterable[str]) -> str | None:
-    """The warning for a bundled HAProxy that serves TLS on these addresses; None if all are loopback."""
+    """Return the warning that the bundled HAProxy serves TLS on these addresses with an outdated OpenSSL. Return None
+    if all are loopback addresses."""
     public = [address for address in addresses if not is_loopback(split_host_port(address)[0])]
     return f"TLS on {', '.join(public)} {_CONSEQUENCE}" if public else None
 
 
 def nodes_warning(hosts: Iterable[str]) -> str | None:
-    """The warning for a bundled HAProxy that connects to nodes on these hosts with TLS; None if all are loopback."""
+    """Return the warning that the bundled HAProxy connects to nodes with an outdated OpenSSL. Return None if all
+    `hosts` are loopback addresses."""
     has_remote = not all(map(is_loopback, hosts))
     return f"TLS to nodes and providers {_CONSEQUENCE}" if has_remote else None
 
 
 class BundledTls:
-    """Warns if the running HAProxy is the bundled build and uses TLS with other hosts."""
+    """Warns if the running HAProxy is the bundled build and uses TLS with other hosts, because that build's OpenSSL
+    gets no security updates."""
 
     def __init__(self, runtime: RuntimeSocket, gateway: GatewaySettings) -> None:
         self._runtime = runtime
@@ -53,8 +57,8 @@ class BundledTls:
         """Check whether the running HAProxy is the bundled build and uses TLS with other hosts, and update `warnings`.
         Raises Unavailable.
 
-        HAProxy itself is queried, because an adopted one may be another binary than nodegate would choose now, and the
-        service's sandbox hides its path in /proc."""
+        The build is recognised by asking HAProxy for its library path. An HAProxy that was already running may differ
+        from the one that the daemon would start, and systemd's sandbox hides its executable in /proc."""
         for_gateways = (sharing.listen,) if sharing.listen and sharing.tls else ()
         on_listeners = listeners_warning((*self._gateway.https_addresses, *for_gateways))
         if_bundled = tuple(filter(None, (on_listeners, self._nodes_warning)))

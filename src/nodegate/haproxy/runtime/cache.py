@@ -14,8 +14,8 @@ from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 MAX_DISTRUSTED = 1500
-"""The most nodes per pool whose responses the guard can be told to drop from the head cache, since the list must fit
-into one runtime command. Cached responses from further nodes stay until they expire."""
+"""The most nodes per pool that the daemon lists when it asks the guard to drop their responses from the head cache. The
+list must fit into one runtime command. Cached responses from further nodes stay until they expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class CacheStats:
     entries: int
     """The current number of cache entries."""
     bytes: int
-    """The current size of the cache entries."""
+    """The total size in bytes of the pool's current cache entries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,11 +59,11 @@ class Cache:
         trust: Mapping[str, Cacheable],
         servers: Mapping[int, Server],
     ) -> None:
-        """Send the guard each pool's head, chain id and distrusted nodes if they have changed, so that it can
-        invalidate entries of the head cache. Raises Refused or Unavailable.
+        """Send the guard each pool's head, its chain id, and the nodes whose responses must not be cached, so that it
+        can invalidate entries of the head cache. Nothing is sent if they are unchanged. Raises Refused or Unavailable.
 
         - `process`: the current worker's pid. A new worker gets the whole state again.
-        - `pools`: each pool's current state, from which its cache generations and head are derived.
+        - `pools`: the current state of each pool's chain.
         - `trust`: each pool's chain id, and the nodes whose responses may be cached.
         - `servers`: HAProxy's servers by numeric id, including any that have just been deleted."""
         self._generations = self._generations.updated(pools)
@@ -104,7 +104,8 @@ class Cache:
         return tuple(found)
 
     async def purge(self, method: str | None = None, text: str | None = None) -> int:
-        """Delete the entries for calls of `method` that contain `text`, such as an address. With neither, delete all,
-        including responses in flight. Returns how many were deleted. Raises as `stored`."""
+        """Delete the entries for calls of `method` that contain `text`, such as an address. With neither argument,
+        delete all entries, and also keep the responses in flight from being cached. Return the number of deleted
+        entries. Raises Unavailable, or Refused if HAProxy has no cache."""
         (reply,) = await self._runtime.send([wire.purge_cache_entries(method or "", text or "")])
         return int(check_reply(reply))

@@ -15,8 +15,8 @@ from nodegate.common.systemfile.text import UnusableFile
 
 
 def system_ca_bundle() -> Path | None:
-    """The system's CA bundle, None if there is none. HAProxy's `@system-ca` is not used: it relies on OpenSSL, and the
-    wheel's OpenSSL points to a directory on its build machine."""
+    """Return the path of the system's CA bundle, or None if there is none. HAProxy's own `@system-ca` cannot replace
+    this: in the HAProxy bundled from PyPI, it points to a directory of the build machine."""
     # Python reports None if the default CA file does not exist.
     cafile: str | None = ssl.get_default_verify_paths().cafile
     if cafile is None:
@@ -33,7 +33,8 @@ def read_certificate(*files: Path, setting: str = "gateway.tls_certificate") -> 
 
 
 PLACEHOLDER_HEADER = "# Nobody trusts this certificate. It stands in until there is one.\n"
-"""The first line of a placeholder certificate. It is compared with existing files, so it must not change."""
+"""The first line of the self-signed certificate that HAProxy serves until a real one is issued. Existing files are
+recognised by this line, so it must not change."""
 
 
 def make_placeholder() -> str:
@@ -69,8 +70,8 @@ def make_placeholder() -> str:
 
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 _VALIDITY = re.compile(rb"(?:\x17\x0d|\x18\x0f)\d{12,14}Z(?:\x17\x0d|\x18\x0f)(\d{12,14})Z")
-"""Matches notBefore and notAfter (RFC 5280, 4.1.2.5), the first two consecutive times in a DER certificate. The
-standard library can read them only from a live connection."""
+"""Matches notBefore and notAfter (RFC 5280, 4.1.2.5), the first two consecutive times in a DER certificate. A pattern
+is used because Python's `ssl` module decodes only the certificate of a live connection."""
 
 
 def certificate_expiry(text: str) -> Instant | None:

@@ -62,8 +62,9 @@ def commands_for(change: Change, transports: Transports, ids: Mapping[str, int])
 def for_old_config(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -> tuple[Plan, Routing]:
     """Adapt a plan and its desired routing to an HAProxy that has rejected a reload, and keeps its old configuration.
 
-    No server switches between being named after its node's id and after its Host header, because that needs a reload.
-    The policies' maps stay unchanged, because they could name lanes that HAProxy does not have."""
+    Two kinds of change are left out, because they depend on the new configuration. One is switching a server's name
+    between its node's id and its Host header. The other is updating the maps that hold the policies, which could refer
+    to lanes that HAProxy does not have."""
     unnamed = {server.backend for server in running.values() if server.host is None}
 
     def named(server: Server) -> Server:
@@ -91,7 +92,8 @@ def for_old_config(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -
 def latest_failures(
     known: Mapping[Key, tuple[int, float]], counts: Mapping[Key, int], now: float
 ) -> dict[Key, tuple[int, float]]:
-    """Return each server's number of failed connections, with the time at which that number was first seen.
+    """Return each server's number of failed connections, and the time at which that number was first seen, which
+    approximates the time of its last failure.
 
     - `known`: the result of the previous call.
     - `counts`: HAProxy's current counters."""
@@ -118,8 +120,8 @@ def defer_deletions(changes: Sequence[Change], keys: Set[Key]) -> list[Change]:
 
 
 def first_error(sent: ChangeCommands, replies: Sequence[str]) -> str | None:
-    """Return the first error in HAProxy's replies to a change, or None on success. Later errors follow from the
-    first."""
+    """Return the first error in HAProxy's replies to a change, or None on success. A change may take several commands,
+    whose later errors are only consequences of the first."""
     if sent.error is not None:
         return sent.error
     for reply in replies:
@@ -163,8 +165,9 @@ IDLE_CLOSE_DELAY = 0.1
 """Seconds that HAProxy needs to close a server's idle connections. A failed delete is retried after this delay."""
 
 DELETE_DELAY = 2.0
-"""Seconds that must pass after a failed connection to a server before the server is deleted. A request may still refer
-to the server without being counted, and HAProxy crashes if the server is gone."""
+"""Seconds that must pass after a failed connection to a server before the server is deleted. A request that waits to
+retry may still point to the server without counting among its connections. HAProxy would then allow the deletion, and
+crash."""
 
 
 class ServerChanges:
@@ -178,8 +181,8 @@ class ServerChanges:
         self._failures: dict[Key, tuple[int, float]] = {}
 
     async def apply(self, changes: Sequence[Change], transports: Transports, failed: set[Key]) -> list[str]:
-        """Apply the changes, return the errors, and record servers that were not added in `failed`. Servers that do not
-        fit into `ADD_BUDGET` are left for the next reconciliation."""
+        """Apply the changes, return the errors, and record servers that were not added in `failed`. Adding servers is
+        slow, so it stops after a few seconds, and the next reconciliation adds the rest."""
         changes = await self._without_early_deletions(changes)
         added = {server.name: server for server in _servers(changes, CREATING)}
         ids = server_ids(added, self._holders(added)) if added else {}
@@ -200,15 +203,16 @@ class ServerChanges:
         if left:
             log.info("%d more servers will be added in the next reconciliation", left)
         if again := [item for item, _ in refused if item.change.kind is ChangeKind.DELETE]:
-            # Maintenance closes a server's idle connections, but only in HAProxy's next loop iteration.
+            # HAProxy refuses to delete a server with idle connections. The first attempt has put the server into
+            # maintenance, which closes them a moment later, so the deletion is retried after a pause.
             await asyncio.sleep(IDLE_CLOSE_DELAY)
             refused = [pair for pair in refused if pair[0] not in again] + await self._send(again)
         failed.update(map(key_of, _servers((item.change for item, _ in refused), CREATING)))
         return [message for _, message in refused]
 
     async def _without_early_deletions(self, changes: Sequence[Change]) -> Sequence[Change]:
-        """Return the changes without the deletion of servers whose connections have failed within `DELETE_DELAY`. These
-        servers go into maintenance, and a later reconciliation deletes them."""
+        """Return the changes without the deletion of any server to which a connection has just failed, because deleting
+        it could crash HAProxy. Such a server goes into maintenance instead, and a later reconciliation deletes it."""
         leaving = set(map(haproxy_key, _servers(changes, {ChangeKind.DELETE})))
         if not leaving:
             return changes
@@ -222,8 +226,8 @@ class ServerChanges:
         return defer_deletions(changes, early)
 
     async def _update_node_map(self, orders: Sequence[ChangeCommands]) -> None:
-        """Add new servers to HAProxy's map from server names to node ids, before the servers are created. The map does
-        not exist if no pool needs it."""
+        """Add new servers to HAProxy's map from server names to node ids, before the servers are created. Do nothing if
+        HAProxy's configuration has no such map."""
         new = _servers((item.change for item in orders if item.error is None), CREATING)
         if not new:
             return
@@ -236,8 +240,8 @@ class ServerChanges:
     def _holders(self, added: Mapping[str, Server]) -> dict[int, str]:
         """Return the name of the node that occupies each numeric server id, so that new servers get free ids.
 
-        A node whose Host header changes briefly has an old and a new server, which cannot share an id. Its old server
-        is therefore listed as `NAME:HOST`, as if it were another node."""
+        After its Host header has changed, a node briefly has an old and a new server, which cannot share an id. Its old
+        server is therefore listed as `NAME:HOST`, as if it were another node."""
         holders = {}
         for number, runs in self.ids.items():
             new = added.get(runs.name)
@@ -248,8 +252,9 @@ class ServerChanges:
         return holders
 
     async def _send_with_fallback(self, orders: Sequence[ChangeCommands]) -> list[tuple[ChangeCommands, str]]:
-        """Send the changes, and return the refused ones with their errors. A server whose `ack_timeout` option is
-        refused is added again without it: HAProxy accepts the option at run time only if the guard has enabled it."""
+        """Send the changes, and return the refused ones with their errors. If HAProxy refuses a new server's TCP
+        acknowledgement timeout, the server is added without that option. HAProxy accepts it in `add server` only if the
+        guard has patched it to."""
         refused = await self._send(orders)
         again = [item for item, message in refused if f"'{ACK_TIMEOUT_KEYWORD}'" in message]
         if not again:
@@ -271,16 +276,17 @@ def _servers(changes: Iterable[Change], kinds: Set[ChangeKind]) -> list[Server]:
 
 
 HEIGHTS_INTERVAL = 3.0
-"""Seconds between routine updates of the pools' block heights in the guard, which needs them to measure open-ended
-block ranges."""
+"""Seconds between the daemon's routine updates of each pool's head and pruning boundaries in the guard. The guard needs
+the head, for example, to measure a block range that ends at `latest`."""
 
 
 def _is_urgent(before: Heights | None, after: Heights) -> bool:
     """Whether the guard must get a pool's new head and pruning boundaries at once, instead of at the next routine
     update.
 
-    It must if the persistent cache has become usable. It also must if a node has lost more old blocks or receipts than
-    steady pruning explains, because the node would return wrong results for them."""
+    It must if the persistent cache has become usable. It also must if a pruning boundary for blocks or receipts has
+    advanced further than the head. A node has then suddenly lost data, and would return wrong results until the guard
+    routes these calls elsewhere."""
     if before is None:
         return False
     if before.cacheable is None and after.cacheable is not None:
@@ -323,8 +329,11 @@ class MapChanges:
         return refused
 
     async def set_heights(self, heights: Mapping[str, Heights], pid: int | None) -> None:
-        """Send the pools' heights to the guard, at most every `HEIGHTS_INTERVAL` seconds, and at once to a new process
-        `pid` or if a change is urgent. Raises Refused with HAProxy's message, Unavailable if it is unreachable."""
+        """Send the guard the head, finalized height and pruning boundaries of each pool in which they have changed.
+        Raises Refused with HAProxy's message, or Unavailable.
+
+        Updates are normally a few seconds apart. They are sent at once if `pid` is a new worker, if the persistent
+        cache has become usable, or if a node has suddenly lost old data."""
         now = asyncio.get_running_loop().time()
         if pid != self._pid:
             self._heights = {}

@@ -57,7 +57,8 @@ class Ranking:
                 self._add(self._by_refusals, (int(refusals), int(cost), key))
 
     def clients(self, depth: int) -> Iterator[str]:
-        """Yield the clients of the top `depth` entries of each ranking. A client may appear more than once."""
+        """Yield the `depth` clients with the most requests, then those with the highest cost, and those with the most
+        refusals. A client may appear more than once."""
         for heap in (self._by_requests, self._by_cost, self._by_refusals):
             for _, _, key in heapq.nlargest(depth, heap):
                 if client := strip_suffix(key.decode()).partition("|")[2]:
@@ -73,8 +74,8 @@ class Ranking:
 class ClientTables:
     """Reads clients' counters from HAProxy's stick tables.
 
-    For large tables, the choice of the top clients may be `MAX_REUSE` seconds old. Their counters are always
-    current."""
+    From large tables, only the busiest clients are read. Finding them takes a full scan, whose result is reused for up
+    to `MAX_REUSE` seconds. Their counters are read anew each time."""
 
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime
@@ -88,7 +89,7 @@ class ClientTables:
         """Return the selected clients' stick table lines by table name, and the number of entries left out. Small
         tables are returned in full. Raises Unavailable.
 
-        - `top`: how many clients to select from the top of each ranking.
+        - `top`: how many clients to select by each of three measures: most requests, highest cost and most refusals.
         - `also`: clients to select whatever their rank."""
         (reply,) = await self._runtime.send([wire.SHOW_TABLE_SIZES])
         sizes = read_sizes(reply)
@@ -97,8 +98,8 @@ class ClientTables:
             return dict(zip(_TABLES, replies, strict=True)), 0
         clients = set(also)
         if top:
-            # If a cluster shares its rate limits, a client may have one stick table entry per gateway. Finding the
-            # `top` clients takes that many times more entries.
+            # If a cluster shares its rate limits, a client may have one stick table entry per gateway. So the number of
+            # entries to rank is multiplied by the number of gateways, to be sure of `top` distinct clients.
             depth = top * (1 + len(guarded.sharing.peer_suffixes))
             clients.update((await self._ranked(depth)).clients(depth))
         keys = list(_keys_of(clients, guarded))

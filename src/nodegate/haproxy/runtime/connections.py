@@ -36,13 +36,14 @@ class ClientConnections:
         return read_counter(reply, "conn_cnt")
 
     async def close_idle(self, options: GatewaySettings) -> int:
-        """Close idle HTTP/2 connections while the gateway or one address has too many, and return their number. The
-        thresholds are the same at which HAProxy ends keep-alive for HTTP/1."""
+        """Close idle HTTP/2 connections while the gateway or one address has too many, and return how many were closed.
+        HTTP/1 needs no such help, because HAProxy itself turns keep-alive off at the same connection counts."""
         if not self._guarded().used:
             return 0
         (reply,) = await self._runtime.send([wire.SHOW_INFO])
         info = read_info(reply)
-        # HAProxy's limit is lower than `gateway.maxconn` if it may not open enough files.
+        # The connection limit is read from HAProxy, because it is lower than the setting `gateway.maxconn` if the limit
+        # on open files is too low.
         maxconn = info.max_connections - RESERVED_CONNECTIONS
         excess = info.connections - kept_of(maxconn)
         by_address = await self._excess_by_address(info.connections, maxconn)

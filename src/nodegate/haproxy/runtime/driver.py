@@ -1,8 +1,8 @@
 """The data plane driver: reads HAProxy's state and applies changes to it.
 
-Changes go over the runtime socket; only the static config needs a reload. After each change the configuration file is
-updated to match the running HAProxy, so that a restart begins from the current state.
-"""
+Servers and maps are changed over the runtime socket. Any other change to the configuration needs a reload. After each
+change the configuration file is updated to match the running HAProxy, so that a restart begins from the current
+state."""
 
 from __future__ import annotations
 
@@ -134,11 +134,12 @@ class HaproxyDriver:
         self._lock = asyncio.Lock()
         self._is_all_or_nothing = False
         self.force_reload = False
-        """Makes the next reconciliation reload HAProxy. It is set when a file that HAProxy reads itself has changed."""
+        """Makes the next reconciliation reload HAProxy. It is set when a file that HAProxy reads only at startup has
+        changed."""
 
     async def share_aliases(self, secret: Callable[[], Awaitable[bytes]]) -> None:
-        """Derive the key for node aliases from the cluster's secret, so that all gateways show clients the same alias
-        for a node. Only the first start does this, so that aliases never change."""
+        """Derive the key for the aliases that clients see in place of node ids. It comes from the cluster's secret, so
+        that a node has the same alias on all gateways. An existing key is kept, so that aliases never change."""
         if self.paths.alias_key.exists() or not self._store.aliases:
             return
         try:
@@ -152,9 +153,11 @@ class HaproxyDriver:
     async def ensure(self, static: StaticConfig | None = None) -> str | None:
         """Make sure that HAProxy runs. Returns a message on what was done, None if nothing was needed.
 
-        A responding HAProxy is adopted as it is. A dead one is restarted with its former servers and the configuration
-        `static`. The default is the one last passed here or to `apply`, or else the one stored on disk. Raises as
-        `Lifecycle.start`."""
+        An HAProxy that already responds is taken over without a restart. Otherwise one is started with the servers that
+        were last saved. Raises NodegateError if that fails.
+
+        - `static`: the configuration apart from the servers. It defaults to the last one that this driver was given, or
+          else to the one on disk."""
         async with self._lock:
             if static is not None:
                 self._static = static
@@ -235,8 +238,8 @@ class HaproxyDriver:
         self._file_warning = warning
 
     def _access_of(self, config_hash: str) -> Access | None:
-        """Return the settings that decide which clients a worker admits, given the hash of its configuration. Return
-        None if that is not the daemon's current configuration, the only one for which they are known."""
+        """Return the settings that decide which clients a worker admits, given the hash of its configuration. The
+        daemon knows these settings only for its current configuration, so the result is None for any other hash."""
         static = self._static
         if config_hash != static.config_hash:
             return None
@@ -250,8 +253,9 @@ class HaproxyDriver:
         - `wanted`: the servers and maps that the plan leads to.
         - `static`: the rest of the configuration, for which the plan was made.
 
-        A reload applies all of `wanted`; what a configuration file cannot express (draining) is left for the next
-        reconciliation. If HAProxy rejects the reload, the other changes are applied to the old configuration."""
+        If the plan includes a reload, the new configuration already contains the wanted servers and maps, so no runtime
+        commands are sent. A configuration file cannot set a server to drain, which the next reconciliation does. If
+        HAProxy rejects the reload, the plan's other changes are applied to the old configuration."""
         async with self._lock:
             self._static = static
             refused: list[str] = []
@@ -271,8 +275,9 @@ class HaproxyDriver:
                     refused += await self._change_in_old_config(changes, failed)
                 else:
                     refused += await self._servers.apply(changes, self._static.transports, failed)
-            # The desired servers are saved for HAProxy's next start, unless a reload was rejected and some could not be
-            # added. They may belong to pools that HAProxy lacks, so the stored configuration is more accurate.
+            # Save the wanted servers for HAProxy's next start. This is skipped if HAProxy has rejected a reload and
+            # then refused to add some servers: their pools may be missing from the old configuration, which is still
+            # the one on disk.
             if not (reload and failed) and (plan.changes or self._written is not static):
                 refused += await asyncio.to_thread(self._persist, wanted, failed)
             return tuple(refused)
@@ -310,8 +315,8 @@ class HaproxyDriver:
             static = self._builder.with_policies(guarded, self._static)
             if static.config_hash != self._static.config_hash:
                 return reload_reason(self._static.guarded, static.guarded)
-            # The maps are read from HAProxy, because a reconciliation that started earlier may have restored older
-            # policies.
+            # The new policies are compared with the maps that HAProxy really has, not with the daemon's copy. A
+            # reconciliation that was already under way may have put older policies back.
             present = {**self._static.maps, **(await self.running()).routing.maps}
             changes = [
                 Change(kind=ChangeKind.SET_MAP, why="policy", map_name=name, entries=entries)
@@ -326,8 +331,8 @@ class HaproxyDriver:
             return ""
 
     async def set_heights(self, heights: Mapping[str, Heights]) -> None:
-        """Send each pool's head, finalized height and pruning boundaries to the guard. Raises as
-        `MapChanges.set_heights`."""
+        """Send each pool's head, finalized height and pruning boundaries to the guard. Raises Refused or
+        Unavailable."""
         if GUARD in self._static.maps:
             await self._maps.set_heights(heights, self.pid)
 
@@ -342,7 +347,7 @@ class HaproxyDriver:
             await self._node_heights.update_trust(self.pid, guarded, self._servers.ids, routing)
 
     async def set_node_heights(self, pools: Mapping[str, PoolHeights]) -> None:
-        """Send the heights of the pools' nodes to the guard. Raises as `NodeHeights.update`."""
+        """Send the heights of the pools' nodes to the guard. Raises Refused or Unavailable."""
         if not self._servers.ids and any(pool.nodes for pool in pools.values()):
             # A reload has reassigned the servers' numeric ids, so they must be read again.
             await self.running()
@@ -354,8 +359,8 @@ class HaproxyDriver:
     async def set_pools(
         self, pools: Mapping[str, PoolSnapshot], trust: Mapping[str, Cacheable] | None = None
     ) -> None:
-        """Send each pool's head and cacheable nodes to the head cache, so that it invalidates stale entries. Raises
-        Refused or Unavailable."""
+        """Send the head cache each pool's head and the nodes whose responses may be cached, so that it invalidates
+        stale entries. Raises Refused or Unavailable."""
         if any(policy.cached for policy in self._static.guarded.used):
             with self._tolerating_old_guard():
                 await self.cache.update(self.pid, pools, trust or {}, self._servers.ids)
@@ -363,8 +368,8 @@ class HaproxyDriver:
     def _tolerating_old_guard(self) -> AbstractContextManager[None]:
         """Return a context manager that ignores refused commands if the last reload was rejected.
 
-        HAProxy may still run an earlier release's guard, which lacks newer commands. Their refusal must neither hide
-        why the reload was rejected, nor end the reconciliation."""
+        If a reload fails during an upgrade, HAProxy still runs the previous release's guard, which does not know newer
+        commands. Raising for those would abort the reconciliation, and hide the reload's own error."""
         if self._rejected is None:
             return nullcontext()
         return suppress(Refused)
@@ -405,8 +410,9 @@ class HaproxyDriver:
             return await self._lifecycle.stop(grace)
 
     def become(self) -> NoReturn:
-        """Replace this process with HAProxy's master, using its last configuration or else one without nodes, which
-        nodegate fills when it adopts HAProxy. Raises as `Lifecycle.prepare`."""
+        """Replace this process with HAProxy's master, for running HAProxy as a separate service. It uses the last saved
+        configuration, or else one without nodes, to which the daemon adds them later. Raises NodegateError if the
+        configuration cannot be prepared."""
         self.paths.directory.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         asyncio.run(self._lifecycle.prepare(self._bare))
         os.umask(0o077)

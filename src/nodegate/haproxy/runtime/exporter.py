@@ -15,11 +15,12 @@ from nodegate.haproxy.config.backend.server_names import server_name
 
 METRICS_TIMEOUT = 10.0
 VERSION_CHECKS = 6
-"""The number of connections on which the active policy's version is queried. Each HAProxy thread has its own copy of
-the policy, and any thread may accept a connection."""
+"""How often the daemon asks HAProxy for a policy's version to confirm that an update is active. Each thread loads the
+policy separately, so each query uses a new connection, in the hope of reaching another thread."""
 
 METRICS_BY_SERVER = 1000
-"""The most servers for which HAProxy's metrics are exported per server. With more, backends are the finest level."""
+"""The most servers for which HAProxy's metrics are exported per server. With more servers, only the totals per backend
+and frontend are exported."""
 
 _SERVER = re.compile(rb'(?<=[{,])proxy="([^"]*)",server="([^"]*)"')
 
@@ -31,8 +32,9 @@ class Exporter:
         self._path = str(path)
 
     async def metrics(self, servers: Collection[Server]) -> bytes:
-        """The exporter's output. Up to `METRICS_BY_SERVER` of the `servers` are reported individually, by node id; more
-        would take tens of megabytes. Raises Unavailable if HAProxy does not respond."""
+        """Return HAProxy's Prometheus metrics, with servers labelled by node id. If there are very many `servers`, all
+        per-server metrics are left out, because they would take tens of megabytes. Raises Unavailable if HAProxy does
+        not respond."""
         scopes = ("*",) if len(servers) <= METRICS_BY_SERVER else ("global", "frontend", "backend")
         query = "&".join(f"scope={scope}" for scope in scopes)
         try:
@@ -66,7 +68,8 @@ class Exporter:
 
 
 def with_node_ids(text: bytes, servers: Collection[Server]) -> bytes:
-    """Return HAProxy's metrics with node ids in the `server` label, where servers are named after their Host header."""
+    """Return HAProxy's metrics with each `server` label set to the node's id. HAProxy itself knows some servers by
+    their Host header instead."""
     ids = {
         f'proxy="{server.backend}",server="{server_name(server)}"'.encode(): (
             f'proxy="{server.backend}",server="{server.name}"'.encode()

@@ -1,5 +1,5 @@
-"""HAProxy's method, rule and client counters, and its bans, which survive reloads, crashes, `nodegate down` and
-reboots."""
+"""Reads HAProxy's counters per method, firewall rule and client, and manages its bans. Bans are saved to a file, so
+that they survive crashes, `nodegate down` and reboots."""
 
 from __future__ import annotations
 
@@ -59,8 +59,8 @@ class BanFile:
             bans: tuple[Ban, ...] = ()
             if text is not None:
                 bans = _BANS.validate_json(text)["bans"]
-                # `keep` rewrites the ban file and registers it for repair. A write error is ignored here, because the
-                # handler below would discard the valid file as damaged.
+                # The ban file is registered with its valid content, so that the daemon restores it if it is damaged
+                # later. A disk error in this step is ignored, or the handler below would discard the valid file.
                 with suppress(Unavailable):
                     await asyncio.to_thread(keep, self._file, text)
         except (Unavailable, ValueError, KeyError) as error:
@@ -74,7 +74,8 @@ class BanFile:
         return tuple(ban for ban in (self._bans or {}).values() if ban.until > now)
 
     def with_nodes(self, bans: Collection[Ban], now: Instant) -> tuple[Ban, ...]:
-        """Return the bans with their field `node` filled in. HAProxy does not store which node has requested a ban."""
+        """Return the bans read from HAProxy, each with the node that asked for the client to be banned, if any. HAProxy
+        does not store that, so it comes from the daemon's copy."""
         nodes = {ban.client: ban.node for ban in self.bans(now) if ban.node is not None}
         return tuple(
             replace(ban, node=nodes[ban.client]) if ban.client in nodes and not ban.automatic else ban
@@ -99,10 +100,12 @@ class BanFile:
             self.drop(client)
 
     async def save(self, now: Instant, *, at_once: bool = False) -> None:
-        """Write the bans to their file if they have changed. A disk failure sets `fault`.
+        """Write the bans to their file if they have changed. A disk failure is recorded in `fault` instead of being
+        raised.
 
         - `at_once`: write even if the last write was very recent, and use the gateway's emergency disk space if the
-          disk is full. Automatic bans are saved without it, so that an attack cannot use up the reserve."""
+          disk is full. This is for explicit bans and unbans. Automatic bans must not use it, or an attacker could fill
+          that space."""
         reserve = Purpose.CHANGES if at_once else None
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -129,8 +132,8 @@ class HaproxyFirewall:
     """Reads the firewall's counters and sets bans, over HAProxy's runtime socket.
 
     - `guarded`: a function that returns the pools that have a policy.
-    - `file`: stores the bans for a restarted HAProxy. It includes a cluster's bans, because the registry may be
-      unreachable at the restart. A ban that was lifted meanwhile is lifted again once the registry is read."""
+    - `file`: the daemon's copy of the bans, from which a restarted HAProxy gets them back. It also has the bans that
+      other gateways share through the registry, because the registry may be unreachable at the restart."""
 
     def __init__(self, runtime: RuntimeSocket, guarded: Callable[[], GuardedPools], file: BanFile) -> None:
         self._runtime = runtime
@@ -161,7 +164,7 @@ class HaproxyFirewall:
 
         If there are many clients, only these are listed:
 
-        - `top`: this many of the highest by requests, by cost and by refusals.
+        - `top`: this many clients by each of three measures: most requests, highest cost and most refusals.
         - `also`: these clients, whatever their rank."""
         if not self._guarded().used:
             return Tables()
@@ -171,8 +174,8 @@ class HaproxyFirewall:
         return replace(found, bans=bans.bans, lifted=bans.lifted, unlisted=unlisted)
 
     async def refusals(self) -> Tables:
-        """Return the refusals per rule and the bans, without the counters of methods and clients. Raises
-        Unavailable."""
+        """Return the number of requests that each firewall rule has refused, and the bans, without the counters of
+        methods and clients. Raises Unavailable."""
         if not self._guarded().used:
             return Tables()
         bans = await self._read_bans()
@@ -180,7 +183,8 @@ class HaproxyFirewall:
         return replace(bans, rules=found.rules)
 
     async def ban_of(self, client: str) -> Ban | None:
-        """The current ban of an address or a key. Raises Malformed for an invalid one, and otherwise as `tables`."""
+        """Return the current ban of an address or an API key, or None. Raises Malformed if `client` is neither, or
+        Unavailable if HAProxy does not respond."""
         key = tables.client_id(client)
         if not self._guarded().used:
             return None
@@ -188,8 +192,8 @@ class HaproxyFirewall:
         return next(iter(self.file.with_nodes(found.bans, Instant(time.time()))), None)
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Ban an address at the request of `node` (None: an operator). Raises Malformed for an invalid address, Refused
-        if no policy is active, Unavailable if HAProxy does not respond."""
+        """Ban a client's address. `node` is the node that has asked for the ban, or None if an operator has. Raises
+        Malformed for an invalid address, Refused if no policy is active, Unavailable if HAProxy does not respond."""
         key = tables.client_network(client)
         if not self._guarded().used:
             raise Refused("no pool has a policy, so nobody can be banned")
@@ -205,7 +209,8 @@ class HaproxyFirewall:
         return found
 
     async def unban(self, client: str) -> bool:
-        """Lift the ban of an address or a key; False when there was none. Raises as `ban`."""
+        """Lift the ban of an address or an API key. Return False if there was none. Raises Malformed, Refused or
+        Unavailable."""
         key = tables.client_id(client)
         if await self.ban_of(key) is None:
             return False
@@ -214,7 +219,8 @@ class HaproxyFirewall:
         strikes = [f"{policy.name}|{key}" for policy in self._guarded().used]
         if is_key_client(key):
             strikes = [key]
-        # With shared tables, the ban is zeroed instead of deleted, because HAProxy's peers replicate only updates.
+        # If the stick tables are replicated to other gateways, the ban's entry is zeroed instead of deleted, because
+        # HAProxy's peers protocol does not replicate deletions.
         lift = wire.set_table(_table_of(key), key, {"gpt0": 0, "gpc0": 0})
         forget = [lift if sharing.listen else wire.clear_table(_table_of(key), key)]
         forget += [wire.clear_table(CLIENTS_1M, entry + sharing.own_suffix) for entry in strikes]
@@ -261,7 +267,7 @@ class HaproxyFirewall:
 
     async def _show(self, names: Sequence[str], selector: str = "") -> dict[str, str]:
         """Return the replies to `show table`, by table name. The table of banned API keys is left out if HAProxy lacks
-        it, as one from an earlier release does."""
+        it, as it does while it still runs an earlier release's configuration."""
         replies = await self._runtime.send([wire.show_table(name) + selector for name in names])
         pairs = zip(names, replies, strict=True)
         return {name: reply for name, reply in pairs if name != KEY_BANS or _NO_TABLE not in reply}

@@ -1,12 +1,11 @@
 """The files through which the daemon and the guard exchange stored API keys and their usage (`guard/keys/`).
 
 `api-keys` has tab-separated fields, and lists are separated by spaces. Its first line has a digest of the rest, the
-format (1), today and the first day of the next month (in days since the epoch), and the number of keys. Each further
-line has an `EnforcedKey`, and the `CallTotals` that today's counter file does not include (`_line`).
+format's version (1), today and the first day of the next month (in days since the epoch), and the number of keys. Each
+further line has one key's permissions and limits, and its usage on other gateways and earlier days.
 
 `key-usage-DAY.v1` has that day's counters: a random id, the number of records, and the records. `Record` in
-`guard/keys/counters.zig` describes them.
-"""
+`guard/keys/counters.zig` describes them."""
 
 from __future__ import annotations
 
@@ -75,7 +74,8 @@ class KeyFiles:
         """Replace the API keys that the guard enforces. They are active on return if HAProxy responds, and otherwise as
         soon as it can load them.
 
-        - `others`: by key name, the usage that today's counter file does not include."""
+        - `others`: by key name, the usage that the guard cannot see in its own counters for today, such as that of
+          other gateways and earlier days."""
         if await asyncio.to_thread(self._write, keys, others, today):
             with suppress(Unavailable):
                 await self._runtime.send(["nodegate keys"])
@@ -135,8 +135,8 @@ class KeyFiles:
         self._digests.clear()
 
     async def close_tunnels(self, names: Collection[str]) -> None:
-        """Close the event streams of these keys, and their WebSockets that go directly to a node. The relay closes the
-        others."""
+        """Close the event streams and WebSockets that clients with the named API keys have open directly to a node.
+        WebSockets that end at the relay are closed by the relay itself."""
         async for worker in all_workers(self._runtime, RuntimeSocket(self._paths.master_socket)):
             await _close_tunnels(worker, names)
 
@@ -154,8 +154,9 @@ async def _close_tunnels(worker: RuntimeSocket | WorkerSocket, names: Collection
 def _line(key: EnforcedKey, others: CallTotals) -> str:
     """Format one key's line of the file `api-keys`.
 
-    New columns must go last, where workers of earlier releases ignore them. Usage without a quota is written as 0, so
-    that it does not change the file."""
+    New columns must go last, where workers of earlier releases ignore them. The key's past usage (`others`) is written
+    only where a quota needs it, and is otherwise 0. That avoids rewriting the file whenever an unlimited key is
+    used."""
     columns = (
         _first_columns(key),
         others.day * bool(key.calls_per_day),

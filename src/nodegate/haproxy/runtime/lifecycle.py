@@ -36,11 +36,13 @@ log = logging.getLogger("nodegate.dataplane")
 Result = TypeVar("Result")
 
 LISTENER_HOLD_TIMEOUT = 10.0
-"""Seconds for which clients are queued while a service manager restarts HAProxy."""
+"""Seconds for which the daemon keeps a dead HAProxy's listening sockets open, so that clients wait in the accept queue
+while a service manager restarts HAProxy."""
 
 
 class Lifecycle:
-    """Adopts, starts, initialises and stops HAProxy. Without `gateway.start_haproxy`, a service manager runs it."""
+    """Starts, reloads and stops HAProxy, or takes over one that is already running. If `gateway.start_haproxy` is
+    false, starting and stopping are left to a service manager such as systemd."""
 
     def __init__(
         self, process: HaproxyProcess, store: Store, firewall: HaproxyFirewall, gateway: GatewaySettings
@@ -58,8 +60,8 @@ class Lifecycle:
         self._lost_at: float | None = None
 
     async def adopt(self, static: StaticConfig) -> str | None:
-        """Take control of an HAProxy that is already running. Return a message for the log, or None if it was adopted
-        before."""
+        """Take control of an HAProxy that is already running. Return a message for the log, or None if the daemon
+        already controls it."""
         known = self._adopted
         self._adopted = True
         if known:
@@ -81,11 +83,12 @@ class Lifecycle:
     async def start(self, static: StaticConfig, *, unchanged: bool) -> str:
         """Start HAProxy with the servers that it had when it died, and return a message for the log.
 
-        The configurations tried are `static` with the old servers, `static` without them, and the last good one. With
-        `unchanged`, HAProxy's last configuration is used if there is one.
+        If HAProxy rejects the configuration `static` with these servers, it is tried without them, and then the last
+        configuration that HAProxy accepted. With `unchanged`, the first attempt uses the configuration on disk as it
+        is, if there is one.
 
-        Raises as `HaproxyProcess.start`, and Unavailable if a service manager must start HAProxy, or if HAProxy runs
-        but does not respond."""
+        Raises Conflict if a listen address is in use, and Unsafe if every configuration is rejected. Raises Unavailable
+        if HAProxy does not respond, or if starting it is left to a service manager."""
         if not self._gateway.start_haproxy:
             now = asyncio.get_running_loop().time()
             if self._lost_at is None:
@@ -103,7 +106,8 @@ class Lifecycle:
             )
             await asyncio.to_thread(self._store.approve)
         except NodegateError:
-            # The held sockets are closed, so that clients do not queue for an HAProxy that may never start.
+            # The start has failed, so the daemon closes its copies of the listening sockets. Clients would otherwise
+            # queue for an HAProxy that may never come up.
             self._process.listeners.release()
             raise
         if not self._adopted:
@@ -113,8 +117,8 @@ class Lifecycle:
         return f"started HAProxy {self._process.binary.version}, process {pid}"
 
     async def prepare(self, static: StaticConfig) -> None:
-        """Write the configuration for an HAProxy that a service manager is starting. It must be valid and its addresses
-        free; the last one used is preferred.
+        """Write the configuration for an HAProxy that a service manager is starting. The configuration that HAProxy
+        last used is kept if it is valid and its listen addresses are free. Otherwise `static` is tried.
 
         Raises Unsafe with HAProxy's message, or Conflict if an address is in use or HAProxy is already running."""
         if (found := await self._process.processes()) is not None:
@@ -132,8 +136,9 @@ class Lifecycle:
             try:
                 await wait_for_addresses([each for each in binds if each not in configured], held)
             except Conflict as error:
-                # A listen address that only an outdated configuration has is in use. Raising Unsafe makes the caller
-                # try the next configuration instead of giving up: the daemon can reconfigure only a running HAProxy.
+                # The stored configuration listens on an address that the settings no longer have, and another program
+                # has taken it. That must not keep HAProxy from starting, so the error becomes Unsafe, which makes the
+                # caller try the next configuration.
                 raise Unsafe(str(error)) from error
             await wait_for_addresses([each for each in binds if each in configured], held)
 
@@ -142,7 +147,8 @@ class Lifecycle:
     async def _with_first_good(
         self, static: StaticConfig, attempt: Callable[[str], Awaitable[Result]], *, unchanged: bool
     ) -> Result:
-        """Install each candidate configuration in turn until `attempt` does not raise Unsafe, and return its result."""
+        """Try the preferred HAProxy configuration and then its fallbacks: write each to disk, and call `attempt` with
+        it. Return the result of the first attempt that does not raise Unsafe. If all do, raise the first error."""
         await asyncio.to_thread(self._store.prepare)
         await asyncio.to_thread(self.copy_certificate)
         first_error: Unsafe | None = None
@@ -191,8 +197,9 @@ class Lifecycle:
         await asyncio.to_thread(store.approve)
 
     async def stop(self, grace: float) -> bool:
-        """Stop HAProxy gracefully, giving in-flight requests `grace` seconds. Its servers are forgotten, as they will
-        be stale at the next start. Returns False if none was running, or if a service manager owns it."""
+        """Stop HAProxy gracefully, giving in-flight requests `grace` seconds. The saved list of servers is discarded,
+        because it would be stale at the next start. Returns False if HAProxy was not running, or if a service manager
+        owns it."""
         self._adopted = False
         if not self._gateway.start_haproxy:
             return False
@@ -201,7 +208,8 @@ class Lifecycle:
         return ran
 
     def copy_certificate(self) -> None:
-        """Copy all TLS certificates to where HAProxy reads them at startup. Raises as `ServedCertificate.copy`."""
+        """Copy all TLS certificates to where HAProxy reads them at startup. Raises BadDocument if one is invalid and
+        has no earlier copy, or Unavailable."""
         for certificate in self._certificates:
             certificate.copy()
 

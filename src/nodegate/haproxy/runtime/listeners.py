@@ -1,8 +1,8 @@
 """Holds copies of HAProxy's listening sockets, so that clients wait in the kernel's accept queue instead of being
 refused while a dead HAProxy is replaced.
 
-HAProxy passes its listeners on request over its runtime socket, and a new process fetches them from the socket named by
-`-x`, as in a reload. nodegate acts as the intermediary."""
+This uses HAProxy's mechanism for seamless reloads. The daemon fetches the sockets from the running HAProxy, as a new
+worker would. It then offers them on a Unix socket, from which the next HAProxy fetches them with its option `-x`."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ class Listeners:
         return _addresses(self._held)
 
     async def hold(self) -> bool:
-        """Fetch copies of HAProxy's current listening sockets, and close the older copies, which must no longer accept
-        clients. If HAProxy passes none, clients are refused after a crash.
+        """Fetch copies of HAProxy's listening sockets, so that they stay open if HAProxy crashes. The previous copies
+        are closed even if this fails, because clients must not queue on addresses that HAProxy no longer serves.
 
         Return False if HAProxy was too busy to respond, in which case the caller should try again."""
         in_time = True
@@ -125,7 +125,8 @@ def fetch_listeners(owner: Path) -> list[socket.socket]:
 
 
 def offered_addresses(offer: Path) -> Addresses:
-    """The addresses of the listeners that another process offers on `offer`, if any. Blocks."""
+    """Return the addresses of the listening sockets that the daemon holds for the next HAProxy, by asking on the Unix
+    socket `offer`. The result is empty if nothing responds there. Blocks."""
     try:
         sockets = fetch_listeners(offer)
     except (OSError, struct.error):
@@ -173,7 +174,7 @@ async def wait_for_addresses(
     key: str = "gateway.listen",
 ) -> None:
     """Wait until HAProxy can bind all addresses in `listen`. Raises Conflict, naming the address, if it cannot. HAProxy
-    itself would not notice, because HAProxies of one user silently share a port (SO_REUSEPORT).
+    itself would miss a conflict with another HAProxy of the same user, and silently share the port (SO_REUSEPORT).
 
     - `held`: addresses whose sockets the daemon keeps open for HAProxy. They count as free.
     - `same_privileges`: False if HAProxy may bind ports that this process cannot. Permission errors are then ignored.

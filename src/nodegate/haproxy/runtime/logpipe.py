@@ -1,8 +1,9 @@
 """The access log's pipe, its writer process, and the rotation of all logs.
 
-HAProxy clears the append flag of a file that it is given, so the file could never be truncated. Instead it writes to a
-pipe, and `logwriter` appends. The writer outlives nodegate and exits with the last worker: workers inherit the pipe, as
-does a master that re-executes itself. The pipe is named, so that a killed writer can be replaced while HAProxy runs."""
+HAProxy does not write the log file itself, because it would clear O_APPEND, which breaks rotation by truncation. It
+writes to a pipe, from which a separate process (logwriter.py) appends to the file. That process outlives the daemon,
+and exits when the last HAProxy process has closed the pipe. It is a named pipe, so that a killed writer can be replaced
+while HAProxy runs."""
 
 from __future__ import annotations
 
@@ -44,8 +45,8 @@ def start_child_writer(paths: Paths) -> tuple[int, int]:
 
 
 def start_detached_writer(paths: Paths) -> int:
-    """Start the log writer as an orphan, and return HAProxy's end of the pipe. This process is about to become HAProxy,
-    which must have no unknown child."""
+    """Start the log writer as an orphan, and return HAProxy's end of the pipe. The writer must not be a child of this
+    process, which is about to become HAProxy's master: the master expects no children but its own workers."""
     with _lock(paths.lost_lines):
         reader, lines = _new_pipe(paths.log_pipe)
         if (child := os.fork()) == 0:
@@ -142,12 +143,14 @@ class AccessLog:
         self._dropped: dict[int, int] = {}
         self._dropped_at = 0.0
         self._written: list[int] = []
-        """The mtimes of the log writer's files at the last check, which show whether it makes progress."""
+        """The mtimes of the access log and of the counter of lost lines at the last check. A change shows that the log
+        writer is not hung."""
         self.faults: tuple[str, ...] = ()
         """The problems with logging that the last check has found."""
 
     def look(self) -> bool:
-        """Rotate the log if it is due, and check for lost lines. Returns True if the writer was restarted. Blocks."""
+        """Run the periodic check of logging: restart the log writer if it has died or hangs, rotate logs that are too
+        large, and record lost lines in `faults`. Return True if the writer was restarted. Blocks."""
         faults = []
         restarted = False
         try:
@@ -185,11 +188,13 @@ class AccessLog:
         self._dropped[worker] = lines
 
     def lost_lines(self) -> int:
-        """The total of lines lost to the disk or to a slow writer. Blocks."""
+        """Return the number of access log lines that were lost because a disk write failed, or because HAProxy found
+        the log pipe full. Blocks."""
         return self._lost_lines() + sum(self._dropped.values())
 
     def _ensure_writer(self) -> bool:
-        """Restart the writer if HAProxy has none, and return True if so. Raises OSError."""
+        """Start a new log writer process if the previous one has died while HAProxy runs. Return True if one was
+        started. Raises OSError."""
         self._hold_pipe()
         if self._reader < 0:
             return False
@@ -222,8 +227,8 @@ class AccessLog:
             self._hang = None
 
     def _hold_pipe(self) -> None:
-        """Keep the current HAProxy's pipe open, so that lines wait there for the next writer. Each HAProxy has a new
-        one."""
+        """Keep the access log's pipe open for reading, so that HAProxy's lines wait in it if the log writer dies. Each
+        start of HAProxy creates a new pipe, which is then opened in place of the old one."""
         with suppress(OSError):
             if os.path.samestat(os.stat(self._paths.log_pipe), os.fstat(self._reader)):
                 return

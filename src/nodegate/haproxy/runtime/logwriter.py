@@ -1,7 +1,8 @@
 """A small program that appends HAProxy's lines to the access log: `logwriter.py LOG LOST`
 
-It imports nothing from nodegate, because it must outlive it; it exits with the last worker. HAProxy's start and stop
-notices, which use the same pipe, are dropped. A full disk loses whole lines, which are counted in LOST."""
+It keeps running when the daemon stops, and so imports nothing from nodegate. It exits with the last HAProxy worker.
+HAProxy's start and stop notices arrive on the same pipe, and are dropped. Lines that do not fit on the disk are counted
+in the file LOST."""
 
 from __future__ import annotations
 
@@ -12,11 +13,11 @@ import time
 
 READ_INTERVAL = 0.02
 """Seconds between reads from the log pipe under heavy traffic. Waking this process for every line would cost HAProxy
-more than writing the line. The pipe holds this interval's lines at 50,000 requests per second."""
+more than writing the line. The pipe is large enough to bridge this pause at up to 50,000 requests per second."""
 
 QUIET_FACTOR = 5
-"""The factor by which the pause between reads grows under light traffic, when a wake-up costs more than its lines. The
-pipe still holds a sudden burst of 20,000 requests per second."""
+"""The factor by which the log writer lengthens its pause between reads under light traffic, to save the CPU that
+wake-ups cost. The pipe can bridge the longer pause even if traffic jumps to 20,000 requests per second."""
 QUIET_BYTES = 65_536
 """A read of fewer bytes than this from the log pipe counts as light traffic, and is followed by a longer pause."""
 
@@ -42,7 +43,8 @@ class Log:
         self._handle = -1
         self._lost = _try_open(lost)
         if self._lost >= 0:
-            # This lock tells the daemon that a writer is running, which will reopen the log after a rotation.
+            # The daemon tests this file lock to see whether a log writer is running. If so, it rotates the log by
+            # renaming it, and relies on the writer to reopen it.
             fcntl.flock(self._lost, fcntl.LOCK_SH)
         self._count(0)
         self._follow()

@@ -22,14 +22,15 @@ MAX_LISTED_NODES = 1000
 sends only a few nodes' heights, and clients lose the guarantee of monotonic reads."""
 
 SHORT_REPORT_NODES = 48
-"""The number of nodes whose heights are sent to the guard if it cannot take a pool's full list. Even with the longest
-names, this many fit into one runtime command, and into the guard of release 0.5.0."""
+"""The number of nodes whose heights the daemon sends to the guard if a pool has more nodes than the guard can track.
+This many fit into one runtime command even with the longest names, and the guard of release 0.5.0 accepts them too."""
 
 MAX_PART_BYTES = 14_000
 """The most bytes of node heights in one runtime command, which must fit into HAProxy's smallest buffer."""
 
 NO_REPORT = "none"
-"""The word that is sent in place of a pool's node heights to make the guard forget them, because no updates follow."""
+"""The word that the daemon sends in place of a pool's node heights to make the guard forget them. It is sent when a
+pool has grown too large for further updates, so that the guard does not route by stale heights."""
 
 MAX_TRUSTED = 1000
 """The most trusted nodes that the guard records for a pool with third parties (`guard/chain/trust.zig`). It treats
@@ -40,16 +41,17 @@ CLOCK_MARGIN = 0.05
 because another gateway may have run the probe."""
 
 _HASH_DIGITS = re.compile(r"(?:0x|[0-9a-fA-F]{52}(?=.{12}$))([0-9a-fA-F]{12})")
-"""Matches the 12 hex digits of a block hash by which the guard tells blocks apart. They are the first after `0x`, or
-else the last, because a proof-of-work hash begins with zeros. `guard/chain/shown_block.zig` reads the same digits from
-responses."""
+"""Matches the 12 hex digits of a block hash that the guard uses as the block's fingerprint. For a hash with `0x`, these
+are the first 12. For one without, as in Bitcoin, they are the last 12, because a proof-of-work hash begins with zeros.
+The guard takes the same digits from responses (`guard/chain/shown_block.zig`)."""
 
 RunningIds = Mapping[tuple[str, str | None], int]
-"""The numeric ids of HAProxy's current servers, by each server's `name` and `host`."""
+"""The numeric ids of HAProxy's current servers, by node id and Host header (None if the node has none of its own)."""
 
 
 def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[str]:
-    """Encode the heights of these nodes for the guard: a header, then `ID,HEIGHT,PREFERRED,SERVER` for each node.
+    """Encode the heights of these nodes for the guard: a header, then `ID,HEIGHT,PREFERRED,SERVER` for each node. A
+    node is preferred unless it is a backup or deprioritised.
 
     The header is `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`: the pool's height, its block time, the newest block that all
     preferred nodes have, the newest that all nodes have, and whether all of the pool's nodes are listed. It continues
@@ -100,8 +102,8 @@ def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
 
 
 def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bool = False) -> Iterator[str]:
-    """Yield the runtime commands that send a pool's node heights to the guard. With `short`, the list is cut to fit
-    into one command, and trusted nodes are kept first."""
+    """Yield the runtime commands that send a pool's node heights to the guard. With `short`, only as many nodes are
+    listed as fit into one command, and trusted nodes take precedence."""
     nodes = sorted(pool.nodes, key=lambda node: (not node.trusted, not node.preferred, -node.height))
     if short or len(nodes) > MAX_LISTED_NODES:
         nodes = nodes[:SHORT_REPORT_NODES]
@@ -119,15 +121,17 @@ def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bo
 
 
 def _ids_of(servers: Sequence[Server], running: RunningIds) -> dict[str, int]:
-    """Return the servers' numeric ids, by node id. HAProxy's actual id is preferred to the hash of the name, because
-    hashes often collide among 1,000 nodes."""
+    """Return the servers' numeric ids in HAProxy, by node id. An id is normally a hash of the node's id, but differs
+    after a collision, which is common among 1,000 nodes. So the id that HAProxy reports is used, and the hash is
+    computed only for a server that HAProxy has not reported."""
     found = {server.name: running.get((server.name, server.host)) for server in servers}
     hashed = server_ids(name for name, number in found.items() if number is None)
     return {name: number or hashed[name] for name, number in found.items()}
 
 
 def _parts(records: Iterable[str]) -> Iterator[str]:
-    """Join the records with `|` into as few strings as possible, each of at most `MAX_PART_BYTES`."""
+    """Join the nodes' encoded heights with `|` into as few strings as possible, each short enough for one runtime
+    command."""
     part: list[str] = []
     size = 0
     for record in records:
@@ -155,8 +159,9 @@ class NodeHeights:
     async def update_trust(
         self, process: int | None, pools: Mapping[str, Trust], servers: Mapping[int, Server], routing: Routing
     ) -> None:
-        """Send each pool's trusted nodes to the guard if they have changed, or if a change of weights or states may
-        have moved clients to other nodes. Raises Refused or Unavailable.
+        """Send each pool's trusted nodes to the guard if they have changed. The list is also resent when servers'
+        weights or states change, which notifies the guard that load balancing may have moved clients to other nodes.
+        Raises Refused or Unavailable.
 
         - `process`: the current worker's pid. A new worker gets every pool.
         - `servers`: HAProxy's servers, by numeric id."""
@@ -185,7 +190,8 @@ class NodeHeights:
 
         - `process`: the current worker's pid. A new worker gets every pool.
         - `servers`: HAProxy's servers, by numeric id.
-        - `crowded`: the pools that have too many nodes for lanes. The guard is told to forget their heights."""
+        - `crowded`: the pools that have too many nodes to be split into lanes. Their nodes' heights are no longer
+          updated, so the guard must forget them."""
         self._warn_of_size(
             crowded | {name for name, pool in pools.items() if len(pool.nodes) > MAX_LISTED_NODES}
         )
@@ -201,8 +207,9 @@ class NodeHeights:
         try:
             await self._send(commands)
         except Refused:
-            # The guard of release 0.5.0 refuses heights that span several commands, so large pools get a shortened
-            # list.
+            # During an upgrade, HAProxy may still run the guard of release 0.5.0, which refuses a list of node heights
+            # that spans several commands. So large pools are sent again, with only as many nodes as fit into one
+            # command.
             for name, pool in changed.items():
                 if len(pool.nodes) > SHORT_REPORT_NODES:
                     await self._send(list(commands_for(name, pool, running, short=True)))

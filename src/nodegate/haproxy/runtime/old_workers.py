@@ -1,9 +1,8 @@
 """Supervises the workers that reloads have replaced, and that still carry WebSockets or other streams.
 
-HAProxy cannot pass a connection to another process, and an old worker learns of no further change. So the daemon closes
-those of its streams that a change concerns. The relay rechecks the connections that it terminates itself.
-See docs/decisions/haproxy-process.md.
-"""
+HAProxy cannot pass a connection to the new worker, and an old worker gets no updates of servers or policies. So the
+daemon closes an old worker's streams when their node leaves service, or their client may have lost access. The relay
+does its own checks for the connections that end there. See docs/decisions/haproxy-process.md."""
 
 from __future__ import annotations
 
@@ -52,8 +51,8 @@ LIST_INTERVAL = 30.0
 """Seconds between two listings of a worker's streams, which may be thousands and seldom change."""
 
 QUIET_SECONDS = 2.0
-"""Seconds after an old worker's last request until its memory counts towards the old workers' limit. It needs this time
-to free its stick tables."""
+"""Seconds that a replaced worker must have been without requests before its memory counts towards the limit for all old
+workers. The worker frees its stick tables in this time, so an earlier measurement would be too high."""
 
 MAX_TIMEOUTS = 2
 """The number of consecutive command timeouts at which an old worker is killed. Each timeout leaves one of the master
@@ -69,7 +68,8 @@ class _OldWorker:
     listed_at: float = -inf
     """When the daemon last listed the worker's streams."""
     quiet_since: float = inf
-    """Since when the worker has had neither requests nor idle client connections; infinite while it has some."""
+    """The time since which the worker has had only long-lived streams, and no requests or idle client connections. It
+    is infinity until then."""
     streams: int = 0
     paths: Set[StreamPath] = frozenset()
     """The frontend, backend and server of each of the worker's streams that leads to a node."""
@@ -83,8 +83,8 @@ class _OldWorker:
         return self.listed_at - self.quiet_since >= QUIET_SECONDS
 
     def is_finishing(self, now: float) -> bool:
-        """Whether the worker was replaced only recently and may still have requests. Most workers exit when their
-        requests end."""
+        """Whether the worker was replaced only recently and may still have requests. Such a worker is exempt from the
+        limits on old workers, because it will probably exit by itself soon."""
         return now - self.replaced_at < LIST_INTERVAL and not self.is_quiet
 
 
@@ -97,8 +97,8 @@ class OldWorkers:
         self._master = master
         self._workers: dict[int, _OldWorker] = {}
         self._admitted_by: dict[int, Access] = {}
-        """Each worker's access rules, by pid. They are unknown for a worker that was replaced before the daemon
-        started."""
+        """For each worker's pid, the settings under which it admitted its clients, such as listen addresses and policy
+        versions. A worker that was replaced before the daemon started has no entry."""
         self._access: Access | None = None
         self._servers: Mapping[Key, Server] = {}
         self._pid: int | None = None
@@ -110,8 +110,10 @@ class OldWorkers:
         self._access = previous._access
 
     def observe(self, pid: int, servers: Mapping[Key, Server], access: Access | None) -> None:
-        """Record the current worker's pid, servers and access rules, against which old workers' streams are checked.
-        `access` is None unless the worker runs the desired configuration."""
+        """Record the current worker's pid and servers, against which old workers' streams are checked.
+
+        - `access`: the settings that decide which clients this worker admits. None if they are unknown, because the
+          worker does not run the daemon's current configuration."""
         self._pid = pid
         self._servers = servers
         if access is not None:
@@ -127,8 +129,9 @@ class OldWorkers:
                     await self.check(asyncio.get_running_loop().time())
 
     async def check(self, now: float) -> None:
-        """Close the old workers' streams that are no longer allowed, and stop workers beyond the limits on number and
-        memory. Raises NodegateError if the master does not respond."""
+        """Close the old workers' streams whose node is out of service or whose client may have lost access. Stop some
+        old workers if there are too many, or they use too much memory. Raises NodegateError if the master does not
+        respond."""
         current = self._pid
         known = {*self._workers, *self._admitted_by}
         found = reports.parse_processes(await self._master.ask(wire.SHOW_PROCESSES))
@@ -151,7 +154,8 @@ class OldWorkers:
         try:
             await self._update(worker, socket, now)
             await self._release(worker, socket, now)
-        # A failed command usually means that the worker has just exited, so only timeouts count against it.
+        # Only timeouts count towards killing an old worker as hung. Any other failed command usually means that the
+        # worker has just exited.
         except NodegateError as error:
             worker.timeouts += isinstance(error.__cause__, TimeoutError)
             if worker.timeouts >= MAX_TIMEOUTS:
@@ -182,8 +186,8 @@ class OldWorkers:
         has_idle = connections > sum(each.frontend == CLIENTS for each in paths)
         worker.quiet_since = inf if is_busy or has_idle else min(worker.quiet_since, now)
         if not (is_busy and worker.is_finishing(now)):
-            # An old worker no longer reads its head cache. Purging it also returns the memory of the freed stick tables
-            # to the system.
+            # An old worker no longer needs its head cache, so it is purged to save memory. The purge also returns all
+            # free heap memory to the system, including that of the stick tables which the worker has dropped.
             await socket.send([wire.purge_cache_entries("", "")])
 
     async def _release(self, worker: _OldWorker, socket: WorkerSocket, now: float) -> None:
@@ -217,8 +221,9 @@ class OldWorkers:
         return worker.is_retired and (old is None or not self._access.keeps_pool(old, pool))
 
     def _state_of(self, path: StreamPath) -> ServerState:
-        """Return the current state (ready, drain or maintenance) of the node to which an old worker's stream leads. The
-        node is found even if its lanes have changed. A removed node counts as drained."""
+        """Return the current state (ready, drain or maintenance) of the node to which an old worker's stream leads. If
+        the node is no longer in the stream's lane, its state in the pool's default lane is used. A removed node counts
+        as drained."""
         backends = (path.backend, backend_name(pool_and_lane(path.backend)[0]))
         for backend in backends:
             if server := self._servers.get((backend, path.server)):

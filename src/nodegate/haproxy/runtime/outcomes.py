@@ -47,8 +47,8 @@ class Collected(NamedTuple):
     calls: tuple[CallCount, ...]
     """The number of calls by node, method and outcome."""
     disagreements: Mapping[tuple[str, str], int]
-    """How often nodes have disagreed in quorum reads, by pool and by the relay's description of the disagreement
-    (`relay.requests.fan_out.quorum`)."""
+    """The number of quorum reads in which nodes have disagreed, by pool and by outcome: either a minority was outvoted,
+    or no quorum was reached."""
     rescues: tuple[RescueCount, ...] = ()
     """The numbers of requests that succeeded only on a retry, by the first attempt's node and the retry's reason."""
 
@@ -57,8 +57,8 @@ class OutcomeCounters:
     """Collects the guard's counts of call outcomes, and subtracts from HAProxy's error counters the retries that were
     no node's fault.
 
-    - `file`: stores what has been subtracted, for the next daemon. The guard reports each count only once, while
-      HAProxy's counters outlive the daemon."""
+    - `file`: stores the corrected error counts across restarts of the daemon. They could not be recomputed, because the
+      guard resets its counts at each read, while HAProxy's counters keep growing."""
 
     def __init__(self, runtime: RuntimeSocket, file: Path) -> None:
         self._runtime = runtime
@@ -121,8 +121,8 @@ class OutcomeCounters:
         return {(running.pid, key[0], servers[key].host or servers[key].name): key for key in keys}
 
     async def _poll(self) -> None:
-        """Fetch the guard's new counts, which are lines of `COUNT BACKEND SERVER OUTCOME SUBJECT`. An HAProxy without
-        the command prints its help, which is ignored."""
+        """Fetch the guard's new counts, which are lines of `COUNT BACKEND SERVER OUTCOME SUBJECT`. SUBJECT is a detail
+        such as the method's name. An HAProxy without the guard replies with its help text, which is ignored."""
         info, reply = await self._runtime.send([SHOW_INFO, TAKE_COUNTS])
         pid = read_info(info).pid
         blameless = Counter[ServerKey]()

@@ -39,7 +39,8 @@ IDLE_GRACE = 3.0
 use one."""
 
 SOCKET_PATH_LIMIT = 97
-"""Longest path of a UNIX socket that HAProxy can bind: the kernel's 108 bytes less its own suffix."""
+"""The longest path of a UNIX socket that HAProxy can bind: the kernel's 108 bytes, less the suffix of the temporary
+name under which HAProxy binds it first."""
 
 REEXEC_TIMEOUT = 1.0
 """Seconds for which dropped connections to HAProxy's master socket are retried. The master drops them when it
@@ -122,8 +123,8 @@ class HaproxyProcess:
         try:
             return await self._launch(listen)
         except (Conflict, Unavailable):
-            # Validation shows whether the configuration has caused the failure. It is not run beforehand, because it
-            # takes as long as the start.
+            # HAProxy has failed to start. If its configuration is the cause, `haproxy -c` now yields a more specific
+            # error. That check is not run before every start, because it takes as long as the start itself.
             await self.validate(self.paths.config)
             raise
 
@@ -162,7 +163,7 @@ class HaproxyProcess:
 
     async def stop(self, grace: float) -> bool:
         """Stop HAProxy, cutting in-flight requests after `grace` seconds. Keep-alive clients get a moment to receive
-        `Connection: close` with their next response. Returns False if none was running."""
+        `Connection: close` with their next response. Returns False if HAProxy was not running."""
         self.listeners.release()
         found = await self.processes()
         if found is None:

@@ -1,4 +1,4 @@
-"""Releases the clients of nodes that are out of service, so that they reconnect to a healthy one.
+"""Moves clients off nodes that are out of service, by closing their connections or retrying their requests elsewhere.
 
 HAProxy leaves a request with its node however long that takes, and WebSockets, gRPC streams and event streams stay for
 hours. What is closed depends on why the node is out:
@@ -7,8 +7,7 @@ hours. What is closed depends on why the node is out:
 |---|---|---|
 | does not respond | fail over, if they may be retried | closed |
 | down for another reason | complete | closed |
-| drained or removed | complete | closed after the pool's `drain_timeout`; nodegate's own at once |
-"""
+| drained or removed | complete | closed after the pool's `drain_timeout`; nodegate's own at once |"""
 
 from __future__ import annotations
 
@@ -29,8 +28,8 @@ from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 MAX_REMEMBERED_MOVES = 2000
-"""How many requests are remembered after being moved off a hung node, so that none is moved twice. The lanes' limits
-seldom let more wait at one node."""
+"""How many requests are remembered after being moved off a hung node, so that none is moved twice. This is enough,
+because the lanes' concurrency limits seldom allow more requests in flight at one node."""
 
 
 class StreamReleaser:
@@ -50,8 +49,9 @@ class StreamReleaser:
     async def run(
         self, routing: Routing, fleet_health: FleetHealth, topology: Topology, now: Instant
     ) -> Mapping[str, int]:
-        """Close or move the streams on servers that are out of service. Return how many long-lived streams these
-        servers had, by node id. Raises Unavailable if HAProxy does not respond."""
+        """Close the long-lived streams on servers that are out of service, and make requests that wait at a hung node
+        fail over. Return how many long-lived streams were found on servers out of service, by node id. Raises
+        Unavailable if HAProxy does not respond."""
         ready = ServerState.READY
         out = {
             (server.backend, server_name(server)): server
@@ -77,7 +77,8 @@ class StreamReleaser:
                 long_lived[server.node_id] += 1
                 if self._should_close(stream, server, now):
                     commands.append(end_stream(stream))
-            # A request is moved only once, so that a call that freezes nodes reaches two of them at most.
+            # A request is moved off a hung node only once. If the request itself makes nodes hang, it thus takes down
+            # two at most.
             elif stream.label not in moved and (command := self._move(stream, server, version)):
                 self._moved.append(stream.label)
                 commands.append(command)
@@ -85,8 +86,8 @@ class StreamReleaser:
         return long_lived
 
     async def suspect(self, nodes: Set[str]) -> None:
-        """Tell HAProxy which nodes seem hung: they respond neither to clients nor, so far, to a probe. Raises
-        Unavailable.
+        """Send HAProxy the nodes that seem hung, so that it retries their waiting requests on other nodes. These nodes
+        respond neither to clients nor, so far, to a probe. Raises Unavailable.
 
         This cannot wait until a node is marked down, because HAProxy checks only in a request's first seconds whether
         to move it off a hung node."""
@@ -120,7 +121,8 @@ class StreamReleaser:
         return None
 
     def _should_close(self, stream: Stream, server: Server, now: Instant) -> bool:
-        """Whether to close a long-lived stream now."""
+        """Whether to close a long-lived stream to an out-of-service node now. A client's stream to a draining node may
+        stay until the pool's `drain_timeout`, and all others are closed at once."""
         since = self._drained.get(key_of(server))
         return stream.internal or since is None or now - since >= self._pool_of(server).drain_timeout
 

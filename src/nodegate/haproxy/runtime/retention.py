@@ -1,4 +1,5 @@
-"""Decides which old HAProxy workers may keep running after a reload, and whose streams are still allowed. No I/O."""
+"""Decides which old HAProxy workers may keep running after a reload, and whether the new configuration would still
+admit their clients. No I/O."""
 
 from __future__ import annotations
 
@@ -35,10 +36,12 @@ class WorkerLoad(NamedTuple):
 
 
 def workers_to_stop(workers: Iterable[WorkerLoad], granted_bytes: int) -> list[int]:
-    """Return the pids of the old workers that exceed the limits on number and memory.
+    """Return the pids of the old workers to stop, so that the rest stay within the limits on their number and total
+    memory.
 
-    Workers with more streams are kept first, and among equals the first listed. The busiest worker may exceed the
-    memory limit alone, because its clients would need as much in the current worker."""
+    Workers with more streams are kept first, and among equals the first listed. The worker with the most streams is
+    kept even if it alone exceeds the memory limit: its clients would just reconnect, and need as much memory in the
+    current worker."""
     spare = (granted_bytes - BASE_BYTES) * SPARE_SHARE
     kept = 0
     memory = 0
@@ -70,7 +73,8 @@ class Access:
     def of(cls, settings: Settings, static: StaticConfig, users: object) -> Access:
         policies = ((pool, static.guarded.of(pool)) for pool in static.pools)
         return cls(
-            # The nodes are left out to save memory, because there may be thousands.
+            # The settings are kept for each worker only to compare which clients they admit. The configured nodes are
+            # irrelevant to that and may number thousands, so they are left out to save memory.
             settings=settings.model_copy(update={"nodes": ()}),
             policies={pool: policy.version if policy else "" for pool, policy in policies},
             service_pools=static.service_pools,
@@ -82,7 +86,8 @@ class Access:
         return old._entrances() <= self._entrances()
 
     def keeps_pool(self, old: Access, pool: str) -> bool:
-        """Whether this configuration would admit every client that an `old` worker's has admitted to the pool."""
+        """Whether this configuration still admits to the pool every client that the `old` one did. If so, an old
+        worker's streams to the pool may stay open."""
         if pool in old.service_pools and self.users != old.users:
             return False
         return self.policies.get(pool) == old.policies.get(pool) and old._grants(pool) <= self._grants(pool)

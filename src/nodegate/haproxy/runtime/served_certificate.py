@@ -31,7 +31,7 @@ class ServedCertificate:
         """Copy the operator's certificate to where HAProxy reads it at startup. Blocks.
 
         If the files are invalid, the last good copy stays in use; without one, BadDocument is raised. Raises
-        Unavailable if a placeholder for ACME is needed and cannot be created."""
+        Unavailable if ACME has not issued the certificate yet, and a self-signed placeholder cannot be created."""
         if self._awaits_acme():
             if self._last_good() is None:
                 write_text(self._copy, make_placeholder())
@@ -76,7 +76,7 @@ class ServedCertificate:
         return pem if pem.count("-----BEGIN ") == pem.count("-----END ") > 1 else None
 
     def _awaits_acme(self) -> bool:
-        """Whether the first certificate has yet to be issued by an ACME server."""
+        """Whether this certificate is to come from an ACME server, and has never been issued yet."""
         if not self._from_acme or not is_missing(self._files[0]):
             return False
         served = self._last_good()

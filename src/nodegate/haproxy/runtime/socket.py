@@ -32,8 +32,8 @@ class RuntimeSocket:
         self._timeout = timeout
 
     async def send(self, commands: Sequence[str]) -> tuple[str, ...]:
-        """Send the commands over one connection, and return their replies in order. `wire.check_reply` finds errors in
-        a reply. Raises Unavailable if HAProxy is unreachable or too slow."""
+        """Send the commands over one connection, and return their replies in order. A refused command does not raise,
+        so the caller must check each reply. Raises Unavailable if HAProxy is unreachable or too slow."""
         if not commands:
             return ()
         lines = [*SESSION_SETUP, *commands]
@@ -45,7 +45,8 @@ class RuntimeSocket:
             raise Unavailable(f"{error} on {self.path}") from error
 
     async def ask(self, command: str) -> str:
-        """Send one command without prompts, as the master socket requires, and return the reply. Raises as `send`."""
+        """Send one command in non-interactive mode, as the master socket requires, and return the reply. Raises
+        Unavailable if HAProxy is unreachable or too slow."""
         return (await self._exchange(f"{command}\n".encode(), None)).decode(errors="replace")
 
     async def scan(self, command: str, consume: Callable[[bytes], None]) -> None:
@@ -60,7 +61,8 @@ class RuntimeSocket:
                 await asyncio.sleep(0)
 
     async def _exchange(self, request: bytes, prompts: int | None) -> bytes:
-        """Write `request`, and read until `prompts` prompts have arrived or, with None, until EOF."""
+        """Send `request` to HAProxy, and return the raw replies. `prompts` is the number of replies to wait for, each
+        of which ends with a prompt. With None, read until EOF."""
         async with self._connected(request, half_close=prompts is None) as reader:
             return await self._read(reader, prompts)
 

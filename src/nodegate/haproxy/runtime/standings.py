@@ -1,5 +1,6 @@
-"""Reads and writes the stick table in which gateways exchange heartbeats, and exclude each other as home gateways
-(`config.cluster.standings`). Also closes the WebSockets that were forwarded to an excluded gateway."""
+"""Reads and writes the stick table in which gateways exchange heartbeats, and in which each lists the peers to which it
+has stopped forwarding clients. Also closes the WebSockets that were already forwarded to such a peer.
+`config.cluster.standings` defines the table."""
 
 from __future__ import annotations
 
@@ -36,7 +37,7 @@ class StandingsTable:
         """Return the other gateways' last heartbeats by name, and the gateways to which this one forwards no clients.
 
         - `me`: this gateway's name.
-        - `others`: the other gateways' names. One without a heartbeat is left out of the heartbeats."""
+        - `others`: the other gateways' names."""
         (reply,) = await self._runtime.send([wire.show_table(STANDINGS)])
         tags, standings = read_counter(reply, "gpt0"), read_counter(reply, "gpc0")
         remaining = read_remaining(reply)
@@ -57,8 +58,8 @@ class StandingsTable:
         - `me`: this gateway's name.
         - `standing`: a code for whether its daemon is connected to the cluster.
         - `started`: its daemon's start time, in seconds.
-        - `renews_lease`: whether to renew the entry that HAProxy needs to pass health checks from gateways of release
-          0.6.0.
+        - `renews_lease`: whether to also refresh an expiring entry that exists for peers of release 0.6.0. Without it,
+          this gateway's HAProxy fails their health checks.
         - `exclusions`: by gateway, True to stop forwarding clients there, or False to resume."""
         entries = {heartbeat_key(me): {"gpt0": started, "gpc0": standing}}
         entries |= {exclusion_key(me, name): {"gpt0": int(is_set)} for name, is_set in exclusions.items()}
@@ -70,7 +71,7 @@ class StandingsTable:
 
     async def close_websockets(self, gateways: Collection[str]) -> bool:
         """Close the WebSockets that any worker has forwarded to these gateways, and let ordinary requests finish.
-        Return True if no stream to these gateways was found."""
+        Return True if nothing was still being forwarded to them, so that the call need not be repeated."""
         servers = set(map(forwarding.server_of, gateways))
         is_done = True
         async for worker in all_workers(self._runtime, self._master):

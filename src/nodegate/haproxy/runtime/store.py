@@ -1,4 +1,5 @@
-"""The files from which HAProxy starts (configuration, maps, certificate), always kept as a consistent, accepted set."""
+"""Stores the files from which HAProxy starts (configuration, maps, certificates), and a backup of the last
+configuration that it accepted."""
 
 from __future__ import annotations
 
@@ -32,12 +33,12 @@ from nodegate.haproxy.protocol import wire
 log = logging.getLogger("nodegate.dataplane")
 
 SEAL = "# sha256 "
-"""The prefix of a stored configuration's first line, which holds a checksum of the rest. HAProxy alone would accept
-some truncated files."""
+"""The prefix of a stored configuration's first line, which holds a checksum of the rest. The checksum reveals a
+truncated file, which HAProxy might otherwise accept as valid."""
 
 UNUSED_FILE_LIFETIME = 3600.0
-"""Seconds after its last write before a program or certificate that the configuration does not name may be deleted. A
-newer file may belong to the next configuration."""
+"""The minimum age in seconds at which a Lua file, guard library or certificate is deleted if HAProxy's configuration no
+longer refers to it. A newer file may have been written for a configuration that is about to be loaded."""
 _REPLACED_FILES = re.compile(r".+-[0-9a-f]{12}\.(?:lua|so|so\.shm|pem)|certificate-[0-9]+\.pem")
 _ALIAS_KEY = re.compile(r"(?:[0-9a-f]{32}){1,2}\n?")
 
@@ -60,8 +61,8 @@ class Store:
         self._users = users
 
     def prepare(self) -> None:
-        """Create the directories, and write the Lua files and the guard's library. If the disk is too full for
-        those, a configuration that needs them is rejected, but the previous one can still start."""
+        """Create the directories, and write the Lua files and the guard's library. A disk too full for these files is
+        only logged, because HAProxy can still start with its previous configuration and that configuration's files."""
         release_inodes(self.paths.directory)
         make_private(self.paths.directory)
         make_private(self.paths.map_file(MAPS[0]).parent)
@@ -72,8 +73,8 @@ class Store:
 
     def _put_programs(self) -> None:
         write_text(self.paths.map_file(HUNG_SERVERS), "")
-        # The secrets map also holds the providers' quotas. Writing it back lowers them to what is left, because a new
-        # HAProxy counts calls from 0.
+        # A new HAProxy counts its calls to providers from 0, so it must start with only the unused part of each quota.
+        # The quotas are in the map of secrets, and rewriting that map lowers them to that part.
         self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})
         for lua in (program.PROGRAM, key_mask.PROGRAM, screening.PROGRAM, log_format.PROGRAM):
             write_text(self.paths.directory / lua.file_name, lua.source)
@@ -163,8 +164,8 @@ class Store:
             self._put_nodes(servers)
             write_text(self.paths.config, _sealed(text))
         except DiskFull:
-            # A full disk is ignored if the file already has this configuration, apart from the optional line
-            # `no strict-limits`. HAProxy can start from that file.
+            # Failing to write the configuration is harmless if the file on disk already has it, and at most lacks the
+            # line `no strict-limits`. HAProxy can start from that file.
             if text != with_lenient_limits(self.config() or ""):
                 raise
         self.paths.new_config.unlink(missing_ok=True)
@@ -201,12 +202,14 @@ class Store:
             _delete(file)
 
     def put_servers(self, lines: Lines, render_static: Callable[[], str]) -> None:
-        """Replace the servers in the current configuration. If there is none, `render_static` supplies the rest."""
+        """Replace the `server` lines in the stored configuration. If none is stored, they are inserted into a new one
+        from `render_static`."""
         text = self.config() or render_static()
         self.put(insert_servers(split_servers(text)[0], lines), lines)
 
     def put_maps(self, maps: Mapping[str, Mapping[str, str]]) -> None:
-        """Write the map files. HAProxy needs each one of `MAPS` to exist, if only empty."""
+        """Write HAProxy's map files. A standard map that `maps` lacks is written as an empty file, because HAProxy
+        cannot start without it."""
         for name in dict.fromkeys((*MAPS, *maps)):
             self._put_map(name, maps.get(name, {}))
 
@@ -216,8 +219,9 @@ class Store:
 
     def _put_map(self, name: str, entries: Mapping[str, str]) -> None:
         if name == SECRETS:
-            # This map holds each provider's quota, as a limit on the running HAProxy's call counter. The file is for a
-            # new HAProxy, which counts from 0 and would overspend, so it gets only the remaining quota.
+            # The map of secrets also holds each provider's quota, which HAProxy compares with its count of calls. Only
+            # a new HAProxy reads the file, and counts from 0. So the file gets just the unused part of each quota, or
+            # HAProxy would overspend.
             left = _read_map(self.paths.quotas) or {}
             capped = {
                 key: min(value, left[key], key=int)
@@ -264,8 +268,8 @@ def _delete(path: Path) -> None:
 
 
 def write_text(path: Path, text: str | bytes) -> None:
-    """Write a private file, using reserved space if the disk is full, and register it to be restored after damage.
-    Raises Unavailable on failure."""
+    """Write a file that only this user can read, using the gateway's emergency disk space if the disk is full. The
+    daemon remembers the content, and restores the file if it is damaged later. Raises Unavailable on failure."""
     kept.keep(path, text, reserve=Purpose.SERVING)
 
 

@@ -1,4 +1,4 @@
-"""Parses HAProxy's stick tables into values: methods, rules, clients and bans. No I/O."""
+"""Parses HAProxy's stick tables into bans, and into counters per method, firewall rule and client. No I/O."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class ClientCount:
     """HAProxy's counters for one client: an IPv4 address, an IPv6 /64 or an API key."""
 
     kind: str
-    """The kind of node that the client has called, or `ALL_POLICIES` for a key whose limits span all pools."""
+    """The kind of node that the client has called, or `*` for an API key whose limits span all pools."""
     client: str
     key: str | None
     """The API key's name; None if the client is an address."""
@@ -122,11 +122,12 @@ def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | No
     """Parse HAProxy's stick tables into counters and bans. Raises Malformed.
 
     - `replies`: the replies to `show table`, by table name.
-    - `only_kind`: the kind of all pools, if they have the same. Counters that span all pools are listed under it."""
+    - `only_kind`: the kind of node, such as `evm`, if all pools have the same one. API keys whose limits span all pools
+      are then listed under this kind instead of `*`."""
 
     def by_kind(key: str) -> str:
-        """Replace the policy's name in a table key by its kind, so that the counters of pool-specific policies are
-        summed."""
+        """Replace the policy's name in a stick table key by its kind of node, such as `evm`, so that pools with a
+        policy of their own are counted together with the other pools of that kind."""
         if only_kind is not None and key.startswith(f"{ALL_POLICIES}|"):
             return only_kind + key.removeprefix(ALL_POLICIES)
         return _POOL_POLICY.sub(r"\1", key)
@@ -157,7 +158,7 @@ def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | No
 
 
 def read_sizes(reply: str) -> dict[str, int]:
-    """The number of entries by table, from the reply to `wire.SHOW_TABLE_SIZES`."""
+    """Return each stick table's number of entries, from the reply to `show table` without arguments."""
     return {name: int(used) for name, used in _SIZE.findall(reply)}
 
 

@@ -1,9 +1,8 @@
 """Watchdog: detects a hung HAProxy by sending it one request per second.
 
-An HAProxy that is short of CPU responds late, and must not be killed for that: its threads are runnable, or get some
-CPU time, which the kernel counts. It is hung if its threads have neither run nor been runnable for seconds (a debugger,
-SIGSTOP, a deadlock, a disk). It is also hung if a thread spins in user space, because a thread that serves clients
-makes system calls all the time.
+A missing response alone does not prove a hang, because HAProxy may only be short of CPU. So the kernel's counters for
+its threads decide. HAProxy is hung if no thread has run or been runnable for seconds, as after SIGSTOP or in a
+deadlock. It is also hung if a thread spins without system calls, which a thread that serves clients makes all the time.
 
 `HangDetector` makes the same distinction for the helper processes: the relay and the log writer."""
 
@@ -30,10 +29,12 @@ CHECK_INTERVAL = 1.0
 RESPONSE_TIMEOUT = 2.0
 """Seconds that the watchdog waits for HAProxy's response before it inspects HAProxy's threads."""
 MAX_MISSES = 2
-"""Consecutive requests without a response before HAProxy may be replaced."""
+"""The number of consecutive watchdog requests that must go without a response before a hung HAProxy is killed and
+restarted."""
 MAX_SPIN_SECONDS = 1.0
-"""Seconds of CPU without a system call after which an HAProxy thread counts as stuck in a loop. HAProxy's own watchdog
-has the same limit, but checks twice and then spends seconds dumping all threads."""
+"""Seconds of CPU without a system call after which an HAProxy thread counts as stuck in a loop. HAProxy's built-in
+watchdog has the same limit, but is too slow to rely on: it checks twice, and then spends seconds dumping all
+threads."""
 
 FROZEN_SAMPLES = 5
 """The number of consecutive samples, about a second apart, in which the relay or the log writer must not have run to
@@ -116,7 +117,8 @@ class Watched:
     path: Path
     pid: int
     _since: dict[str, Thread] = field(default_factory=dict)
-    """Each thread's counters when it last entered the kernel or slept."""
+    """Each thread's counters at the last sample that showed it to have entered the kernel or slept. User CPU time
+    beyond these counters measures how long the thread has been spinning."""
 
     def check(self, timeout: float = RESPONSE_TIMEOUT) -> Liveness:
         """Send HAProxy one request. If no response comes in time, judge from its threads whether it hangs. Blocks."""
@@ -157,8 +159,8 @@ class Watched:
 class HangDetector:
     """Decides whether a relay or log writer that makes no progress hangs, or is only slow.
 
-    It counts samples and CPU time, never elapsed time. So no process is killed because the machine is suspended, short
-    of CPU or waiting for its disk."""
+    A process hangs if its threads have stayed asleep over several checks, or have used a lot of CPU time. Elapsed time
+    does not count. So no process is killed because the machine is suspended, short of CPU or waiting for its disk."""
 
     pids: Sequence[int]
     _first: Threads = field(default_factory=dict)
@@ -226,8 +228,8 @@ async def watch(
 
 
 def kill(pid: int, config: Path) -> None:
-    """Kill a hung worker and its master, which would outlive it if it hangs too. The parent counts as the master only
-    if it was started with the configuration `config`."""
+    """Kill a hung HAProxy worker, and also its master, which may hang too and so not exit by itself. To spare an
+    unrelated process, the worker's parent is killed only if its command line names the file `config`."""
     parent = None
     with suppress(OSError):
         # The parent's pid is the second field after the process's name, which may itself contain parentheses.

@@ -1,8 +1,9 @@
 //! Per-address limits for requests with an API key: a rate limit for each user of a public key (one that is published,
 //! as in a web page), and a limit on attempts to guess a short key.
 //!
-//! The guard keeps the counters (`shared.zig`), because more stick counters would slow down all requests. So each
-//! gateway counts for itself. Times are in ms. Nothing here may panic: HAProxy calls it outside `guard.protected`.
+//! The counters are in the guard's shared memory, because more HAProxy stick counters would slow down all requests. So
+//! they are not shared between the gateways of a cluster. Times are in ms. Nothing here may panic, because the panic
+//! would not be caught and would end HAProxy.
 
 const std = @import("std");
 const accounts = @import("../accounts.zig");
@@ -46,7 +47,8 @@ fn Window(comptime period: i64) type {
 /// has spent with one API key. A separate instance counts the address's wrong guesses of keys.
 pub const Usage = struct { short: Window(10_000) = .{}, long: Window(minute) = .{} };
 
-/// Tracks whether more than one address is currently using a public API key.
+/// Tracks whether more than one client address is currently using a public API key (one that is published, as in a web
+/// page).
 pub const Users = struct {
     /// A hash that identifies the client address which last used the API key; 0 before the first request.
     last: u64 = 0,
@@ -64,13 +66,15 @@ pub const Users = struct {
     }
 };
 
-/// Apply a public API key's per-address rate limits. Return the name of the exceeded limit, or else count the request
-/// and return null. By default, each of several users may take half of the key's rate.
+/// Apply the per-address rate limits of an API key that many users share. Return the name of the exceeded limit, or
+/// else count the request and return null. If the key sets no such limits, each address may use half of the key's rate
+/// while other addresses are active too.
 ///
-/// - `exceeded`: the name of a key-wide limit that the request exceeds, if any. An address limit takes precedence.
+/// - `exceeded`: the name of a limit of the whole key that the request exceeds, if any. It is returned unless the
+///   address exceeds its own limit too.
 pub fn admit(key: *const Key, decision: []const u8, limits: decisions.Limits, exceeded: ?[]const u8) ?[]const u8 {
-    // A request that fills the head cache passes through HAProxy twice. It was counted the first time, so the second
-    // pass, which is marked by an unlimited concurrency, is skipped.
+    // A request may pass through HAProxy a second time, for example to fetch a response for the head cache. It must not
+    // be counted again. The second pass is recognised by having no concurrency limit.
     if (limits.concurrent == decisions.unlimited) return exceeded;
     const user = hash(0, accounts.keyClientId(decision));
     const now = clock.monotonic();
@@ -101,7 +105,8 @@ fn isExceeded(used: i64, cost: i64, limit: i64) bool {
 /// Return the compute units to count against the client's address for a request: normally the request's cost.
 ///
 /// A request that goes to the relay counts as 0, because the relay's calls to nodes pass through HAProxy again and are
-/// counted then. If the persistent cache may serve it, it counts at the reduced price of a cache hit.
+/// counted then. But a request for the persistent cache may cause no such calls, so it counts at the reduced price of a
+/// cache hit.
 fn unitsOf(decision: []const u8) i64 {
     if (decisions.isRefusedBy(decision, contract.over_limit_rule)) return 0;
     if (decisions.isRefused(decision)) return contract.refused_units;
@@ -111,8 +116,9 @@ fn unitsOf(decision: []const u8) i64 {
     return @divFloor(cost + contract.hits_per_unit - 1, contract.hits_per_unit);
 }
 
-/// Record an attempt with a key that is short enough to be guessed. Return false if the address has sent `max_wrong`
-/// wrong keys within a minute. A ban would not stop guessing, because a request with the right key bypasses the ban.
+/// Limit brute-force guessing of short API keys: record one attempt, and return whether it may proceed. Once a client
+/// address has sent `max_wrong` wrong keys within a minute, even a correct key is refused. Banning the address would
+/// not stop the guessing, because a correct key bypasses an address's ban.
 pub fn admitGuess(network: []const u8, is_wrong: bool, max_wrong: i64) bool {
     const now = clock.monotonic();
     defer shared.unlock();

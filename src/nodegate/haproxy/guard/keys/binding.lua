@@ -1,14 +1,15 @@
 
 ---------------------------------------------------------------------------------------------------------
 -- HAProxy's converters and sample fetches for API keys and billing. This file is appended to guard.lua.
--- config/firewall/api_keys.py has the rules that use them. A receipt lists a request's calls until they are billed.
+-- config/firewall/api_keys.py has the rules that use them. To bill a request is to add its calls to its key's usage. A
+-- receipt is the string that lists these calls from the request's admission until its response.
 --
 --   lua.nodegate_url_key             from TARGET|POOL to the key in the path or query, if any
---   lua.nodegate_url_without_key     from TARGET|POOL to the target for the node
+--   lua.nodegate_url_without_key     from TARGET|POOL to the path and query with all keys removed
 --   lua.nodegate_authorization_key   from HEADERS|POOL to the key in the Authorization header, if any
 --   lua.nodegate_leaking_headers     from HEADERS|POOL to the names of the other headers that contain a key (leaks.zig)
 --   lua.nodegate_logged_path         from a path to its start, with anything that may be a key masked
---   lua.nodegate_charge              from a decision to a receipt (usage.zig), or to the rule of an exceeded quota
+--   lua.nodegate_charge              from a decision to a receipt (usage.zig), or to the name of an exceeded quota
 --   lua.nodegate_hand_over           from STATUS|VERDICT|RECEIPT to the receipt for the relay
 --   lua.nodegate_bill_at_end         a fetch: defers billing to the response's end, and returns a stick table key
 --   ${NODEGATE_SETTLE}               a fetch without a value: bills the receipt in txn.charged if the call was served
@@ -23,9 +24,9 @@ end
 
 -- End the request by sending `reply` to the client.
 --
--- HAProxy's http-after-response rules normally bill a request to its API key. Without native converters they would
--- re-enter Lua from `txn:done`, which crashes HAProxy. In that case this function bills the request itself, or, for a
--- call from the relay, returns the billing data in a header.
+-- HAProxy's http-after-response rules normally add the request to its API key's usage. If the guard runs without native
+-- converters, these rules would re-enter Lua from `txn:done`, which crashes HAProxy. So this function then records the
+-- usage itself. For a call from the relay, it lists the usage in a response header instead, and the relay records it.
 local function end_with(txn, reply)
   local receipt = txn:get_var(Var.CHARGED)
   if receipt and not native then
@@ -54,7 +55,8 @@ guard.setenv("NODEGATE_SETTLE", native and NATIVE_SETTLE or "lua.nodegate_settle
 do
   -- The stick table that tracks whether streamed responses have ended or failed. Its name must match counters.py.
   local STREAMED_TABLE = "st_streamed"
-  -- The responses that this thread is still streaming and must bill to an API key when they end, by stick table key.
+  -- The responses that this thread is still streaming, by stick table key. Each is added to its API key's usage only
+  -- when it has ended successfully.
   local streamed = {}
 
   core.register_fetches("nodegate_bill_at_end", function(txn)
@@ -65,8 +67,9 @@ do
     return ticket
   end)
 
-  -- Bill the streamed responses that have ended. A worker that is stopping after a reload bills all of them at once,
-  -- because it exits with its last response and would not poll again.
+  -- Add the streamed responses that have ended successfully to their API keys' usage. A worker that is stopping after a
+  -- reload also adds the unfinished ones, because it exits with its last response and would not run this callback
+  -- again.
   table.insert(on_poll, function()
     local is_stopping = next(streamed) and core.get_info().Stopping == 1
     for ticket, each in pairs(streamed) do
@@ -79,8 +82,9 @@ do
   end)
 end
 
--- Overwrite the values of headers that would leak an API key to a node. The headers are not removed, because neither
--- HAProxy nor the relay may treat a request with Origin or Via as local.
+-- Overwrite the values of headers that would leak an API key to a node. The headers themselves stay, because HAProxy
+-- and the relay rely on the presence of Origin or Via to see that a request comes from a web page or through a proxy,
+-- and not from a local client.
 core.register_action("nodegate_redact_keys", { "http-req" }, function(txn)
   local names = guard.convert_key(txn.f:req_hdrs() .. "|" .. txn:get_var(Var.POOL), "leaking_headers")
   for name in string.gmatch(names or "", "%S+") do txn.http:req_set_header(name, "redacted") end

@@ -45,7 +45,8 @@ const Conversion = struct {
         headers.parse(text);
         if (self.converter == .leaking_headers) return leakingHeaders(policy, &headers);
         const secret = credentials.fromAuthorization(policy, &headers) orelse return null;
-        // No key has unprintable characters, and HAProxy must not copy them into a header.
+        // HAProxy copies the extracted API key into a header, where control characters would be unsafe. No valid key
+        // has any, so such a value is ignored.
         for (secret) |char| if (!std.ascii.isPrint(char)) return null;
         return secret;
     }
@@ -80,7 +81,7 @@ pub fn register() !void {
 fn native(_: ?*const anyopaque, sample: *haproxy.Sample, private: ?*anyopaque) callconv(.c) c_int {
     const output = convert(@fromBackingInt(@intCast(@intFromPtr(private))), sample.bytes());
     haproxy.setString(sample, output);
-    // A buffer size of 0 tells HAProxy that the string is read-only.
+    // A buffer size of 0 marks the string as read-only for HAProxy.
     sample.value.text.size = 0;
     return @intFromBool(output.len > 0);
 }
@@ -107,7 +108,7 @@ pub const functions = .{ .{ "convert_key", luaConvert }, .{ "refresh_keys", luaR
 
 // ---- C API
 
-/// Load the stored keys from `path` if they have changed.
+/// Load the API keys that `nodegate keys` manages from the file `path`, if it has changed.
 export fn guard_refresh_keys(path: [*:0]const u8) void {
     table.refresh(path);
 }

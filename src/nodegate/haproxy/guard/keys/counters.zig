@@ -7,22 +7,24 @@ const mapping = @import("mapping.zig");
 
 pub const max_name_bytes = 64;
 
-/// The usage file stores each pool's name once, in the `method` field of a special entry. That entry has this marker in
-/// place of an API key's name.
+/// The marker that replaces the API key's name in a special entry of the daily usage file. Such an entry counts
+/// nothing: it stores a pool's name in its `method` field, so that other entries can refer to the pool by index.
 const pool_mark = "@";
 
 /// The prefix of the method name in usage file entries that count subscription notifications instead of calls. Their
 /// count is in `units`, and `calls` stays 0, so that release 0.4.0 ignores them.
 pub const notifications_mark = '~';
 
-/// The usage counters of one API key, pool and method. A record with an empty method has the key's total. Names are
-/// padded with zeros. If two processes add the same record at once, both copies count.
+/// One entry of the daily usage file: the counters for one API key, pool and method. An entry with an empty method has
+/// the key's total. Names are padded with zeros. Two processes may append the same entry at once, so the daemon adds up
+/// duplicates.
 pub const Record = extern struct {
     calls: u64,
     units: u64,
     /// Set to 1 once the record is completely written, so that other processes may read it.
     ready: u32,
-    /// The pool in which the calls were made, as the 1-based index of the file entry with its name; 0 for no pool.
+    /// The pool in which the calls were made, or 0 for none. The usage file stores each pool's name in an entry of its
+    /// own, and this is that entry's 1-based index.
     pool: u32,
     key: [max_name_bytes]u8,
     method: [max_name_bytes]u8,
@@ -40,7 +42,7 @@ pub const Record = extern struct {
 const File = extern struct { source: u64, count: u64, records: [1_000_000]Record };
 const growth_bytes = 65_536;
 
-/// Pointers to one API key's usage records: its total, and one record per pool and method.
+/// Pointers to one API key's counters in the daily usage file: its total, and one entry per pool and method.
 pub const Account = struct {
     total: ?*Record = null,
     pools: std.ArrayList(Pool) = .empty,
@@ -84,7 +86,7 @@ pub const Day = struct {
         self.arena.deinit();
     }
 
-    /// Return an API key's usage records, first creating the record for its total if that is missing.
+    /// Return an API key's counters in this day's usage file. On the key's first use, append an entry for its total.
     pub fn accountOf(self: *Day, key: []const u8) !*Account {
         if (self.findAccount(key)) |account| return account;
         try self.catchUp();
@@ -114,7 +116,8 @@ pub const Day = struct {
         try self.file.allocate(std.mem.alignForward(usize, size, growth_bytes));
     }
 
-    /// Index the records that were added since the last call, by any process.
+    /// Update this process's index of the usage file with the entries that any process has appended since the last
+    /// call.
     fn catchUp(self: *Day) !void {
         const count = @atomicLoad(u64, &self.file.content.count, .acquire);
         try self.allocate(count);

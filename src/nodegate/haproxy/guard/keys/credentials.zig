@@ -1,8 +1,8 @@
 //! Finds API keys that clients send outside X-Api-Key: in the path, the query and the Authorization header.
 //!
-//! These places also hold data for nodes, such as HORNET's tokens. So a string counts as a key only if it is one of the
-//! policy's keys or has the shape of a key. The shape survives a typo, which keeps a mistyped key away from nodes and
-//! logs.
+//! These places may also hold data that must reach the node, such as the node's own access token. So a string counts as
+//! an API key only if the policy declares it, or if it looks like a key that nodegate generates. That match tolerates
+//! typos, so that a mistyped key is also kept away from nodes and logs.
 
 const std = @import("std");
 const compare = @import("../validation/compare.zig");
@@ -26,8 +26,8 @@ pub fn isPolicyKey(policy: *const Policy, text: []const u8) bool {
     return policy.keys.find(text) != null;
 }
 
-/// True if an API key is short enough to be guessed. That never applies to keys that nodegate generates, or to keys
-/// that it accepts in a URL's path.
+/// True if an API key is short enough to be guessed. Only a key that an operator has chosen can be that short, because
+/// nodegate generates longer ones.
 pub fn isGuessable(secret: []const u8) bool {
     return secret.len < min_random_length;
 }
@@ -76,8 +76,8 @@ fn hasGeneratedShape(text: []const u8) bool {
 }
 
 /// True if a segment of the URL's path is to be treated as an API key. Anything like an `ngk_` key counts in any
-/// position. A key declared in the policy counts only as the first segment, and only if it looks random enough to be
-/// masked in the access log.
+/// position. A key declared in the policy counts only as the first segment, and only if it looks random. The access log
+/// masks only random-looking segments, and would reveal any other key.
 fn isKeySegment(policy: *const Policy, segment: []const u8, is_first: bool) bool {
     if (resemblesStored(segment)) return true;
     if (!is_first or policy.keys.isEmpty() or !isRandom(segment)) return false;
@@ -129,7 +129,7 @@ pub fn splitTarget(policy: *const Policy, target: []const u8) Split {
         }
         start = end + 1;
     }
-    // The target can only have shrunk, so the unchecked appends stayed within the reserved capacity.
+    // Removing API keys can only shorten the URL, so the unchecked appends above stayed within the reserved capacity.
     verify(rest.items.len <= target.len);
     return .{ .secret = secret, .target = if (secret == null) target else rest.items };
 }
@@ -168,7 +168,8 @@ fn decodeLogin(text: []const u8) ?[]const u8 {
     return login[0..length];
 }
 
-/// Copy `path` to `out` for the access log, with `***` for each segment that may be a key. A longer path is truncated.
+/// Copy `path` to `out` for the access log, with `***` for each segment that may be a key. What does not fit is cut
+/// off.
 pub fn maskPath(path: []const u8, out: []u8) []const u8 {
     var writer: std.Io.Writer = .fixed(out);
     var start: usize = 0;

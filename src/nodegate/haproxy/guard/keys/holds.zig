@@ -1,8 +1,8 @@
-//! Holds: reservations of an API key's quota for calls that are in flight, and so not billed yet.
+//! Holds: reservations of an API key's quota for calls that are in flight, and so not counted as usage yet.
 //!
-//! They are in a file, so that old and new workers see each other's, and the relay can take one over. HAProxy runs no
-//! rule when a client resets its connection, and a process can be killed. So a hold also ends at its deadline, or with
-//! the process that owns it.
+//! They are in a shared file, so that HAProxy's old and new workers and the relay all see them. A reservation is
+//! normally released with the response. That does not happen if the client resets its connection or the process is
+//! killed, so a reservation also lapses at its deadline, or when its process dies.
 
 const std = @import("std");
 const mapping = @import("mapping.zig");
@@ -12,7 +12,8 @@ extern "c" fn kill(pid: c_int, signal: c_int) c_int;
 
 pub const Amount = extern struct { calls: i64 = 0, units: i64 = 0 };
 
-/// The id of a quota reservation. Ids count up from a random number, so that a node cannot forge one.
+/// The id of a quota reservation. HAProxy passes ids to the relay in a response header, which a node could forge. So
+/// they count up from a random number, which a node cannot guess.
 pub const Ticket = u64;
 
 const free: Ticket = 0;
@@ -33,7 +34,8 @@ const Slot = extern struct {
     deadline: i64,
     /// The id of the process that must release the reservation.
     owner: c_int,
-    /// Nonzero if the reserved calls must not be billed, even if their response looks successful.
+    /// Nonzero if the reserved calls are free of charge: they are not added to the API key's usage, even if their
+    /// response looks successful.
     is_void: u32,
 };
 

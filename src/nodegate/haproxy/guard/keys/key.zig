@@ -1,11 +1,12 @@
-//! An API key, whether a policy declares it or `nodegate keys` stores it, and the index that finds it by its secret.
+//! Defines an API key's permissions and limits, and an index that finds a key by its secret. Both serve for keys that a
+//! policy declares, and for those that `nodegate keys` manages.
 
 const std = @import("std");
 const compare = @import("../validation/compare.zig");
 const Glob = @import("../validation/policy.zig").Glob;
 
-/// An API key's permissions, rate limits and quotas. Times are seconds since the epoch. In every numeric field except
-/// `quorum`, 0 means not set.
+/// An API key's permissions, rate limits and quotas. Times are seconds since the epoch. A limit, quota or time of 0
+/// means that none is set.
 pub const Key = struct {
     source: enum { policy, store },
     name: []const u8,
@@ -32,8 +33,8 @@ pub const Key = struct {
     calls_per_month: i64 = 0,
     units_per_day: i64 = 0,
     units_per_month: i64 = 0,
-    /// The key's calls today that are not in this gateway's usage file, such as calls to other gateways. "Today" is the
-    /// day on which the daemon published the key (`Table.day`).
+    /// The key's calls that count against its daily quota but are not in this gateway's usage file, such as calls to
+    /// other gateways. The number applies only on the day on which the daemon wrote it.
     other_calls_of_day: i64 = 0,
     /// The key's calls this month that are not in this gateway's usage file for today: those of earlier days and of
     /// other gateways.
@@ -148,8 +149,8 @@ const CachedDigest = struct {
     secret: Padded,
     digest: Digest,
 
-    /// A secret padded with zeros to a fixed size. The last byte is its length plus one, so that an unused slot matches
-    /// nothing.
+    /// A secret padded with zeros to a fixed size. The last byte is the secret's length plus one, so that even an empty
+    /// secret differs from an unused, all-zero cache entry.
     const Padded = [48]u8;
     const capacity = 32_768;
     threadlocal var slots: ?*[capacity]CachedDigest = null;

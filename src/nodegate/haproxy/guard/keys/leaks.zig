@@ -1,8 +1,8 @@
 //! Finds API keys in headers that would reach a node, such as Referer or a proxy's copy of the original URL.
 //!
 //! A header leaks a key if its value, as sent or percent-decoded, contains
-//!   - text with the shape of a stored key, valid or not;
-//!   - a word that is one of the policy's generated keys; or
+//!   - a string that looks like an `ngk_` key, valid or not;
+//!   - a word that is one of the policy's keys from `nodegate policy keygen`; or
 //!   - the request's own key, as text or in base64.
 
 const std = @import("std");
@@ -13,7 +13,8 @@ const find = @import("../validation/headers.zig").find;
 const Policy = @import("../validation/policy.zig").Policy;
 const ascii = std.ascii;
 
-/// The minimum length of a key that headers are searched for. A shorter key would occur in them by chance.
+/// Request headers are searched for leaked copies of the request's API key only if the key has at least this many
+/// bytes. A shorter key would occur in them by chance.
 const min_secret_length = 8;
 /// The number of letters and digits after `ngk_` from which text counts as an API key, even a truncated one.
 const min_stored_rest = 20;
@@ -59,8 +60,11 @@ pub const Leaks = struct {
         return std.math.clamp(secret.len, min_secret_length, min_stored);
     }
 
-    /// True for a header that must not be redacted. HAProxy's rules remove the headers meant for API keys anyway.
-    /// Content-Length must stay intact, and so must a JWT for the node, which may contain the key prefix by chance.
+    /// True for a header that is not searched for leaked API keys, and so is never redacted:
+    ///
+    /// - X-Api-Key, and an Authorization header with an API key, because HAProxy removes them anyway;
+    /// - Content-Length, which must stay intact;
+    /// - an Authorization header with a JWT, which the node needs, and which may contain `ngk_` by chance.
     fn isExempt(self: *const Leaks, name: []const u8, value: []const u8) bool {
         if (json.eql(name, "x-api-key") or json.eql(name, "content-length")) return true;
         if (!json.eql(name, "authorization")) return false;
@@ -92,15 +96,16 @@ fn hasStoredKey(text: []const u8) bool {
     return false;
 }
 
-/// True if `text` contains one of the policy's generated API keys as a whole word. The policy has only the keys'
-/// hashes, so each candidate must be hashed, and only words of exactly the generated length are tried.
+/// True if `text` contains, as a whole word, one of the policy's API keys from `nodegate policy keygen`. The policy
+/// stores only hashes, so each candidate word must be hashed. To save time, only words as long as such a key are tried.
 fn hasGeneratedKey(policy: *const Policy, text: []const u8) bool {
     if (policy.keys.isEmpty()) return false;
     const length = credentials.generated_length;
     var start: usize = 0;
     while (start + length <= text.len) {
-        // A key contains no separator. So each key-sized window is scanned backwards, and the search jumps past the
-        // first separator found, which skips most bytes of ordinary text.
+        // A generated API key consists only of letters, digits, `_` and `-`. So each key-sized window is scanned
+        // backwards for any other character, and the search resumes after that character. This skips most bytes of
+        // ordinary text.
         var word = start + length;
         while (word > start and isWordChar(text[word - 1])) word -= 1;
         if (word > start) {
@@ -122,7 +127,8 @@ fn isWordChar(char: u8) bool {
 fn hasSecret(text: []const u8, secret: []const u8) bool {
     if (secret.len < min_secret_length or text.len < secret.len) return false;
     if (contains(text, secret)) return true;
-    // Base64 encodes groups of three bytes, and the key may begin anywhere in a group.
+    // The API key may be part of a longer base64 string. Its encoding then depends on its offset within base64's groups
+    // of three bytes, so all three alignments are searched for.
     for (0..3) |skipped| {
         const bytes = @min(max_encoded_bytes, (secret.len - skipped) / 3 * 3);
         var encoded: [max_encoded_bytes / 3 * 4]u8 = undefined;

@@ -1,12 +1,12 @@
-//! Assigns requests to sessions, within which reads are consistent. A session has one sticky node, one record of the
-//! newest block seen, and one record of writes. Its id is the client's address, or `key:NAME` for a non-public API key
-//! that is used from several addresses.
+//! Assigns requests to sessions, within which reads are consistent. A session's requests share a sticky node, and see
+//! each other's blocks and writes.
 //!
-//! A key with one address keeps that as its session, so it stays consistent with the address's other requests. A
-//! *crowded* key has so many addresses that it must be built into an app, and one node could not serve all its users.
+//! A session's id is normally the client's address. If several addresses use one non-public API key, they share the
+//! session `key:NAME` instead. But a *crowded* key, which has very many addresses, goes back to one session per
+//! address: it is probably built into an app, and one node could not serve all its users.
 //!
-//! Times are in ms. The functions take the lock of `shared.zig`. They must not panic: HAProxy calls them outside
-//! `guard.protected`.
+//! Times are in ms. The functions lock the guard's shared memory. They must not panic, because the panic would not be
+//! caught and would end HAProxy.
 
 const std = @import("std");
 const accounts = @import("../accounts.zig");
@@ -20,21 +20,23 @@ const hash = std.hash.Wyhash.hash;
 const window_ms = 60_000;
 /// Milliseconds without a request after which the addresses that have used an API key are forgotten.
 const idle_ms = 10 * window_ms;
-/// Milliseconds for which an API key keeps one session per address after it last had too many addresses to share one.
-/// The time is long, because switching sessions forgets which blocks the key's users have seen.
+/// The client addresses of one API key share a sticky session, unless there are too many. This is how many ms their
+/// number must stay within the limit before they share one again. The time is long, because each switch forgets which
+/// blocks the key's users have seen.
 const crowded_ms = 60 * window_ms;
 const max_address_bytes = 45;
 
-/// How many addresses use an API key: one, several that share a session, or too many to share one.
+/// How many client addresses use an API key: one, several that share a sticky session, or too many to share one.
 const Spread = enum(u8) { one, several, crowded };
 
-/// Tracks the client addresses that use one non-public API key, to decide whether they share a session.
+/// Tracks the client addresses that use one API key, to decide whether they share a sticky session.
 pub const Addresses = struct {
     spread: Spread = .one,
     first: [max_address_bytes]u8 = @splat(0),
     last_at: i64 = 0,
     crowded_at: i64 = 0,
-    /// A bitmap of the hashes of the addresses seen in the current window. Collisions make `count` about 5 % too low.
+    /// A bitmap of the hashes of the client addresses that have used the API key in the current minute. It serves to
+    /// count distinct addresses, and collisions make that count about 5 % too low.
     seen: [16]u64 = @splat(0),
     count: u16 = 0,
     window_start: i64 = 0,
@@ -72,7 +74,8 @@ pub const Addresses = struct {
     }
 };
 
-/// Record the client address of a validated request, if it has a non-public API key.
+/// Record that a request's client address has used its API key, so that the key's addresses can share a sticky session.
+/// Keys that are published for many users, as in a web page, are ignored.
 pub fn visit(pool: []const u8, decision: []const u8, now: i64) void {
     const key = accounts.privateKeyId(decision) orelse return;
     const address = decisions.extract(decision, .client);
@@ -103,8 +106,9 @@ pub fn ofKey(decision: []const u8) ?[]const u8 {
     return if (spreadOf(key) == .several) key else null;
 }
 
-/// Return `key:NAME` for a request with a non-public API key, even one used from a single address. Return null for
-/// other requests, and if the key has too many addresses to share a session.
+/// Return `key:NAME`, the id of the sticky session that the addresses of a request's API key share, or will share once
+/// a second address uses the key. Return null if the request has no key, or if the key is public or has too many
+/// addresses to share a session.
 pub fn uncrowdedKey(decision: []const u8) ?[]const u8 {
     const key = accounts.privateKeyId(decision) orelse return null;
     return if (spreadOf(key) == .crowded) null else key;

@@ -1,7 +1,8 @@
-//! The stored API keys, read from the file that `nodegate.haproxy.runtime.key_files` writes and documents.
+//! The API keys that `nodegate keys` manages, read from a file that the daemon writes.
+//! `nodegate.haproxy.runtime.key_files` documents its format.
 //!
-//! Every process that validates requests polls that file, so a change needs no reload, and also reaches replaced
-//! workers.
+//! Every process that validates requests polls that file. So a change needs no reload of HAProxy, and also reaches old
+//! workers that are still finishing their connections.
 
 const std = @import("std");
 const credentials = @import("credentials.zig");
@@ -154,8 +155,8 @@ fn load(table: *Table, file: c_int) !void {
     try table.parse(text);
 }
 
-/// True if the checksum at the start of the key file matches the rest. Loading a damaged file would make `refresh`
-/// ignore the repaired one, which has the same checksum.
+/// True if the checksum at the start of the key file matches the rest. A damaged file must not be loaded: changes are
+/// detected by this checksum alone, so the repaired file would look unchanged and be ignored.
 fn isIntact(text: []const u8) bool {
     if (text.len < stamp_length) return false;
     var digest: [Sha256.digest_length]u8 = undefined;
@@ -163,8 +164,8 @@ fn isIntact(text: []const u8) bool {
     return std.mem.eql(u8, text[0..stamp_length], &std.fmt.bytesToHex(digest[0 .. stamp_length / 2].*, .lower));
 }
 
-/// Look up a secret among the stored API keys, and then among the policy's. A pointer to a stored key stays valid until
-/// this thread next calls `current`.
+/// Find the API key with this secret, first among those that `nodegate keys` manages, and then among those that the
+/// policy declares. The result stays valid until this thread next calls this function or `current`.
 pub fn find(policy: ?*const policies.Policy, secret: []const u8) ?keys.Match {
     if (secret.len == credentials.stored_length and std.mem.startsWith(u8, secret, credentials.prefix)) {
         if (current()) |table| {

@@ -1,8 +1,9 @@
-//! Billing and quotas of API keys. A call is billed only if it is served, which `isServed` defines.
+//! Enforces API keys' quotas, and bills calls, which means adding them to their key's usage. Calls that fail because of
+//! the gateway or an unavailable node are not billed.
 //!
-//! `charge` admits a request: it holds its calls against the key's quotas (holds.zig), and returns a receipt,
-//! `charged:TICKET|KEY|METHOD CALLS UNITS …`. Whoever passes the response to the client, HAProxy or the relay, calls
-//! `settle` with it, which ends the hold and adds served calls to the day's counters (counters.zig).
+//! When a request arrives, `charge` reserves its calls in the key's quotas (holds.zig). It returns a *receipt*, the
+//! string `charged:RESERVATION_ID|KEY|METHOD CALLS UNITS …`. The process that responds to the client, HAProxy or the
+//! relay, passes the receipt to `settle`, which releases the reservation and bills the calls (counters.zig).
 
 const std = @import("std");
 const contract = @import("../contract.zig");
@@ -13,14 +14,16 @@ const table = @import("table.zig");
 const find = @import("../validation/headers.zig").find;
 const Amount = holding.Amount;
 
-/// A request's calls and compute units by method, for billing. The guard writes a batch's tally into its decision,
-/// because HAProxy sees only the start of a large body.
+/// A request's number of calls and compute units per method, to be added to its API key's usage. For a batch, the guard
+/// counts them during validation and writes them into its decision. HAProxy could not count them later, because it sees
+/// only the start of a large body.
 pub const Tally = struct {
     entries: [max_methods]Entry = undefined,
     length: usize = 0,
 
     const Entry = struct { method: []const u8, calls: i64, units: i64 };
-    /// The most methods that a tally lists, which bounds the access log's line. Further methods count as `other`.
+    /// The most methods that one batch's usage is broken down into, which bounds the length of its access log line.
+    /// Further methods are summed up as `other`.
     const max_methods = 24;
 
     pub fn add(self: *Tally, method: []const u8, units: i64) void {
@@ -62,8 +65,9 @@ pub const Tally = struct {
 
     const label = "\",\"calls\":\"";
 
-    /// Read a request's calls and compute units per method from the guard's decision. A request that the gateway sends
-    /// again has `-` in the log field `calls`, and yields no entries, so that it is not billed twice.
+    /// Read a request's calls and compute units per method from the guard's decision. If the gateway is only repeating
+    /// a request, the decision has `-` in place of that list. Nothing is read then, so that the API key is not charged
+    /// twice.
     fn read(self: *Tally, decision: []const u8, fields: *const LogFields) !void {
         if (fields.calls) |text| return self.parse(text);
         self.entries[0] = .{
@@ -107,14 +111,16 @@ pub const Tally = struct {
     }
 };
 
-/// The access log fields in the guard's decision that billing needs.
+/// The API key's name and the called methods, parsed from the access log fields of the guard's decision in order to
+/// count the key's usage.
 const LogFields = struct {
     key: []const u8,
     method: []const u8,
     /// A batch's usage, as `METHOD CALLS UNITS` for each method; null if the request has only one method.
     calls: ?[]const u8 = null,
 
-    /// Parse the billing fields of the guard's decision, or return null for a request without an API key.
+    /// Parse the API key's name and the called methods from the guard's decision, or return null for a request without
+    /// an API key.
     fn of(decision: []const u8) ?LogFields {
         var rest = decisions.extract(decision, .call);
         const key = takeValue(&rest, "\"key\":\"") orelse return null;
@@ -136,11 +142,13 @@ const LogFields = struct {
     }
 };
 
-/// The word with which `charge` reports that an API key's quota admits a request. It is followed by the data for
-/// billing the request later, unless there is nothing to bill.
+/// The word that starts the result of a quota check if the API key's quota admits the request. Normally the id of the
+/// quota reservation, the key's name and the calls follow. The word alone means that the request will not count as
+/// usage.
 pub const charged = "charged";
 
-/// The record of an admitted request that awaits billing: its quota reservation, its API key's name and its calls.
+/// What is needed to add a request to its API key's usage after the response: the id of its quota reservation, the
+/// key's name and the calls.
 const Receipt = struct {
     ticket: holding.Ticket,
     key: []const u8,
@@ -293,11 +301,12 @@ fn sharedHolds() !*holding.Holds {
 pub const max_receipt_bytes = 4096;
 threadlocal var receipt_buffer: [max_receipt_bytes]u8 = undefined;
 
-/// Check a request against its API key's quotas, and reserve its calls until they are billed. The result is one of:
+/// Check a request against its API key's quotas, and reserve its calls until the response. The result is one of:
 ///
 /// - a string that lists the reserved calls, to pass to `settle` after the response;
 /// - the name of the exceeded quota, such as `key-quota-day`;
-/// - `charged` for a request that is served unbilled: a repeat, or one that cannot be recorded, as on a full disk;
+/// - the word `charged` alone if the request may proceed without being counted, because the gateway is only repeating
+///   it, or because usage cannot be recorded, as on a full disk;
 /// - an empty string if there is nothing to charge, as without a key.
 pub fn charge(decision: []const u8) []const u8 {
     const is_upgrade = std.mem.startsWith(u8, decision, comptime &contract.Outcome.upgrade.letters());
@@ -336,8 +345,9 @@ fn hold(decision: []const u8, fields: *const LogFields) ![]const u8 {
 /// Return the name of the API key's quota that a request exceeds, such as `key-quota-day`, or null. The request's
 /// `amount` must already be reserved.
 ///
-/// A finished call is first added to the usage counters, and then loses its reservation. This function reads the two in
-/// the opposite order, so that it misses no call.
+/// Another process may finish a call meanwhile: it adds the call to the usage counters, and then releases its
+/// reservation. This function reads the reservations before the counters, so it finds that call in at least one of
+/// them.
 fn refusal(holds: *holding.Holds, key: []const u8, key_hash: u64, amount: Amount, now: i64) !?[]const u8 {
     const quotas = Quotas.of(key, dayOf(now)) orelse return null;
     const total = (try (try countersAt(now)).accountOf(key)).total.?;
@@ -351,8 +361,8 @@ fn exhaustedQuota(key: []const u8, now: i64) !?[]const u8 {
     return quotas.exhausted((try (try countersAt(now)).accountOf(key)).total.?);
 }
 
-/// True if a call counts as served, and so is billed: its response is not an error of the gateway's own, and its status
-/// does not say that the node was unavailable or overloaded.
+/// True if a call with this response counts towards its API key's usage. It does not if the gateway itself generated an
+/// error, or if the HTTP status says that the node was unavailable or overloaded.
 pub fn isServed(status: i64, is_own_error: bool) bool {
     return switch (status) {
         429, 502, 503, 504 => false,
@@ -385,7 +395,7 @@ fn bill(receipt: Receipt, pool: []const u8) !void {
     }
 }
 
-/// Take over a request's quota reservation, so that this process must bill or release it. `text` is the string that
+/// Take over a request's quota reservation, which this process must then end with `settle`. `text` is the string that
 /// `charge` returned for the request. Return false if there is no such reservation.
 pub fn adopt(text: []const u8) bool {
     const receipt = Receipt.parse(text) orelse return false;

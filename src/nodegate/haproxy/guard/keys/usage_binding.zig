@@ -1,4 +1,5 @@
-//! Exposes billing (usage.zig) to HAProxy, as converters that `binding.lua` describes, and to Python (`receipts.py`).
+//! Exposes API keys' quota checks and usage counting to HAProxy, as converters that `binding.lua` describes, and to
+//! Python (`receipts.py`).
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -9,7 +10,8 @@ const usage = @import("usage.zig");
 const variables = @import("../contract.zig").variables;
 const Lua = api.Lua;
 
-/// Call `function` and return its result. If it panics, release the billing lock and return `fallback`.
+/// Call `function` and return its result. If it panics, release the lock on the API keys' usage files, and return
+/// `fallback`.
 inline fn protected(comptime function: anytype, arguments: anytype, fallback: anytype) @TypeOf(fallback) {
     const Call = struct {
         arguments: @TypeOf(arguments),
@@ -27,7 +29,8 @@ inline fn protected(comptime function: anytype, arguments: anytype, fallback: an
 
 const nothing: []const u8 = "";
 
-/// Release a request's quota reservation, and bill its calls if the response counts as served.
+/// Release a request's quota reservation, and add its calls to the API key's usage, unless the response is the
+/// gateway's own error or says that the node was unavailable or overloaded.
 ///
 /// - `verdict`: the request's outcome in the access log, which is `served` unless HAProxy generated the response.
 fn settleResponse(receipt: []const u8, pool: []const u8, verdict: []const u8, status: i64) void {
@@ -35,13 +38,16 @@ fn settleResponse(receipt: []const u8, pool: []const u8, verdict: []const u8, st
     usage.settle(receipt, pool, usage.isServed(status, is_own_error));
 }
 
-/// The start of the input to `handOver` if the relay has closed its connection before the response. HAProxy reports
-/// status 400 and an empty verdict in that case.
+/// The prefix `STATUS|VERDICT|` that HAProxy passes to the guard for a call that the relay has abandoned by closing its
+/// connection: HTTP status 400, and no outcome for the access log. Such a call does not count towards its API key's
+/// usage.
 const abandoned = "400||";
 
-/// Return the billing data that HAProxy sends to the relay with a response, so that the relay can bill the call: the
-/// last part of the input `STATUS|VERDICT|RECEIPT`. If the relay has closed its connection, release the call's quota
-/// reservation without billing, and return an empty string.
+/// Return the value of the response header with which HAProxy leaves it to the relay to add a call to its API key's
+/// usage. The input is `STATUS|VERDICT|RECEIPT`, and the result is RECEIPT, which names the call's quota reservation.
+///
+/// If the relay has closed its connection, it will never get that header. So the reservation is released here, and the
+/// result is empty.
 fn handOver(input: []const u8) []const u8 {
     if (!std.mem.startsWith(u8, input, abandoned)) return input[std.mem.indexOf(u8, input, usage.charged) orelse 0 ..];
     usage.settle(input[abandoned.len..], "", false);
@@ -64,7 +70,7 @@ fn Converter(comptime function: fn ([]const u8) []const u8) type {
         fn convert(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
             const output = protected(function, .{sample.bytes()}, nothing);
             haproxy.setString(sample, output);
-            // A buffer size of 0 tells HAProxy that the string is read-only.
+            // A buffer size of 0 marks the string as read-only for HAProxy.
             sample.value.text.size = 0;
             return @intFromBool(output.len > 0);
         }
@@ -73,10 +79,11 @@ fn Converter(comptime function: fn ([]const u8) []const u8) type {
 
 threadlocal var receipt_copy: [usage.max_receipt_bytes]u8 = undefined;
 
-/// The HAProxy converter `nodegate_settle`: release the current request's quota reservation, and bill its API key if it
-/// was served. The input is the string that `usage.charge` returned for the request.
+/// The HAProxy converter `nodegate_settle`: release the current request's quota reservation, and add the request to its
+/// API key's usage if it was served. The input is the string that `usage.charge` returned for the request.
 ///
-/// The input is copied first, because reading the other variables overwrites both of HAProxy's scratch buffers.
+/// The input is copied first, because it may lie in one of HAProxy's two scratch buffers. Reading the request's pool
+/// and outcome from HAProxy's variables overwrites both.
 fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
     const receipt = receipt_copy[0..@min(sample.bytes().len, receipt_copy.len)];
     @memcpy(receipt, sample.bytes()[0..receipt.len]);
@@ -99,7 +106,8 @@ fn LuaConverter(comptime function: fn ([]const u8) []const u8) type {
     };
 }
 
-/// Lua's `settle(RECEIPT, POOL, VERDICT, STATUS)`: release a request's quota reservation, and bill it if it was served.
+/// Lua's `settle(RECEIPT, POOL, VERDICT, STATUS)`: release a request's quota reservation, and add the request to its
+/// API key's usage if it was served.
 fn luaSettle(lua: *Lua) callconv(.c) c_int {
     const arguments = .{ api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3), api.toInteger(lua, 4) };
     protected(settleResponse, arguments, {});
@@ -128,8 +136,9 @@ export fn guard_count_in(directory: Text) void {
     usage.countIn(span(directory));
 }
 
-/// Check and reserve an API key's quota for a request. Write the result of `usage.charge` (the data for later billing,
-/// or the exceeded quota's name) to `out`, which holds 4096 bytes, and return its length.
+/// Check and reserve an API key's quota for a request. Write the result to `out`, which holds 4096 bytes, and return
+/// its length. The result is the string to pass to `guard_settle` after the response, or the name of the exceeded
+/// quota.
 export fn guard_charge(decision: Text, out: [*]u8) usize {
     const result = protected(usage.charge, .{span(decision)}, nothing);
     @memcpy(out[0..result.len], result);
