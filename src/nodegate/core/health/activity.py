@@ -77,7 +77,7 @@ class Activity:
 
     def _served(self, running: Running, now: Instant) -> dict[str, tuple[int, Instant]]:
         counts = Counter[str]()
-        # A node with an open connection counts as having traffic even if its request count stands still, because
+        # A node with an open connection counts as having traffic even if its request count is unchanged, because
         # HAProxy counts a whole subscription as one request.
         connected = set()
         for (_, node), traffic in running.traffic.items():
@@ -93,7 +93,8 @@ class Activity:
 
 
 def _last_change(nodes: Sequence[Node], facts: ReconcileFacts) -> float:
-    """Return the time of the nodes' latest status change, or the present if a status is unknown or about to change."""
+    """Return the time of the nodes' latest status change. Return the current time if a node's status is unknown or
+    about to change, which keeps its pool from counting as idle."""
     latest = -math.inf
     unknown = Status.UNKNOWN
     for node in nodes:

@@ -17,11 +17,12 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 
 DECAY_SECONDS = 600.0
-"""Seconds in which an audit's weight in the statistics of the node's owner decays to 1/e. An alert about a trusted node
-that most owners have contradicted lasts equally long."""
+"""The time constant, in seconds, of the exponential decay of each owner's audit counts: an audit of this age counts
+1/e. It is also the lifetime of the alert about a trusted node that most owners have contradicted."""
 
 MIN_UNVERIFIABLE = 5.5
-"""The minimum decayed count of unverifiable responses (about six recent ones) for deprioritising an owner."""
+"""An owner's nodes are deprioritised only if audits could not verify at least this many of their responses. Each
+response counts less as it ages, so 5.5 means about six recent ones."""
 MIN_SHARE = 0.05
 """The minimum share of an owner's audits that must be unverifiable for deprioritising the owner."""
 MIN_FACTOR = 4
@@ -29,10 +30,10 @@ MIN_FACTOR = 4
 the owner."""
 
 MIN_WEIGHT = 1.0
-"""The decayed count of unverifiable responses below which an owner is no longer deprioritised.
+"""An owner that was deprioritised for unverifiable responses recovers when their count, which decays over time, falls
+below this number.
 
-The threshold is low because a deprioritised owner gets few audits. An owner also recovers once its unverifiable share
-is below half of `MIN_SHARE`.
+The threshold is low because a deprioritised owner gets few audits, so its count falls even if it has not improved.
 """
 
 FORGOTTEN_WEIGHT = 0.01

@@ -58,9 +58,12 @@ def reported_chain(observation: Observation | None, old: NodeHealth | None) -> s
 
 
 def chain_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> PoolChain:
-    """Determine the chain of `pool`. The chain with the most nodes is elected as soon as the unprobed nodes cannot
-    change the result. On a tie, the chain in the preferred tier wins. Third parties vote by owner, and only in a pool
-    without trusted nodes."""
+    """Return the chain that a pool's nodes must be on: the configured or remembered one, or else the one that most
+    nodes report.
+
+    The vote is decided as soon as the unprobed nodes cannot change its result. On a tie, the chain of the node with the
+    lowest tier number wins. Third parties have one vote per owner, and only in a pool without trusted nodes.
+    """
     known = facts.criteria.get(pool, Criteria()).chain or facts.chains.get(pool)
     if known is not None:
         return PoolChain(pool=pool, name=known)

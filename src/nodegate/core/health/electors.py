@@ -75,8 +75,8 @@ def _keeps_up(vote: Sample, view: PoolView, max_stall: Seconds) -> bool:
         return False
     if vote.at - vote.since > max_stall:
         return False
-    # Without block timestamps, an advancing node may just be catching up. It keeps its vote on the pool's height, but
-    # does not regain the vote once third parties have taken over.
+    # Without block timestamps, a trusted node that advances may be at the tip or merely catching up. So nothing
+    # changes: it keeps its vote on the pool's height, unless third parties already determine that height.
     if vote.head_time is None:
         return not view.by_owners
     return vote.at - vote.head_time <= (max_stall if view.by_owners else max(max_stall, FRESH_HEAD_AGE))

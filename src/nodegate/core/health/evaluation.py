@@ -81,7 +81,8 @@ def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
         for node in nodes:
             old = before.get(node.id)
             if has_new_chain and old is not None and old.chain is not None:
-                # The pool's chain has changed, so the node is evaluated like a new one, without waiting for a probe.
+                # The pool's chain has changed, so the node's previous status is discarded. Its last probe result is
+                # then evaluated against the new chain at once, without hysteresis.
                 old = NodeHealth(node_id=node.id, status=Status.UNKNOWN, since=facts.now, chain=old.chain)
             health_by_node[node.id] = _evaluate_node(node.id, observations.get(node.id), old, context)
     return replace(facts, health=FleetHealth(nodes=health_by_node, pools=views))
@@ -138,8 +139,8 @@ def _evaluate_node(
 
 
 def _while_electing(node_id: str, chain: str, old: NodeHealth | None, context: _PoolContext) -> NodeHealth:
-    """Return a node's health while its pool's chain is not yet elected: a serving node continues, and no other
-    starts."""
+    """Return a node's health while its pool's nodes are still voting on the pool's chain. A node that reports the same
+    chain as before keeps its status. Any other becomes unknown, so that it does not start serving on a wrong chain."""
     if old is not None and old.chain == chain:
         return old
     reasons = ("waiting for the first probes of the other nodes to elect the pool's chain",)
@@ -149,8 +150,8 @@ def _while_electing(node_id: str, chain: str, old: NodeHealth | None, context: _
 def _is_first(old: NodeHealth | None, observation: Observation, quorum: Quorum) -> bool:
     """Whether a probe result sets the node's status at once, without hysteresis.
 
-    A node's first result does. For a node that became healthy before its pool's height was known, so does the first
-    result that can be compared with the pool.
+    This is true for a node's very first result. It is also true when a healthy node can be compared with its pool's
+    height for the first time, so that a node with a false height gains nothing from being probed before the others.
     """
     if old is None or old.observed_at is None:
         return True
@@ -324,17 +325,18 @@ def _count(
 
 
 def _proves_down(old: NodeHealth, *, first: bool) -> bool:
-    """Whether one failed probe is enough to mark the node down. It is if the node was down and has only begun to pass
-    probes again, or if this is the first probe that can be compared with the pool's height."""
+    """Whether one failed probe is enough to mark the node down, instead of the usual `fall` in a row.
+
+    One is enough for a down node that had begun to pass probes again. It is also enough when a node's height is
+    compared with its pool's for the first time.
+    """
     relapse = old.status is Status.DOWN and old.failures == 0
     return relapse or (first and old.observed_at is not None)
 
 
 def _contradicted(old: NodeHealth, target: Status, failures: int, settings: HealthSettings) -> _Hysteresis:
-    """Count a probe result that contradicts the node's status, and change the status once the streak is long enough.
-
-    The caller handles the change to down.
-    """
+    """Count a probe result that contradicts the node's status, and change the status after `rise` or `fall` such
+    results in a row. This never marks a node down, because the caller has already checked for that."""
     if old.status is Status.UP:
         streak = old.streak + 1
         if streak >= settings.fall:
@@ -364,7 +366,8 @@ def _reasons(
 
 
 def _expire(health: NodeHealth, context: _PoolContext) -> NodeHealth:
-    """Change the status to unknown if the observation is too old, keeping the last known values."""
+    """Change a node's status to unknown if its last probe result is too old. Its last known height, version and peer
+    count are kept."""
     limit: float = context.ages.get(health.node_id, context.settings.max_age)
     if health.observed_at is None or context.now - health.observed_at <= limit:
         return health

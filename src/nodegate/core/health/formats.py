@@ -1,4 +1,5 @@
-"""Formatting for health reasons, bounded in length whatever a node sends, and version parsing. Pure."""
+"""Formats the messages that explain a node's health, limiting their length whatever the node sends. Also parses
+software versions. Pure."""
 
 from __future__ import annotations
 
@@ -10,8 +11,8 @@ _MAX_CHARS = 80
 _MAX_NUMBER = 10**18
 
 MAX_CHAIN_CHARS = 100
-"""Characters of a chain's identity that are shown before it is truncated. Operators copy a chain's identity from a
-reason into the settings, and IRI's have 81 characters."""
+"""Characters of a chain's identity that a health message shows before truncating it. Operators copy the identity from
+the message into the settings, so it must normally be complete, and IRI's has 81 characters."""
 
 
 def format_number(value: int) -> str:

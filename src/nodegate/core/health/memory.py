@@ -1,7 +1,8 @@
-"""Stateful health rules (`RULES`), which carry numbers from one reconciliation to the next.
+"""Health rules that can keep state between reconciliations, and can use facts other than probes, such as failed
+comparisons with other nodes.
 
-In each reconciliation a rule gets a node, its health, and the numbers that the rule returned last time. Its finding
-overlays the probe-based status, which is still tracked and applies again as soon as the finding is gone.
+Each rule gets a node, its health, and the state that the rule returned last time. If the rule finds a problem, that
+overrides the node's status from probes, which applies again as soon as the problem is gone.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ meaning. The tuple is empty at first, after the daemon restarts, and when the no
 class Seen(NamedTuple):
     """The input of a stateful health rule: one node and its pool in one reconciliation.
 
-    Reconciliations are more frequent than probes. A rule that counts probes must therefore compare `health.observed_at`
-    with the time that it remembers, and skip failed probes. An unchanged height alone is no fault: heights are also
-    constant between two blocks and during a network halt.
+    Reconciliations are more frequent than probes, so a rule sees the same probe result several times. To count probes,
+    it must check that `health.observed_at` has changed. A rule about heights must also skip failed probes, and allow
+    for a height that is constant between two blocks or during a network halt.
     """
 
     node: Node

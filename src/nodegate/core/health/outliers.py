@@ -1,8 +1,8 @@
 """Outlier ejection: takes a node out of service for a while if too many calls to it fail or time out.
 
-Clients choose their calls, and could choose ones that only some nodes fail. So a suspected node is ejected only if it
-also fails the daemon's own calls (`nodegate.gateway.daemon.outliers`). An ejected node is down, so the planner's safety
-checks apply.
+A malicious client could send calls that only some nodes fail. So a suspected node is ejected only if it also fails the
+daemon's own test calls (`nodegate.gateway.daemon.outliers`). An ejected node counts as down, so safety checks such as
+the panic threshold can still keep it in service.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ DECAY_SECONDS = 60.0
 """Seconds in which a call's weight in a node's recent error rates decays to 1/e."""
 
 MIN_DEFECTS = 2.5
-"""The minimum decayed count of a method's failed calls (three in short succession) at which the daemon tests a node.
-Failures that the node's configuration explains, such as pruned data, do not count."""
+"""The number of recent failures of one method that a node must reach before the daemon tests it for ejection. Each
+failure counts less as it ages, so 2.5 means three in short succession. Failures that the node's configuration explains,
+such as pruned data, do not count."""
 MIN_DEFECT_RATE = 0.05
 """The minimum share of a method's recent calls that a node must fail before the daemon tests it."""
 
@@ -101,7 +102,7 @@ class Ejection:
     relapse."""
 
     methods: frozenset[str]
-    """The methods whose test got the node ejected."""
+    """The RPC methods for which the daemon was testing the node when it ejected it."""
     reason: str
     since: Instant
     """The time at which the node was ejected."""

@@ -17,13 +17,14 @@ MAX_LEAD_HEIGHTS = 10
 sees new blocks first. A small lead is harmless: it changes neither the pool's height nor any node's lag."""
 
 MAX_REWIND_HEIGHTS = 64
-"""Blocks by which a node may be ahead of its pool if it was last probed before the pool's height fell back."""
+"""Blocks by which a node may seem ahead of its pool just after the chain was rewound. This applies only if the node's
+last probe predates the rewind, and so may show an outdated height."""
 
 HALT_STEPS = 10
 """The number of block times without progress on any node after which the chain counts as halted.
 
-This is twice the limit for a single stalled node, since no other node can confirm a halt. With exponentially
-distributed block times, one gap in 20,000 is this long.
+A single node counts as stalled after half that time, because other nodes' progress proves its fault. A halt has no such
+proof, so it must be unlikely to be chance: with exponentially distributed block times, one gap in 20,000 is this long.
 """
 
 
@@ -54,10 +55,11 @@ def pool_findings(sample: Sample | None, quorum: Quorum) -> tuple[Finding, ...]:
 
 
 def is_level_with_pool(sample: Sample, quorum: Quorum) -> bool:
-    """Whether a node's height is within the lag limit of the tip known to its pool's majority.
+    """Whether a node's height is within the lag limit of the tip known to its pool's majority. If so, the node may
+    serve even though it reports syncing, because it must be fetching something other than new blocks.
 
-    A node that reports syncing at that height is fetching something other than new blocks, and may serve. To err on the
-    safe side, the time between probes widens the limit only once the block time is known.
+    Nodes are probed at different times, so the limit is widened by the blocks expected in between. While the block time
+    is unknown, it is not widened, because a guess could admit a node that really is behind.
     """
     if quorum.ceiling is None or quorum.oldest is None:
         return False
@@ -89,7 +91,8 @@ def _behind(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
 def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
     """Return a finding if the node claims a height far above the tip known to its pool's majority.
 
-    While the pool is stalled, the node is only degraded, because the majority may be the frozen side.
+    The node is marked down if the pool has enough voters to overrule it (`certain`) and is advancing. Otherwise it is
+    only degraded: if the pool has stalled, this node may be the only one that still follows the chain.
     """
     ceiling = quorum.ceiling
     at = sample.at
@@ -109,9 +112,10 @@ def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
 
 
 def _disagreement(sample: Sample, quorum: Quorum) -> Finding | None:
-    """Degrade a node that is far from the pool's only other voter, when nothing shows which of the two is wrong.
+    """Degrade a node whose height is far from that of the pool's only other voter, when either may be wrong.
 
-    The nodes' known tips are compared instead of their heights, so a node that reports its own lag does not disagree.
+    The comparison uses the chain tip that each node knows of. So a node at block 50 that reports syncing towards block
+    100 agrees with a node at block 100.
     """
     mine = quorum.votes[sample.node_id]
     other = next(vote for vote in quorum.votes.values() if vote is not mine)

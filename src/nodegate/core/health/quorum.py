@@ -34,8 +34,9 @@ MAX_UNTIMED_STALL = Seconds(3600.0)
 higher node is not believed if it leads by more blocks than the chain can add in this time."""
 
 DEFAULT_LEADER_STALL = Seconds(60.0)
-"""The stall limit in seconds for the nodes that set a pool's height, while the block time is unknown. It applies to the
-higher of two voters, and to trusted nodes that third parties have overtaken."""
+"""Seconds without a new block after which a node that sets its pool's height counts as stalled, while the block time is
+unknown. The higher of two nodes then no longer sets the height alone, and a trusted node that third parties have
+overtaken loses its vote."""
 
 
 DEFAULT_BLOCK_TIME = Seconds(0.1)
@@ -52,10 +53,10 @@ STALL_HEIGHTS = 2
 """Blocks that a node must be behind its pool to count as stalled. A single block may still be propagating."""
 
 MIN_TIMED_ADVANCES = 4
-"""The number of increases of a pool's height that must be observed before the estimated block time is used.
+"""The base number of increases of a pool's height that must be observed before the estimated block time is used.
 
-Two more are required per block of allowed lag: a lying node can speed up the pool's height over that range by siding
-first with the slowest node and then with the fastest.
+Two more are required for each block of allowed lag, to dilute false measurements. A lying node can move the pool's
+height from the slowest honest node's to the fastest one's, which looks like a series of quick blocks.
 """
 
 DEFAULT_SPREAD_HEIGHTS = 5
@@ -65,8 +66,8 @@ AVERAGED_ADVANCES = 10
 """The approximate number of measurements in the moving average of the block time, which follows a changing chain."""
 
 OUTLIER_FACTOR = 3.0
-"""The factor around the estimated block time to which a new measurement is clamped, so that a halt does not distort the
-estimate."""
+"""The factor by which one measured block interval may differ from the estimated block time. A measurement beyond that
+is clamped, so that a halt of the chain does not distort the estimate."""
 
 CATCH_UP_HEIGHTS = 10
 """Blocks behind its own reported tip beyond which a node is catching up, rather than waiting for the latest block."""
@@ -106,7 +107,8 @@ class Quorum:
     oldest: Instant | None = None
     """The probe time of the oldest vote."""
     leader: Sample | None = None
-    """The sample of the higher node, if there are exactly two voters and its lead is plausible."""
+    """The height sample of the higher node in a pool with exactly two voters, which may set the pool's height alone.
+    None in other pools, or if its lead is implausible."""
 
     @property
     def step(self) -> Seconds | None:
@@ -195,7 +197,8 @@ def _recent_samples(node_ids: Sequence[str], facts: ReconcileFacts) -> list[Samp
 def _max_trusted_stall(quorum: Quorum) -> Seconds:
     """Return the seconds for which trusted nodes may stall before third parties determine the pool's height.
 
-    A rough block time suffices here, so fewer measurements are required than usual.
+    Unless `max_stall` is set, the limit is a multiple of the block time. A rough estimate of that suffices, so it is
+    used after fewer measurements than other health checks require.
     """
     return replace(quorum, min_advances=MIN_TIMED_ADVANCES).stall_limit(STALL_STEPS) or Seconds(
         max(DEFAULT_LEADER_STALL, quorum.criteria.min_stall)
@@ -240,7 +243,7 @@ def _with_backups_advanced(
 
 
 def _has_vote(sample: Sample, quorum: Quorum) -> bool:
-    """True if the node is on the right chain and has not stalled behind the pool."""
+    """True if a node may vote on its pool's height: it is on the right chain, and has not stalled behind the pool."""
     view = quorum.view
     if view.chain is not None and sample.chain != view.chain and (sample.chain or quorum.criteria.chain):
         return False
@@ -251,9 +254,11 @@ def _has_vote(sample: Sample, quorum: Quorum) -> bool:
 
 
 def _leader(quorum: Quorum, electors: int) -> Sample | None:
-    """Return the higher of exactly two voters if its lead is plausible, and otherwise None.
+    """Return the higher of exactly two voters if its lead is plausible, so that it may set the pool's height alone.
+    Otherwise return None.
 
-    The two must be the only eligible voters, unless block timestamps prove that the lower one is outdated.
+    If the pool has further nodes that are not voting at present, block timestamps must also prove that the lower voter
+    is outdated.
 
     - `electors`: the number of eligible voters.
     """
@@ -281,11 +286,11 @@ def _leader(quorum: Quorum, electors: int) -> Sample | None:
 
 
 def _stalled_at(view: PoolView, samples: Sequence[Sample]) -> Instant | None:
-    """Return the latest time at which the pool is known to have stood still: probes then found at least half of its
-    nodes unchanged since the pool's height last changed.
+    """Return the latest time at which probes confirmed that the pool was not advancing: at least half of its nodes had
+    no new block since the pool's height last changed. Without a new confirmation, return the previous one's time.
 
-    If fewer are unchanged, the previous result is returned. Probe times are used instead of the present, because a
-    rarely probed node may have advanced since its last probe.
+    The result is a probe's time rather than the present, because a rarely probed node may have advanced since its last
+    probe.
     """
     if view.height is None or view.height_at is None:
         return view.stood_at
@@ -342,9 +347,11 @@ def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Qu
 def _advance(view: PoolView, height: int, at: Instant, *, catching_up: bool) -> PoolView:
     """Return the pool's state with its height set to `height`, and its estimated block time updated.
 
-    Only heights above all earlier ones enter the estimate: a lying node can push the pool's height back and forth
-    between the lowest and highest honest one, but not beyond. The first increase is skipped, because it is unknown when
-    the previous block arrived. So are increases while most voters are catching up, since their pace is not the chain's.
+    The block time is measured between increases of the height. These increases are not measured:
+
+    - A return to a height reached before, because a lying node can push the pool's height back and forth.
+    - The first increase, because it is unknown when the previous block arrived.
+    - Increases while most voters are catching up, because they advance faster than the chain.
     """
     if height == view.height:
         return view

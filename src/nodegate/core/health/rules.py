@@ -1,9 +1,11 @@
-"""Single-node health rules: the checks in `RULES`, each applied to one probe reading.
+"""Single-node health rules: checks of one probe's result that need no comparison with other nodes.
 
-A rule is enabled when its criterion is set. If the reading lacks a value that an enabled rule needs, that is a finding:
-an unreported value proves nothing. Three fields are exempt because whole kinds cannot report them: `claimed_tip` (most
-EVM nodes report a tip only while syncing; the pool's quorum covers them), `syncing` (no criterion requires it), and
-`height` for `max_stall` (kinds without heights cannot stall).
+A rule is enabled by its criterion, such as `min_peers`. A node that does not report the value which an enabled rule
+needs, such as its peer count, fails that rule. Three values may be missing, because whole kinds cannot report them:
+
+- `claimed_tip`: most EVM nodes report a tip only while syncing, so their lag is measured against the pool instead.
+- `syncing`: no criterion requires it.
+- `height`, for `max_stall`: kinds without heights cannot stall.
 """
 
 from __future__ import annotations
@@ -50,8 +52,10 @@ hours, while real networks began years ago."""
 
 HALTED_HEAD_AGE = Seconds(240.0)
 """The age in seconds of a node's latest block from which a network halt may explain why it reports itself unhealthy.
+The node is then only degraded, instead of down.
 
-All HORNET nodes report so after five minutes without a milestone; one minute less allows for clock skew.
+Every HORNET node reports itself unhealthy after five minutes without a milestone. This limit is a minute shorter, to
+allow for clock skew.
 """
 
 SYNCING_HEAD_AGE = Seconds(600.0)
@@ -92,7 +96,8 @@ def lagging(lag: int, criteria: Criteria, suffix: str = "", severity: Status = S
 
 
 def format_reasons(findings: Sequence[Finding]) -> tuple[str, ...]:
-    """Return the findings' texts, with syncing and the largest lag merged: `syncing, 40 blocks behind (limit 8)`."""
+    """Return the message of each of a node's health problems. Syncing and the largest lag are merged into one:
+    `syncing, 40 blocks behind (limit 8)`."""
     lags = sorted((each for each in findings if each.lag), key=lambda each: (-each.lag, len(each.text)))
     merged = [*(each for each in findings if each.rule == SYNCING), *lags[:1]]
     merged_text = ", ".join(each.text for each in merged)
@@ -120,7 +125,8 @@ def assess(
 
 
 def sync_progress(reading: Reading, criteria: Criteria, *, now: Instant) -> str:
-    """Describe how far a node is behind by its own report. The text is empty if the node seems to be current."""
+    """Describe how far a node is behind according to its own probe result. Return an empty string if it seems
+    current."""
     if reading.height is None:
         return ""
     facts = RuleInput(reading, criteria, now, None, is_advancing=False)
@@ -184,8 +190,8 @@ def _syncing(facts: RuleInput) -> Finding | None:
 def _healthy(facts: RuleInput) -> Finding | None:
     """Return a finding if the node reports itself unhealthy.
 
-    With an old latest block the node is only degraded: the whole network may be halted, and the pool rules show whether
-    it has stalled alone. Otherwise it is down, because something else is wrong, such as having no peers.
+    The node is normally marked down. If its latest block is old, it is only degraded, because the whole network may
+    have halted. The comparison with its pool's height still marks it down if it is the only one that has stalled.
     """
     if facts.reading.healthy is not False:
         return None

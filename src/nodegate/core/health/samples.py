@@ -31,8 +31,8 @@ class Sample(NamedTuple):
 
 
 def sample_of(observation: Observation, old: NodeHealth | None, clock_error: float) -> Sample | None:
-    """Extract a node's height and related values from a probe result; None without a plausible height. `old` is the
-    node's previous health, which tells how long the height has been unchanged."""
+    """Extract a node's height, known tip and block timestamp from a probe result; None without a plausible height.
+    `old` is the node's previous health, which records since when the height has been unchanged."""
     reading = observation.outcome
     if isinstance(reading, Failure) or (height := plausible_height(reading.height)) is None:
         return None

@@ -1,7 +1,8 @@
 """Keeps network-wide problems from counting against individual beacon nodes.
 
-A beacon node measures its lag from the clock, and its finality from its head. So empty slots, or a network that does
-not finalize, make every node look faulty. A node counts as faulty only if it does worse than others in its pool.
+A beacon node's lag is the distance from its head to the current slot by the clock, and its finalized epoch must be
+close to its head. So empty slots, or a network that does not finalize, make every node look faulty. A node counts as
+faulty only if it does worse than others in its pool.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ class Network(NamedTuple):
     head: int
     """The latest head slot that a trusted node, or enough third parties, have reached."""
     finalized: int | None
-    """The latest finalized epoch confirmed by nodes whose finality is recent; None if there is none."""
+    """The latest finalized epoch that the pool's nodes confirm. Nodes whose finality is far behind their head are
+    ignored, so it is None while the network does not finalize."""
 
 
 def network_of(quorum: Quorum, observations: Mapping[str, Observation]) -> Network | None:

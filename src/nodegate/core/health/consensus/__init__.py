@@ -1,17 +1,22 @@
 """Fork detection and spot checks: compares the data that a pool's nodes return. Pure; see
 docs/concepts/health-checks.md.
 
-In a *round*, the daemon fetches the same blocks from a pool's nodes. A *spot check* also compares their logs, receipts
-and state. `schedule` chooses a round's nodes, and `votes` compares their blocks. `samples` chooses the
-blocks whose data `spot_checks` compares. `disputes` decides when a failure has lasted too long for a reorg, `doubts`
-keeps differences that prove nothing, and `history` tracks the finalized chain. `pool` combines them.
+In a *round*, the daemon fetches the same blocks from a pool's nodes. It does not reuse the results of health probes,
+whose different ages would look like a fork after every reorg. A *spot check* also compares logs, receipts and state.
 
-Between rounds, `capabilities` learns how far back EVM nodes have logs (`log_retention`), and whether they honour the
-block parameter (`block_parameter`).
+- `pool`: plans and evaluates the rounds
+- `schedule`: chooses a round's nodes
+- `votes`: compares block hashes
+- `samples`, `spot_checks`: choose the blocks of a spot check, and compare their data
+- `object_state`: the spot check for IOTA Rebased
+- `disputes`: decides when a node has differed for longer than a reorg can explain
+- `doubts`: tracks differences that prove no node wrong
+- `history`: tracks the finalized chain
 
-On IOTA Rebased, `object_state` is the spot check, and `owner_indexes` learns between rounds which nodes list old
-objects.
+Other tests run between rounds:
 
-A round fetches the blocks itself, instead of reusing probe results. Results of different ages would show a fork after
-every reorg.
+- `capabilities`: schedules the next two tests for EVM nodes
+- `log_retention`: how far back a node has logs
+- `block_parameter`: whether a node honours the block parameter
+- `owner_indexes`: whether an IOTA Rebased node can list old objects by owner
 """

@@ -1,8 +1,9 @@
-"""Detects whether an EVM node honours the block parameter, by reading the balances of an account that collects fees.
+"""Detects EVM nodes that ignore the block parameter of a state read, and return their latest state instead.
 
-A node is suspected if it returns the account's latest balance when asked for the balance at the chain's first block.
-The suspicion is confirmed if the node reports a different balance for a recent block, or if the supposed balance at the
-first block changes between two probes.
+A probe reads the balance of an account that collects fees, and so keeps changing. A node is suspected if its balance
+for the chain's first block equals its latest balance. If it returns another balance for a recent block, it honours the
+parameter only for recent blocks. Otherwise, if the first block's balance changes between two probes, it ignores the
+parameter altogether.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ from dataclasses import dataclass
 from nodegate.common.model import Balances, BlockParameter
 
 RECENT_MARGIN_BLOCKS = 16
-"""The safety margin in blocks when a probe reads an old balance: it reads this far above the oldest state that all
-nodes keep, so that the state is not pruned while the chain advances."""
+"""The safety margin, in blocks, that keeps a probe of an old balance away from state that is about to be pruned. For
+example, if nodes keep the state of 128 blocks, the probe reads the balance 112 blocks below the head."""
 
 
 def recent_block(head: int, recent_state: int) -> int:

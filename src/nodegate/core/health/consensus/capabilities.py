@@ -66,7 +66,8 @@ class NodeCapabilities:
     due_at: float = -inf
     """The time at which the node's next capability probe is due."""
     searched_at: float = -inf
-    """The time at which a search for the node's oldest logs last ended, updated at most once per `SEARCH_INTERVAL`."""
+    """The time at which a search for the node's oldest logs last ended. It determines when a search that found no logs
+    is repeated, and is updated at most once per `SEARCH_INTERVAL`."""
 
     @classmethod
     def of(cls, limit: LogLimit | None, block_parameter: BlockParameter | None) -> NodeCapabilities:
@@ -126,10 +127,10 @@ class Capabilities:
     def due(
         self, candidates: Sequence[Candidate], in_flight: Collection[str], now: Instant
     ) -> list[Candidate]:
-        """Return the nodes whose capability probes should start now.
+        """Return the nodes whose probes of log retention and of the block parameter should start now.
 
-        In a new pool only one node is probed at first. Once a binary search has found that node's oldest logs, the
-        other nodes usually need only be asked for the same logs.
+        In a new pool only one node is probed at first, because finding its oldest logs takes a costly binary search.
+        For the other nodes, it is then usually enough to check that they return those logs too.
         """
         members = [each for each in candidates if each.node.kind == "evm" and _can_afford(each.node)]
         idle = [each for each in members if each.node.id not in in_flight]

@@ -1,5 +1,5 @@
-"""Hysteresis for comparisons between nodes: a difference counts only once it outlasts an ordinary reorg or a slow
-index."""
+"""Hysteresis for comparisons between nodes. A node whose data differs from the others' is ejected only once the
+difference has lasted longer than an ordinary reorg or slow indexing can explain."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.votes import Result
 
 RECHECK_DELAY = Seconds(3.0)
-"""Seconds until a comparison that a node has failed is repeated. It is also the default grace period before the failure
-counts, because blocks take time to reach all nodes."""
+"""Seconds until the daemon compares a pool's nodes again after one has returned different data. By default, a node must
+also differ for this long before its health is affected, because blocks take time to reach all nodes."""
 
 REPEATED_RECHECK_DELAY = Seconds(1.0)
 """The shortened grace period in seconds before a node is ejected for wrong data, if it has just failed the same check
@@ -35,12 +35,12 @@ MAX_PROPAGATION = Seconds(6.0)
 block for one block time, up to this cap, without being ejected."""
 
 MAX_LEAD_GRACE = Seconds(6.0)
-"""The most extra seconds of grace for a forked node that is ahead of the majority, and so may have seen a reorg first.
-The time is capped because a wrong fork may also grow faster."""
+"""The most seconds by which a forked node's ejection is postponed because the node is ahead of the majority, and so may
+merely have seen a reorg first. The delay is capped because a node on a wrong fork can be ahead too."""
 
 MIN_EJECTION = Seconds(5.0)
-"""Seconds without a failure after which a node ejected for wrong data returns, provided that it passes the check. The
-time doubles with each relapse."""
+"""Seconds for which a node stays ejected after it last returned wrong data. It must also pass the check that it had
+failed. The time doubles with each of the node's recent earlier ejections."""
 MAX_EJECTION = Seconds(600.0)
 """The most seconds that a responding node stays ejected after its last failed check. Once a node has been back in
 service for this long, its earlier ejections no longer lengthen the next one."""
@@ -72,11 +72,12 @@ class Dispute:
     head: int = 0
     """The height of the node's latest block at the first failure."""
     may_be_late: bool = False
-    """True if slow indexing on the node can explain the failure, which lengthens the grace period."""
+    """True if the node may merely be slow to index a new block's data. It then gets more time before it is ejected."""
     is_repeated: bool = False
-    """True if the node failed the same check for another block just before, which can shorten the grace period."""
+    """True if the node failed the same check for another block just before. It may then be ejected sooner."""
     due_at: float = inf
-    """The time at which the grace period ends, as estimated at the latest failure."""
+    """The time from which a further failure of the check affects the node's health, as estimated at the latest
+    failure."""
     confirmed: bool = False
     """True once the failures have outlasted the grace period, and so affect the node's health."""
 
@@ -105,8 +106,8 @@ class Progress:
         if dispute.mismatch.check is Check.FORK:
             return self._fork_grace(node_id, dispute)
         if dispute.mismatch.check is Check.FINALITY and self.heads[node_id] <= dispute.head:
-            # The node calls its head finalized, which may be true on an idle chain. So the grace period does not end
-            # until the node has advanced.
+            # The node is suspected of returning its head for the `finalized` tag. On an idle chain, the head may really
+            # be finalized. So the node is not ejected until it repeats the fault at a greater height.
             return inf
         if dispute.may_be_late:
             return INDEX_GRACE
@@ -125,15 +126,16 @@ class Progress:
         if dispute.mismatch.decided and self.is_conclusive:
             return 0.0
         grace = self._depth_grace(dispute.height, head)
-        # The grace period grows by one block time per block of the node's lag or lead, because the node sees a reorg
-        # that much after or before the majority. If no hash has a majority, the gap between the highest and the lowest
-        # node counts as the lag.
+        # A node that is N blocks behind or ahead of the majority sees a reorg about N block times later or earlier, so
+        # it may differ for that much longer. If no block hash has a majority, the height gap between the highest and
+        # the lowest node is used as the lag.
         block_time = self.block_time or RECHECK_DELAY
         if dispute.mismatch.decided:
             lag = head - own
         else:
             lag = max(self.heads.values()) - min(self.heads.values())
-        # Being ahead does not excuse a different finalized block, because no reorg replaces one.
+        # A node that is ahead normally gets extra time before its ejection, because it may have seen a reorg first. It
+        # gets none if it differs on a finalized block, which no reorg can replace.
         lead = 0 if self._is_finalized(dispute.height) else own - head
         return grace + max(0, lag) * block_time + min(max(0, lead) * block_time, MAX_LEAD_GRACE)
 
@@ -160,9 +162,9 @@ class Progress:
 class Disputes:
     """The comparisons that a pool's nodes are failing, and the nodes' recent ejections.
 
-    A dispute is about one node and one check. It opens with a failure, and is confirmed once failures have continued
-    for its grace period; until then it does not affect the node's health. A round without a failure need not close it:
-    see `_hold`. In particular, an ejected node cannot return by not responding, and each relapse doubles its ejection.
+    A *dispute* is one node's series of failures of one check, such as the comparison of block hashes. It affects the
+    node's health only once it has lasted for a grace period. It can outlive the last failure (see `_hold`), so that an
+    ejected node cannot return to service simply by not responding.
     """
 
     open: Mapping[Key, Dispute] = field(default_factory=dict)
@@ -265,7 +267,8 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
     )
     if old is None:
         return fresh
-    # An ejected node keeps its original reason, because an alert has already quoted the text.
+    # If the node is already ejected, only the time of its latest failure is updated. The description of its fault stays
+    # the same, because an alert has already quoted it.
     if old.ejects:
         return replace(old, failed_at=now)
     if old.confirmed and not (fresh.may_be_late and fresh.mismatch.decided):
@@ -292,7 +295,7 @@ def _persists(old: Dispute, results: Mapping[int, Result]) -> bool:
         return old.mismatch.check is Check.FORK and bool(higher) and all(each.mismatch for each in higher)
     if result.mismatch is None:
         return False
-    # The disagreement is still the same one if either this node or the other nodes have kept their block hash. Only a
-    # change on both sides restarts the grace period.
+    # A node is ejected only if one disagreement lasts. It counts as the same disagreement if either this node or the
+    # other nodes still return the same block hash as in the previous comparison.
     has_stayed = result.actual is not None and result.actual == old.actual
     return has_stayed or result.expected == old.expected

@@ -1,8 +1,8 @@
-"""A pool's finalized history: the latest finalized block, and an identity that changes when that block is replaced.
+"""Tracks a pool's finalized chain, and detects when it is replaced, as by the reset of a development network.
 
-The persistent cache relies on this invariant: under one identity, a finalized block never changes. When the nodes
-contradict it, the pool gets a new identity, under which no earlier entry is found. While it is unclear whether they
-lag or were reset, the history is not current, and the pool publishes neither an identity nor a finalized block.
+The persistent cache stores its entries under an *identity*, a digest that names the finalized chain. If the nodes
+contradict a finalized block, the pool gets a new identity, so that no earlier entry is found. While it is unclear
+whether the nodes were reset or merely lag, the daemon publishes neither an identity nor a finalized block.
 """
 
 from __future__ import annotations
@@ -52,8 +52,9 @@ class History:
         """Compare the remembered first and finalized blocks with the nodes' current hashes, and return the updated
         history.
 
-        If they match, the history is confirmed. If the chain was reset, the history gets a new identity, which
-        invalidates the persistent cache. While the nodes may merely lag, it is marked as not current.
+        If the hashes match, the history is confirmed. If the chain was reset, the history gets a new identity, which
+        invalidates the persistent cache. If the nodes are below the finalized block, they may merely lag, so the
+        history is left unconfirmed for a few comparison rounds before a reset is assumed.
 
         - `chain`: the pool's chain id, from which the first identity is derived.
         - `agreed`: the majority's hash by height, from a round that has queried `self.heights`.
@@ -80,7 +81,8 @@ class History:
             return replace(self, is_doubted=True, is_current=self.is_current and final.height not in agreed)
         if final.height in agreed:
             return _new(origin, self.identity, head.hash)
-        # No hash contradicts the history, so the nodes have merely pruned the finalized block.
+        # The nodes do not return the remembered finalized block, but no hash suggests a reset of the chain. They are
+        # assumed to have pruned that block, so the remembered chain stays valid.
         return replace(self, is_current=True, is_doubted=False, suspensions=0)
 
     def _suspended(self) -> History:

@@ -1,7 +1,8 @@
-"""Searches for the oldest block whose logs an EVM node returns. Some nodes return `[]` before their retention limit.
+"""Finds the oldest block whose logs an EVM node returns. Some nodes silently return `[]` for logs they have pruned.
 
-The search bisects the chain. It reports a limit only with proof that the node omits the logs of some block, since the
-early blocks of most chains have none. Afterwards two blocks are watched: the oldest with logs, and the newest without.
+The method is a binary search over the chain. An empty result alone does not count as pruning, since the early blocks of
+most chains have no logs: the node must omit logs that are known to exist. Once the boundary is found, later probes
+recheck only one block on each side of it.
 """
 
 from __future__ import annotations
@@ -25,11 +26,13 @@ class LogLimit:
     """The node's height when its oldest logs were found. It is set only for a node that prunes continuously, to
     estimate how much it has pruned since."""
     moves: bool = False
-    """True if the node is assumed to prune continuously, so that the limit keeps its distance from the head."""
+    """True if the node is assumed to prune continuously, so that its oldest logs stay a fixed number of blocks below
+    its head."""
 
     @classmethod
     def at_floor(cls, floor: int) -> LogLimit:
-        """Return the limit of a node that has all logs from `floor` on, the first block for which it has receipts."""
+        """Return the log retention limit of a node that has all logs from the height `floor` on. A height of 0 or 1
+        means that it has pruned nothing."""
         if floor <= 1:
             return cls()
         return cls(first=floor)
@@ -65,7 +68,7 @@ class LogSearch:
     floor: int = 1
     """The height of the oldest block that the node claims to have."""
     head: int = 0
-    """The node's height when the current search or check began."""
+    """The node's height when the current search for its oldest logs, or the recheck of an earlier result, began."""
     has_moved: bool = False
     """True if the node has lost logs that it returned earlier, which shows that it keeps pruning."""
 
@@ -130,8 +133,8 @@ class LogSearch:
                 stride=1 if has_moved else self.head,
                 has_moved=has_moved,
             )
-        # The query for logs that another node has returned was inconclusive on this node. So the oldest logs that this
-        # node itself has returned are checked next.
+        # This node was asked for old logs that another node has, and its response shows neither that it has them nor
+        # that it has pruned them. So the next query falls back to the oldest logs that it has returned itself.
         if self.witness is not None and self.witness != witness:
             return replace(self, checks=(self.witness,))
         # If an earlier full search found no logs at all on this node, its result is kept instead of searching again.

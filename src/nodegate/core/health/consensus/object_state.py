@@ -27,8 +27,8 @@ from nodegate.core.health.consensus.votes import Electorate, Result, short_hash
 from nodegate.core.health.formats import format_number
 
 MIN_DEPTH = 50
-"""The minimum number of checkpoints below every node's head at which objects are sampled for comparison; a larger
-`max_lag` replaces it. One URL may lead to several servers, some of which lag behind the reported height."""
+"""Objects for comparing nodes are taken from a checkpoint at least this far below every node's head, or `max_lag` below
+if that is more. The margin is needed because a node's URL may lead to several servers, some of which lag."""
 
 MAX_SAMPLE_AGE = Seconds(2 * INDEX_GRACE)
 """The most seconds for which the objects of one checkpoint are reused to recheck a node that got them wrong. Newer

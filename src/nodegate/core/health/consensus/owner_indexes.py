@@ -1,7 +1,8 @@
 """Schedules and records the tests of whether IOTA Rebased nodes can list old objects by owner.
 
-A node that was restored from a snapshot has all objects, but may find by owner only those that have changed since.
-Other nodes, the witnesses, name old objects for it to list. A node that fails is not faulty, and stays up.
+A node that was restored from a snapshot has all objects, but its lists of an account's objects may omit those that have
+not changed since the snapshot. A test gets old objects from other nodes, and looks for them in the tested node's lists.
+A node that omits them is not faulty, and stays up.
 """
 
 from __future__ import annotations
@@ -32,8 +33,8 @@ ROUNDS_PER_TEST = 2
 routine comparison of the nodes' blocks."""
 
 MAX_METERED_INTERVAL = Seconds(3600.0)
-"""The cut-off for leaving providers with small quotas out of the tests of listing objects by owner: a provider's quota
-must allow at least one comparison with other nodes in this many seconds."""
+"""A provider with a small quota takes no part in the tests of listing objects by owner. A quota counts as small if it
+allows less than one comparison with other nodes in this many seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,14 +49,16 @@ class OwnerIndex:
     repeats: int = 0
     """The number of tests since the result last changed. Each doubles the delay until the next test."""
     misses: int = 0
-    """The total number of the node's inconclusive tests. It rotates the choice of the nodes that supply the next test's
-    expected objects."""
+    """The number of this node's tests that were inconclusive. Other nodes supply the objects that a test expects, and
+    this count rotates their choice, so that one unresponsive node cannot block all tests."""
     due_at: float = -inf
 
     def holds_for(self, reading: Reading) -> bool:
-        """Whether the test result still applies, because the node's indexes begin at the same checkpoint as before.
+        """Whether the result of a node's index test is still valid after the health probe `reading`. It is invalid if
+        the node's indexes now begin at another checkpoint, because they have been rebuilt.
 
-        An unknown start counts as unchanged: it becomes unknown when the node prunes that checkpoint.
+        If the probe cannot determine where they begin, as happens once the node prunes that checkpoint, the result
+        stays valid.
         """
         return reading.first_indexed in {None, self.first_indexed}
 
@@ -70,7 +73,8 @@ class IndexTest(NamedTuple):
     misses: int
     """The number of the node's earlier tests that were inconclusive."""
     min_delay: float
-    """Seconds until the quotas of the providers involved allow the node's next test."""
+    """The minimum seconds until this node's next test, so that neither it nor the nodes that it is compared with exceed
+    a provider's quota."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,8 +135,9 @@ class OwnerIndexes:
         has_gap = not all(listed.values())
         is_conclusive = has_proof != has_gap
         passes = has_proof if is_conclusive else old.passes
-        # An inconclusive test is repeated without backoff while the nodes that supply the expected objects may turn out
-        # to have older history than probes have found so far.
+        # The delay between a node's tests normally doubles while the result is unchanged. It stays short if there is no
+        # result yet and probes are still finding out how much history the reference nodes have: older objects from them
+        # may soon make the test conclusive.
         is_early = passes is None and any(each.reading.may_have_more for each in test.witnesses)
         repeats = old.repeats + 1 if passes == old.passes and old.due_at > -inf and not is_early else 0
         new = OwnerIndex(
@@ -177,10 +182,11 @@ def confirmed(named: Mapping[str, Collection[OldObject]], trust: Trust) -> set[O
 def _witnesses_for(
     member: Candidate, ranked: Sequence[Candidate], misses: int, trust: Trust
 ) -> list[Candidate]:
-    """Choose the nodes that supply the old objects which `member` must list: one trusted node, or the nodes of several
-    owners.
+    """Choose the reference nodes for testing whether the node `member` lists old objects by owner. They supply the
+    expected objects, and are either one trusted node or several independent third parties.
 
-    The first choice rotates with each inconclusive test, so that an unresponsive node cannot block the tests.
+    The choice rotates with `misses`, the number of inconclusive tests, so that an unresponsive node cannot block all
+    tests.
     """
     chosen = witnesses([each for each in ranked if each is not member], trust)
     if not chosen:

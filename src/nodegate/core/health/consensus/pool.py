@@ -52,21 +52,22 @@ MAX_DISPUTED_HEIGHTS = 3
 """The most heights that one comparison round queries again because nodes' hashes differed there."""
 
 SLOW_ROUND_DURATION = Seconds(2.0)
-"""Seconds that a comparison round takes with nodes 300 ms away. No routine round starts within this time before an
-ejection is due, because it would delay the round that confirms the ejection."""
+"""Seconds that one comparison of a pool's nodes takes if they are 300 ms away. Ejecting a node takes a last comparison
+when its grace period ends. To avoid delaying that one, no routine comparison starts this shortly before it."""
 
 MAX_SPOT_INTERVAL = Seconds(12.0)
-"""The most seconds after a spot check until the next is due. Chains with a shorter block time get up to one per
-block."""
+"""The cap, in seconds, on the interval between spot checks of a pool's data. Below it, the interval is the chain's
+block time."""
 
 
 def candidates_of(
     nodes: Sequence[Node], facts: ReconcileFacts, with_clients: Container[str] = ()
 ) -> list[Candidate]:
-    """Return the nodes whose data can be compared, each with its latest probe result.
+    """Return the healthy nodes whose data can be compared, each with its latest probe result.
 
-    Drained nodes are left out, which lets an operator overrule a wrong majority. So are trusted nodes that have
-    stalled. Ejected nodes are included, because `facts` has the health from probes alone.
+    Drained nodes are left out, so an operator can overrule a wrong majority by draining it. Trusted nodes are left out
+    while they have stalled and the pool follows its third parties. Nodes that were ejected for wrong data are included,
+    so that they can recover: the health in `facts` comes from probes alone.
     """
     found = []
     for node in nodes:
@@ -111,8 +112,8 @@ class PoolState:
     invariants hold after each round:
 
     - The head, safe and finalized blocks come only from nodes that are neither forked in that round nor ejected.
-    - A node that fails a check stops being a source for caches at once, whereas its ejection waits for a grace period.
-    - An ejected node is still compared, because that is how it returns.
+    - A node that fails a check stops being a source for caches at once, but is ejected only after a grace period.
+    - An ejected node is still compared, so that it can return to service once its data is correct.
     """
 
     disputes: Disputes = field(default_factory=Disputes)
@@ -121,7 +122,7 @@ class PoolState:
     schedule: Schedule = field(default_factory=Schedule)
     head: BlockRef | None = None
     compared: frozenset[str] = frozenset()
-    """The ids of the nodes whose block hashes have been compared at least once. `disputes` records any failures."""
+    """The ids of the nodes whose block hashes have been compared with the pool's at least once, whatever the result."""
     has_finality: bool = False
     """True once the nodes have reported a `finalized` block, so that finality need not be assumed from depth."""
     conflicts: frozenset[tuple[int, str]] = frozenset()
@@ -130,7 +131,8 @@ class PoolState:
     spot: SpotCheck | None = None
     """The blocks that the latest spot check has used."""
     indexed: tuple[samples.IndexedBlock, ...] = ()
-    """The latest blocks on whose logs or receipt the nodes agreed, newest first."""
+    """The latest blocks for which a spot check found the same logs or receipt on all nodes, newest first. A node that
+    later lacks this data has lost it, and is not merely slow to index."""
     has_stray_blooms: bool = False
     """True if the chain's logs blooms are unreliable: no node has returned logs for a block whose bloom shows some."""
     has_just_ejected: bool = False
@@ -140,7 +142,8 @@ class PoolState:
     def consensus(self, candidates: Sequence[Candidate]) -> Consensus:
         """Return the pool's agreed blocks and each node's check results, for use by the rest of the gateway.
 
-        Providers that count calls are rarely checked, so they count as verified until they fail a check.
+        A node normally counts as verified once it has been compared and fails no check. A provider with a quota is
+        rarely compared, so it counts as verified even before its first comparison.
         """
         mismatches: dict[str, tuple[Mismatch, ...]] = {}
         for (name, _), dispute in sorted(self.disputes.open.items()):
@@ -193,9 +196,9 @@ class PoolState:
         heads = conflicting_heads([each for each in candidates if each.node.id not in disputed])
         conflicts = frozenset((height, each) for height, hashes in heads.items() for each in hashes.values())
         if pending:
-            # While a node is failing a check, comparisons repeat at a fixed interval, since repeating a tied vote
-            # sooner would decide nothing. One starts early only at these deadlines, when an outvoted node is due for
-            # ejection.
+            # While a node's data differs, the nodes are compared again at a fixed interval. An extra comparison runs
+            # when an outvoted node's grace period ends, so that it is ejected on time. Tied votes eject nobody, and so
+            # set no deadline.
             deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
             # A comparison starts at once when a node is due for ejection. A second one may follow right after it, in
             # case a reorg has made the first inconclusive.
@@ -274,10 +277,10 @@ class PoolState:
 
     def ejects_by_blocks(self, planned: Round, reports: Mapping[str, BlockReport]) -> bool:
         """Whether the block hashes of this comparison round suffice to eject a node. The daemon then ejects it at once,
-        without first comparing logs, receipts and balances.
+        and skips the round's spot check of logs, receipts and balances.
 
-        Always False right after an ejection, or an owner with many forked nodes could keep postponing those
-        comparisons.
+        Always False if the previous round has ejected a node. Otherwise an owner could avoid all spot checks by forking
+        one node after another.
         """
         blocks = {block for report in reports.values() for block in report.hashes.items()}
         all_agree = len(blocks) == len(dict(blocks))
@@ -312,10 +315,10 @@ class PoolState:
         return spot, [each for each in members if _has_blocks(reports[each.node.id].hashes, spot)]
 
     def _recheck(self, last: SpotCheck, new: SpotCheck, agreed: Mapping[int, str]) -> SpotCheck:
-        """Return the new spot check, changed to reuse the blocks on which nodes differed in the last one.
+        """Return the planned spot check `new`, changed to reuse the blocks on whose data the nodes differed in `last`.
 
-        Reusing a block gives slow indexes time to catch up. Undisputed blocks are not reused, because an empty one
-        would hide a node's fault for as long as it is kept.
+        Asking for the same block again reveals whether a node was merely slow to index it. A block on which the nodes
+        agreed is not reused: it may be empty, and then cannot reveal missing data.
         """
         disputed = {
             check
@@ -410,7 +413,11 @@ class PoolState:
         results: Sequence[votes.Result],
         is_partial: bool,
     ) -> PoolState:
-        """Record what a spot check shows about the chain: a block on whose data the nodes agree, or unreliable blooms.
+        """Return the state updated with what a spot check has revealed about the chain.
+
+        If the nodes agree on a block's logs or receipt, the block is remembered, to detect later that a node has lost
+        this data. If no node returns logs although the block's bloom indicates some, the chain's blooms are marked as
+        unreliable.
 
         - `is_partial`: whether the pool is too large for a round to cover all its nodes.
         """

@@ -17,8 +17,11 @@ MAX_STATE_DEPTH = 16
 """The maximum depth in blocks below the head at which balances are compared. Even pruned nodes have that state."""
 
 MAX_INDEXED_AGE = 32
-"""The number of blocks after which the next block that passes a spot check is always remembered, to detect later that a
-node has lost its data. Before that, a block without logs, or whose logs fewer nodes have returned, is skipped."""
+"""The age, in blocks, at which the newest reference block for detecting lost logs counts as outdated.
+
+The daemon remembers blocks that have passed a spot check, so that it can later notice if a node has lost their data. It
+normally passes over poor references, such as blocks without logs, but accepts them once its newest one is this old.
+"""
 
 MAX_INDEXED_BLOCKS = 3
 """The number of blocks from passed spot checks that are remembered, to detect later that a node has lost their logs or
@@ -56,8 +59,8 @@ def with_indexed(
 ) -> tuple[IndexedBlock, ...]:
     """Add a block that has passed a spot check to those remembered for detecting lost logs and receipts, newest first.
 
-    While the last remembered block is recent, a less useful one is skipped: one without logs, or one for which some of
-    the same nodes have not returned logs.
+    The new block is not added if it is a worse reference than a recent remembered one: if it has no logs, or if a node
+    that returned logs for the remembered block has returned none for the new one.
 
     - `is_partial`: whether the round covered only part of a large pool, so that absent nodes are expected.
     """
@@ -84,11 +87,13 @@ def canonical_samples(
 
 
 def _confirmed(copies: Mapping[str, BlockSample], trust: Trust) -> BlockSample:
-    """Merge the nodes' copies of one block into a sample that a spot check can rely on.
+    """Merge the nodes' copies of one block into the reference against which a spot check tests their logs and receipts.
 
-    A logs bloom can get nodes ejected, so it must come from a header that matches its hash, or win the nodes' vote.
+    A node can be ejected if its logs do not fit the block's logs bloom, so a forged bloom must not be used. The bloom
+    is taken from a header that matches the block's hash, or else chosen by a vote of the nodes.
     """
-    # Node implementations differ in whether a block lists system transactions, and in whether those have receipts.
+    # The nodes vote on which of the block's transactions gets its receipt checked. If trusted nodes disagree, none is
+    # checked: only some node implementations list system transactions, or have receipts for them.
     transactions = {name: each.transaction for name, each in copies.items()}
     is_disputed = len({each for name, each in transactions.items() if trust.is_trusted(name)}) > 1
     transaction = None if is_disputed else trust.elect(transactions)
@@ -103,10 +108,11 @@ def _confirmed(copies: Mapping[str, BlockSample], trust: Trust) -> BlockSample:
 def without_unlisted_receipts(
     sample: BlockSample, reports: Mapping[str, BlockReport], responses: Mapping[str, Mapping[Check, Evidence]]
 ) -> dict[str, Mapping[Check, Evidence]]:
-    """Return the spot check's responses without the missing receipts that are excusable.
+    """Return the nodes' responses to a spot check, without the null receipts that must not count as faults.
 
-    A node need not have the sampled transaction's receipt if its own copy of the sampled block suggests another
-    transaction. The sampled one could be a system transaction, which some node implementations omit.
+    A spot check asks every node for the receipt of one transaction of the block `sample`. That may be a system
+    transaction, which some node implementations omit. So a null is ignored if the node's own copy of the block would
+    have led to the choice of another transaction.
     """
     checked = dict(responses)
     for name, by_check in responses.items():

@@ -12,8 +12,8 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.quorum import FULL_QUORUM
 
 ROUND_INTERVAL = Seconds(3.0)
-"""Seconds between two rounds that compare a pool's nodes. Including the recheck, a node that returns wrong data is
-ejected within ten seconds, even if a reorg makes one round inconclusive."""
+"""Seconds between two comparisons of a pool's nodes. A node with wrong data must normally fail two of them, so it is
+ejected within ten seconds even if a reorg makes one inconclusive."""
 
 IDLE_ROUND_INTERVAL = Seconds(30.0)
 """Seconds between two comparison rounds in an idle pool. The first client request ends the wait."""
@@ -25,8 +25,8 @@ MAX_ROUND_NODES = 100
 """The most nodes that one round compares. The nodes of larger pools take turns."""
 
 IDLE_ROUND_NODES = 25
-"""The usual limit on nodes without clients in a large pool's comparison round, while other nodes have clients. An
-unused node's faults do no harm yet, and a smaller round finds the busy nodes' faults sooner."""
+"""The usual limit on the unused nodes in one comparison of a large pool's data, while other nodes serve clients.
+Leaving out unused nodes, whose faults do no harm yet, gets the serving nodes checked more often."""
 
 MIN_ROUND_VOTERS = 9
 """The number of places reserved for trusted nodes when a pool with third parties is too large to compare all its nodes
@@ -37,8 +37,8 @@ MAX_WITNESSES = 3
 three, two can outvote a wrong one."""
 
 CALLS_PER_ROUND = 12
-"""The approximate number of calls that one comparison round sends to each node. A provider is checked that many times
-less often than it is probed, so that checks take as much of its quota as probes do: 1 %."""
+"""The approximate number of calls that one comparison round sends to each node. A provider with a quota takes part in
+about one round per this many health probes, so that comparisons use the same share of its quota as probes do: 1 %."""
 
 MIN_METERED_INTERVAL = Seconds(60.0)
 """The minimum average seconds between two data comparisons that include a provider which limits or charges for calls.
@@ -49,8 +49,8 @@ RESERVED_ROUNDS = 3
 provider can still break a tie or recheck a failure."""
 
 MAX_BUDGET_ADVANCE = Seconds(6 * 3600.0)
-"""The cap on a new provider's initial allowance for data comparisons, as the seconds in which that allowance would
-accrue from its quota. A provider whose quota is too small must wait for its first comparison."""
+"""The cap on the quota that a new provider may spend on data comparisons in advance, in seconds' worth of its budget
+for them. If one comparison costs more than that, the provider's first comparison waits until enough has accrued."""
 
 
 class Candidate(NamedTuple):
@@ -76,7 +76,8 @@ class Schedule:
     ) -> list[Candidate]:
         """Choose the nodes of the next comparison round among those whose quota allows one.
 
-        In a large pool, enough voters come first, then the suspected nodes, then those that have waited longest.
+        If there are more than fit into a round, places go first to a few trusted nodes and distinct owners, which a
+        vote with third parties needs. Next come the nodes suspected of wrong data, then those that have waited longest.
         """
         budgets = {each.node.id: self._rounds_left(each.node, now) for each in candidates}
         needed = 1 if suspects else RESERVED_ROUNDS + 1
@@ -108,13 +109,14 @@ class Schedule:
     def without_idle_third_parties(
         self, candidates: Sequence[Candidate], trust: Trust, now: Instant, *, has_spot_check: bool
     ) -> Sequence[Candidate]:
-        """Return the candidates for a routine round, leaving out recently checked third parties that have no clients.
+        """Return the nodes for a routine comparison round, leaving out recently checked third parties that have no
+        clients.
 
-        Their owners pay for the traffic, and their votes are not needed while at least two trusted nodes check each
+        This saves their owners traffic. It applies only if at least two trusted nodes without a quota can check each
         other.
 
-        - `has_spot_check`: whether the round includes a spot check. An idle third party waits for one, or it could miss
-          every spot check of a slow chain.
+        - `has_spot_check`: whether the round also compares logs, receipts and state. An idle third party joins only
+          such rounds, because it could otherwise miss all of them on a slow chain.
         """
         trusted = sum(
             trust.is_trusted(each.node.id) and not metered_interval(each.node) for each in candidates
@@ -173,9 +175,11 @@ def _voters(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
 
 
 def witnesses(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
-    """Choose the nodes that supply reference data for a test: a few trusted nodes, or else one each of a few owners.
+    """Choose the nodes that supply the data against which other nodes are tested: a few trusted nodes or, if there are
+    none, a few third parties with distinct owners.
 
-    Providers that count calls are chosen last. The list is empty if there are too few owners to confirm a claim.
+    Providers with a quota are chosen last. The list is empty if the third parties are too few to confirm each other's
+    data.
     """
     by_id = {
         each.node.id: each for each in sorted(candidates, key=lambda each: bool(metered_interval(each.node)))

@@ -21,8 +21,9 @@ def compare(
 ) -> Iterator[Result]:
     """Compare the nodes' responses to a spot check, and yield each conclusive result for a node and check.
 
-    The responses that best fit the block's header win, and among them the majority. Forged logs can fit a real bloom,
-    so a third party gains nothing by fitting better than the trusted nodes or the other owners.
+    Responses are ranked by how well they fit the block's header, such as its logs bloom. The majority among the
+    best-fitting ones counts as correct. A third party's response is ignored if it fits better than the trusted nodes'
+    do, or than other owners confirm, because logs can be forged to fit a bloom.
 
     - `lost`: the (node id, check) pairs for which a node lacks data that it has returned before.
     """
@@ -43,7 +44,8 @@ def compare(
             winner: str | None = values[finalists[0]]
         else:
             winner = Electorate(finalists, ejected, trust).elect({name: values[name] for name in finalists})
-        # Without a majority, nodes that have no vote are left out, so that they cannot make other nodes look wrong.
+        # If no response has won a majority, a difference casts suspicion on both sides. So nodes that may not vote are
+        # left out, to keep them from making other nodes look wrong.
         if winner is None:
             evidence = {name: each for name, each in evidence.items() if trust.has_vote(name)}
         comparison = _Comparison(
@@ -61,10 +63,11 @@ def compare(
 
 
 def _best_plausibility(evidence: Mapping[str, Evidence], trust: Trust) -> Plausibility | None:
-    """Return how well the best response fits the checked block's header, such as its logs bloom.
+    """Return the closest fit between any node's response and the checked block's header, such as its logs bloom. Nodes
+    whose responses fit less well fail the spot check.
 
-    Only trusted nodes count if any has responded. Otherwise enough owners must reach the same grade, or the result is
-    None.
+    If a trusted node has responded, third parties are ignored. Otherwise a fit counts only if several independent
+    owners achieve it, because one could forge logs to fit. Return None if too few have responded.
     """
     claims = {name: each.plausibility for name, each in evidence.items()}
     trusted = {name: each for name, each in claims.items() if trust.is_trusted(name)}
@@ -84,8 +87,8 @@ class _Comparison:
     shown: Mapping[str, str]
     """A summary of each node's response for messages to operators, by node id."""
     best: Plausibility
-    """How well the best response fits the checked block's header, such as its logs bloom. Third parties' responses
-    count only if no trusted node has responded, and enough owners' fit equally well."""
+    """The closest fit to the checked block's header, such as its logs bloom, that a trusted node or several independent
+    owners have achieved. A node whose response fits less well fails the check."""
     winner: str | None
     """The digest of the response that wins the vote among those that best fit the checked block's header; None without
     a majority."""
@@ -130,8 +133,8 @@ class _Comparison:
         return passed._replace(mismatch=mismatch, may_be_late=may_be_late)
 
     def _rivals(self, name: str) -> list[Evidence]:
-        """Return the responses that contradict a node's: the majority's, or without a majority the most plausible
-        ones."""
+        """Return the responses that contradict the node `name`. Only the majority's responses are considered or,
+        without a majority, those that best fit the block's header."""
         return [
             each
             for other, each in self.evidence.items()
@@ -151,10 +154,12 @@ class _Comparison:
 
 
 def _is_refuted(own: Evidence, rival: Evidence, is_majority: bool) -> bool:
-    """Whether another node's response `rival` shows that `own` is wrong, when both fit the block header equally well.
+    """Whether another node's response `rival` proves the response `own` wrong, if both fit the block header equally
+    well.
 
-    Node implementations differ in whether they return system logs, so extra logs in `own` are no fault. Missing logs
-    are a fault only if `rival` is the majority's response, and not if the header's bloom omits them too.
+    Conflicting logs are a fault. Extra logs in `own` are not, because only some node implementations return system
+    logs. Missing logs are a fault if `rival` is the majority's response, unless the block's logs bloom does not cover
+    them either.
     """
     if own.items is None or rival.items is None:
         # A response that was too large to read cannot be compared.

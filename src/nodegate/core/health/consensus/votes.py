@@ -65,10 +65,11 @@ class Electorate(NamedTuple):
     trust: Trust = Trust()
 
     def elect(self, values: Mapping[str, str]) -> str | None:
-        """Return the value that wins the vote among the nodes' values, or None if none does.
+        """Return the block hash or response digest that wins the nodes' vote, or None if none does. `values` is by node
+        id.
 
-        Ejected nodes vote, so that a wrong majority can be corrected. But they cannot cause a tie, and decide alone
-        only if they are a majority of the queried nodes.
+        Ejected nodes vote too, because the majority that ejected them may have been wrong. If the vote has no winner,
+        it is repeated without them. If only ejected nodes have responded, they must be a majority of the queried nodes.
         """
         sound = [name for name in self.nodes if name not in self.ejected]
         if not any(name in values for name in sound) and 2 * len(values) <= max(2, len(self.nodes)):
@@ -77,10 +78,11 @@ class Electorate(NamedTuple):
 
 
 def with_forgeries(reports: Mapping[str, BlockReport], trust: Trust) -> Mapping[str, BlockReport]:
-    """Return the reports with `FORGED` in place of the hash of each header that a third party has provably altered.
+    """Return the nodes' reported blocks, with the hash replaced by `FORGED` wherever a third party has provably altered
+    the header. That node then differs from the majority, like a forked one.
 
-    The proof is another node's copy that matches the hash and has a different logs bloom. A header that merely fails to
-    match its hash proves nothing: some node software omits fields, or the bloom.
+    The proof is another node's copy of the header that matches the block hash and has a different logs bloom. A header
+    that merely fails to match its hash proves nothing, because some node software omits fields.
     """
     if not trust.owners:
         return reports
@@ -197,10 +199,11 @@ def majority_block(
 def compare_finality(
     reports: Mapping[str, BlockReport], heads: Mapping[str, int], unit: str, trust: Trust
 ) -> Iterator[Result]:
-    """Compare how far each node's safe and finalized blocks are below its head, and yield one result per node.
+    """Compare how far each node's safe and finalized blocks are below its head, and yield one result per node that
+    reports a finalized block.
 
-    Finality advances in jumps that nodes see minutes apart, so even a large difference is only recorded as a doubt. A
-    node fails only if it calls its head finalized while the others do not. Nodes without a finalized block are skipped.
+    Finality advances in jumps that nodes see minutes apart, so even a large difference does not eject a node. A node
+    fails only if it reports its head as finalized while the other nodes' finalized blocks are far older.
     """
     reports = {name: report for name, report in reports.items() if heads[name] in report.hashes}
     finalized = {name: each.finalized.height for name, each in reports.items() if each.finalized}
@@ -225,7 +228,8 @@ def _compare_tag(
             whose = "the pool's"
             cause = "wrong finality"
         else:
-            # Either of two nodes may be wrong, so each is compared with the other.
+            # With at most two voters, there is no majority to compare this node's finality with, so it is compared with
+            # the other voter's.
             other = ordered[-1] if name == ordered[0] else ordered[0]
             whose = "the other node's"
             cause = "finality differs, and no majority decides"
@@ -248,7 +252,8 @@ def _side(depth: int, votes: Mapping[str, int], trust: Trust) -> Side:
     """Return whether a node's finality is far behind the majority's (BEHIND), far ahead (MINORITY), or neither.
 
     If the voters are evenly split, the half with the older block counts as behind, because finality stalls more often
-    than it runs ahead. That does not apply if a node of the other half calls its very head safe or finalized.
+    than it runs ahead. But the tie stays undecided if a node of the other half reports its head as safe or finalized,
+    which is suspect in itself.
 
     - `depth`: the distance in blocks of the node's safe or finalized block from its head.
     - `votes`: the same distance for each voting node.
