@@ -4,10 +4,12 @@
 const std = @import("std");
 const max_call_bytes = @import("keys.zig").max_call_bytes;
 
-/// Fingerprints of recent calls. Threads share them without a lock: a lost one only delays admission.
+/// A hash table with the fingerprints of recent state reads, which are cached only when they are repeated. Threads
+/// share it without a lock, because an overwritten fingerprint only delays caching until the next repetition.
 var recent: [1 << 16]std.atomic.Value(u32) = @splat(.init(0));
 
-/// Record a call, and return whether it was seen before. `params` is its arguments as sent.
+/// Remember a state read, and return whether the same call was seen recently, which makes it worth caching. `params` is
+/// its JSON arguments as the client has sent them.
 pub fn isRepeated(method: []const u8, params: []const u8) bool {
     if (params.len > max_call_bytes) return false;
     const hash = std.hash.Wyhash.hash(method.len, params);

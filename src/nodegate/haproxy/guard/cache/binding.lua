@@ -40,8 +40,9 @@ core.register_converters("nodegate_cache_end", function(text)
   return ""
 end)
 
--- Tell the requests that wait for this request's response that nothing was cached. Actions that replace a response must
--- call this, because HAProxy cannot run the Lua converter nodegate_cache_end within an action.
+-- Notify the identical requests that wait for this request's response that nothing was cached. Normally an HAProxy rule
+-- does so, with the Lua converter nodegate_cache_end. A Lua action that replaces the response must call this function
+-- instead, because HAProxy cannot run that converter within an action.
 local function end_uncached(txn)
   local line = txn:get_var(Var.CACHE)
   if not (line and string.find(line, "^first")) then return end
@@ -57,8 +58,9 @@ local MAX_PAUSE_MS = 10
 -- Afterwards one of them repeats the call, so that a slow reader cannot hold up the others.
 local MAX_TRANSFER_MS = 1000
 
--- Action: wait for the response to an identical call in flight (the leader). The waiting request takes over if the
--- leader is gone, is queued further back than this request would be, or has a client that reads slowly.
+-- Action: let a request wait for the response to an identical request that is already on its way to a node. The waiting
+-- request is sent to a node in the other's place if the other has disappeared, has a lower priority in HAProxy's queue,
+-- or has a client that reads too slowly.
 core.register_action("nodegate_cache_wait", { "http-req" }, function(txn)
   local line, pause, missing, transfer_ms = txn:get_var(Var.CACHE), 1, 0, 0
   local own_delay = guard.queue_delay(txn:get_var(Var.DECISION), txn.f:sc1_gpc0_rate() or 0)
@@ -67,8 +69,8 @@ core.register_action("nodegate_cache_wait", { "http-req" }, function(txn)
     core.msleep(pause)
     local ticket = string.match(line, "|(%x+)")
     local replace
-    -- The request that this one waits for is alive while it has a connection in the stick table. It enters the table
-    -- with a short delay, so it counts as gone only after three polls in a row without it.
+    -- Check that the identical request whose response this one awaits is still in flight, by looking for it in a stick
+    -- table. HAProxy adds it there with a short delay, so it counts as gone only after three misses in a row.
     if tables:table_conn_cur(ticket, FIRST_TABLE) > 0 then
       missing = 0
       if tables:table_gpc0(ticket, FIRST_TABLE) > 0 then
@@ -108,7 +110,8 @@ core.register_service("nodegate_cache_deliver", "http", function(applet)
   end
 end)
 
--- The largest response that the filter collects for the cache. It equals max_response_bytes in lookup.zig.
+-- The largest response, in bytes, that the Lua filter below collects for the cache while HAProxy streams it to the
+-- client. It equals max_response_bytes in lookup.zig.
 local MAX_FILL_BYTES = 8 << 20
 
 local Fill = { id = "nodegate cache fill", flags = filter.FLT_CFG_FL_HTX }
@@ -166,8 +169,9 @@ command("forget", 1, "METHOD|TEXT: purge cache entries; both are hex-encoded, em
   return method and guard.purge(unhex(method), unhex(text))
 end)
 
--- Action: tell the guard about a block that subscribers are about to receive. txn.announced has the block's number,
--- hash prefixes, and optionally the id and name of a server that has the block.
+-- Action: notify the guard of a block that subscribers are about to receive, so that the cache serves nothing older.
+-- txn.announced holds the block's number, prefixes of its own and its transactions' hashes, and optionally the id and
+-- name of a server that has the block.
 core.register_action("nodegate_announce", { "http-req" }, function(txn)
   local height, hashes, id, server = string.match(txn:get_var(Var.ANNOUNCED), "^(%d+) (%x*) ?(%d*) ?(.*)$")
   local is_reorg, addresses = txn.f:req_fhdr(Header.REORG) == "1", txn.f:req_fhdr(Header.SHOWN_TO)

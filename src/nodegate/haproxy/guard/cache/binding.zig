@@ -84,8 +84,9 @@ fn lookup(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_
     return convert(sample, .lookup);
 }
 
-/// Converter: yield a digit per call of the current batch, 1 if the call is cached and 0 if not. The input is
-/// POOL|DECISION. There is no sample if the batch should be forwarded whole.
+/// Converter: report which calls of the current batch are cached, so that only the others need go to a node. The output
+/// has a digit per call: `101` means that only the second is uncached. There is no output if the batch should be
+/// forwarded whole. The input is the pool's name, `|`, and the guard's validation result.
 fn split(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     return convert(sample, .split);
 }
@@ -153,7 +154,7 @@ fn withoutCost(input: []const u8) []const u8 {
     return writer.buffered();
 }
 
-/// Converter: cache the current response. The input is SERVER_ID|MISS_LINE: the responding node, and the text that the
+/// Converter: cache the current response. The input is the responding node's server id, `|`, and the string that the
 /// request's cache lookup has returned.
 fn storeResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const input = copySample(sample) orelse return 0;
@@ -180,15 +181,16 @@ fn storeFrom(route: cache.Route, input: []const u8, server: []const u8, headers:
 
 // ---- Lua
 
-/// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): look a request up in the head cache. Return a text that tells
-/// HAProxy to serve a cached response, to wait or to forward the request (see `lookup.zig`); nil if the cache does not
-/// apply. INPUT is the pool's name and the guard's validation result, as POOL|DECISION.
+/// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): look a request up in the head cache. Return a string that
+/// instructs HAProxy to serve a cached response, to wait or to forward the request (see `lookup.zig`); nil if the cache
+/// does not apply. INPUT is the pool's name, `|`, and the guard's validation result.
 fn luaLookup(lua: *Lua) callconv(.c) c_int {
     return luaConvert(lua, .lookup);
 }
 
 /// split(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): return a digit per call of a batch, 1 if the call is cached and 0
-/// if not; nil if the batch should be forwarded whole. INPUT is POOL|DECISION.
+/// if not; nil if the batch should be forwarded whole. INPUT is the pool's name, `|`, and the guard's validation
+/// result.
 fn luaSplit(lua: *Lua) callconv(.c) c_int {
     return luaConvert(lua, .split);
 }
@@ -207,8 +209,8 @@ fn luaLogged(lua: *Lua) callconv(.c) c_int {
 }
 
 /// store(INPUT, SERVER, HEADERS, BODY, FILLED): cache a node's response. INPUT is the node's server id, `|`, and the
-/// text that the request's cache lookup has returned. FILLED is true if the Lua filter for large responses has
-/// collected the body.
+/// string that the request's cache lookup has returned. FILLED is true if a Lua filter has collected the whole body,
+/// and false if BODY is only what fits into HAProxy's buffer.
 fn luaStore(lua: *Lua) callconv(.c) c_int {
     const route: cache.Route = if (api.toBoolean(lua, 5)) .fill else .lane;
     storeFrom(route, toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
@@ -235,7 +237,8 @@ fn luaWait(lua: *Lua) callconv(.c) c_int {
 }
 
 /// ended(MISS_LINE, DISCONNECTED): report that a request has ended without a cacheable response, which releases the
-/// identical requests that wait for it.
+/// identical requests that wait for it. MISS_LINE is the output of its cache lookup, and DISCONNECTED is true if its
+/// client has left.
 fn luaEnded(lua: *Lua) callconv(.c) c_int {
     _ = executeShort(.{ .end = .{ .miss_line = toString(lua, 1), .disconnected = api.toBoolean(lua, 2) } });
     return 0;
@@ -307,7 +310,8 @@ fn luaPurge(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, count);
 }
 
-/// Return freed memory to the system. HAProxy has its own `malloc_trim`, which does nothing in some builds.
+/// Return freed memory to the system with libc's `malloc_trim`. The function is looked up in libc explicitly, because
+/// HAProxy overrides it with a version that does nothing in some builds.
 fn trimHeap() void {
     const libc = std.c.dlopen("libc.so.6", .{ .LAZY = true, .NOLOAD = true }) orelse return;
     defer _ = std.c.dlclose(libc);

@@ -1,4 +1,4 @@
-//! A reference-counted text, which cache entries share with each other and with the responses that are being sent.
+//! A reference-counted string, which cache entries share with each other and with the responses that are being sent.
 
 const std = @import("std");
 const assert = @import("../assertions.zig").assert;
@@ -8,8 +8,8 @@ const Segment = @import("gzip.zig").Segment;
 /// The size from which a cached result is sent without being copied, and keeps its compressed form for reuse.
 pub const min_shared_bytes = 2048;
 
-/// A reference-counted text with its compressed form. `text` never changes. All other fields need the cache's lock once
-/// the blob is shared.
+/// A reference-counted string, such as a cached result, with its compressed form. `text` never changes. All other
+/// fields need the cache's lock once the blob is shared.
 pub const Blob = struct {
     text: []u8,
     compressed: ?Segment = null,
@@ -25,8 +25,8 @@ pub const Blob = struct {
         return blob;
     }
 
-    /// The bytes that the blob counts towards the cache's memory limits. A large text counts half as much again for its
-    /// compressed form, because hex-encoded data compresses to about half.
+    /// The bytes that the blob counts towards the cache's memory limits. A large blob counts 1.5 times its length, to
+    /// allow for its compressed copy: hex-encoded data compresses to about half.
     pub fn size(self: *const Blob) usize {
         if (self.text.len < min_shared_bytes) return self.text.len;
         return self.text.len + self.text.len / 2;
@@ -39,12 +39,13 @@ pub const Blob = struct {
     }
 
     pub fn release(self: *Blob, allocator: std.mem.Allocator) void {
-        // Callers must decrement `readers` before they release a blob, or a text could be freed while it is being sent.
+        // Each response that is being sent (`readers`) must still have a reference after this release. Otherwise the
+        // blob could be freed while a client is receiving it.
         assert(self.readers < self.references);
         self.references -= 1;
         if (self.references > 0) return;
         if (self.compressed) |segment| allocator.free(segment.blocks);
-        // `rawFree` is cheaper than `free`, which would first overwrite the text.
+        // `rawFree` is cheaper than `free`, which would first overwrite the memory.
         if (self.text.len > 0) allocator.rawFree(self.text, .of(u8), @returnAddress());
         allocator.destroy(self);
     }

@@ -12,8 +12,8 @@ const max_pending = 50_000;
 /// - `started`: when the request became the leader.
 pub const Leader = struct { ticket: u64, started: Stamp };
 pub const Role = struct { leader: Leader, is_leader: bool };
-/// The value of `Leader.ticket` while none of a group of identical requests is being sent to a node. The next waiting
-/// request to poll is then sent for the others.
+/// A placeholder for the serial number of the one request that goes to a node on behalf of identical ones. It means
+/// that no request has this role at present, so the next waiting request that checks takes it over.
 const vacant = 0;
 
 pub const Coalescer = struct {
@@ -34,8 +34,8 @@ pub const Coalescer = struct {
             const has_leader = leader.ticket != vacant and leader.ticket != gone;
             if (has_leader) return .{ .leader = leader.*, .is_leader = false };
         }
-        // Each request that goes to a node gets a new serial number, so that the late end of a replaced request is not
-        // mistaken for the end of its replacement.
+        // The request that goes to a node for a group of identical calls gets a new serial number. If it replaces a
+        // slow request that ends later, the number keeps that end from releasing the waiting requests.
         self.last_ticket += 1;
         leader.* = .{ .ticket = self.last_ticket, .started = now };
         return .{ .leader = leader.*, .is_leader = true };

@@ -1,5 +1,6 @@
-//! Cache hits that are too large for an HAProxy rule, or compressed: a Lua applet reads them in chunks. A delivery
-//! holds references to its results, so it is unaffected by their eviction. All functions need the cache's lock.
+//! Sends the cache hits that are compressed, or too large for an HAProxy rule: a Lua applet reads them in chunks. A
+//! response holds references to its cached results, so evicting them does not interrupt it. All functions need the
+//! cache's lock.
 
 const std = @import("std");
 const blobs = @import("blob.zig");
@@ -9,15 +10,16 @@ const verify = @import("../assertions.zig").verify;
 const Allocator = std.mem.Allocator;
 const Blob = blobs.Blob;
 
-/// The most memory that cache hits on their way to slow clients may hold. Beyond this, nodes serve large responses.
+/// The most memory, in bytes, that cache hits on their way to slow clients may hold. While it is exceeded, large or
+/// compressed hits are treated as misses and forwarded to a node.
 const max_held_bytes = 128 << 20;
 const max_deliveries = 20_000;
-/// Milliseconds without a read after which a partly sent cache hit is dropped. HAProxy's Lua applet does not report
-/// that its client has left.
+/// Milliseconds without progress after which a partly sent cache hit is dropped. The timeout is the only way to free
+/// its memory, because HAProxy does not notify the Lua applet when the client disconnects.
 const idle_timeout_ms = 60_000;
 const sweep_interval_ms = 1000;
 
-/// A piece of a response: a cached result, or the text around it.
+/// A piece of a response: a cached result, or the JSON around it, such as the call's id.
 pub const Piece = union(enum) {
     text: []const u8,
     result: *Blob,
@@ -90,8 +92,9 @@ pub const Deliveries = struct {
         delivery.parts.deinit(allocator);
     }
 
-    /// Fill `out` with the next bytes of a cache hit; nothing after its end. Return null, or a blob that must be
-    /// compressed first. The caller compresses the blob without the lock, and calls again.
+    /// Fill `out` with the next bytes of the cache hit `id`; nothing after its end. Normally return null. If the next
+    /// part of the response has yet to be compressed, return that part instead: the caller compresses it without
+    /// holding the cache's lock, and calls again.
     pub fn read(self: *Deliveries, allocator: Allocator, id: u64, out: *std.Io.Writer, now: i64) !?*Blob {
         const delivery = self.open.getPtr(id) orelse return null;
         delivery.read_at = now;

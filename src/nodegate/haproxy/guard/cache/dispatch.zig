@@ -1,4 +1,5 @@
-//! Cache operations, each run under panic protection so that a panic aborts only that one, and their C API for tests.
+//! Runs each cache operation so that a Zig panic aborts only that operation, and not HAProxy. Also exports the
+//! operations as a C API for tests.
 
 const std = @import("std");
 const storage = @import("store.zig");
@@ -198,7 +199,8 @@ export fn cache_update_pool(pool: guard.String, state: *const storage.PoolState,
     executeSilently(now, .{ .update_pool = .{ .pool = pool.slice(), .state = state.* } });
 }
 
-/// Record that subscribers receive block `height` from this node.
+/// C API: record that subscribers are about to receive block `height`, so that the cache serves nothing older. `node`
+/// and `server` are the id and name of the HAProxy server that has supplied the block.
 export fn cache_announce(pool: guard.String, height: u64, node: guard.String, server: guard.String, now: i64) void {
     const block: storage.Announcement = .{
         .height = height,

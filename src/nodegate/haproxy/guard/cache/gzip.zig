@@ -1,5 +1,6 @@
-//! gzip (RFC 1952) for the cache. A cached result is compressed once, although each response wraps it in another id:
-//! a response is a sequence of independently compressed segments, whose checksums are combined.
+//! gzip (RFC 1952) for the cache. Responses with the same cached result differ in their JSON-RPC id, yet the result
+//! should be compressed only once. So the result and the JSON around it are compressed as separate segments, which are
+//! concatenated, and whose checksums are combined.
 
 const std = @import("std");
 const verify = @import("../assertions.zig").verify;
@@ -7,7 +8,8 @@ const flate = std.compress.flate;
 const Allocator = std.mem.Allocator;
 
 pub const header = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03";
-/// The shortest text that is compressed. Shorter ones go into an uncompressed deflate block.
+/// The size in bytes from which a piece of a response is compressed. Shorter pieces go into an uncompressed deflate
+/// block.
 const min_compressed_bytes = 512;
 /// The size of the checksum and the length with which a gzip stream ends.
 const footer_bytes = 8;
@@ -93,7 +95,8 @@ pub const Trailer = struct {
     /// Extend the checksum and the length by a segment. CRCs are linear: appending n bytes multiplies the CRC so far by
     /// x^(8n), modulo the generator polynomial.
     pub fn add(self: *Trailer, segment: Segment) void {
-        // The factor for one byte is the polynomial x^8.
+        // Appending one byte multiplies a CRC by the polynomial x^8. The loop raises this factor to the segment's
+        // length by repeated squaring.
         var power: u32 = 1 << (31 - 8);
         var rest = segment.length;
         while (rest != 0) : (rest >>= 1) {

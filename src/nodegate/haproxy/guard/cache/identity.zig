@@ -13,8 +13,8 @@ pub fn matches(document: keys.Document, result: *const json.Value, call: *const 
     var strings = std.mem.splitScalar(u8, call.key, '"');
     _ = strings.first();
     const argument = strings.next() orelse return true;
-    // If the call names its block by a tag such as "latest", the result is accepted, because only a number or a hash
-    // can be compared with it.
+    // A result is normally checked against the block number or hash that its call has asked for. A tag such as "latest"
+    // offers nothing to compare, so the result is accepted.
     if (!std.mem.startsWith(u8, argument, "0x")) return true;
     if (result.kind != .object) return false;
     const found = document.field(result, name) orelse return false;

@@ -45,7 +45,7 @@ pub const Document = struct {
 
     pub fn firstChild(self: Document, container: *const Value) usize {
         const index = (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value);
-        // The container must be one of this document's values.
+        // The object or array must be an element of `self.values`, because its index was computed from its address.
         verify(index < self.values.len);
         return index + 1;
     }
@@ -69,7 +69,8 @@ pub fn append(out: *Writer, strings: []const []const u8) error{WriteFailed}!void
     }
 }
 
-/// Write JSON without whitespace. The control character DEL is rejected, because HAProxy would encode it differently.
+/// Write JSON without whitespace. JSON that contains the control character DEL is uncacheable, because HAProxy would
+/// not send that character unchanged in a cache hit.
 pub fn compact(out: *Writer, text: []const u8) Uncacheable!void {
     var start: usize = 0;
     var quoted = false;
@@ -127,7 +128,7 @@ pub const Calls = struct {
     }
 };
 
-/// All calls of a body, or null if any is uncacheable.
+/// Parse a request's body into its calls with their cache keys; null if any call is uncacheable.
 pub fn fromBody(
     policy: *const policies.Policy,
     scratch: *json.Scratch,
@@ -163,7 +164,7 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
         const known_fields = @as(u32, 2) + @intFromBool(has_version) + @intFromBool(params != null);
         if (item.count != known_fields) return error.Uncacheable;
         if (std.mem.findScalar(u8, rawText(id), delete_char) != null) return error.Uncacheable;
-        // Absent, null and empty params share a key.
+        // Absent, null and empty `params` mean the same, so all three are left out of the cache key.
         if (params) |value| {
             const is_empty = value.kind == .null or (value.kind == .array and value.count == 0);
             if (!is_empty) try compact(out, value.text);
@@ -172,7 +173,7 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
         if (!is_standard) try append(out, &.{" 1.0"});
     }
     call.key = out.buffered()[start..];
-    // `Entry.method` relies on the newline after the method's name.
+    // A cache key must have a newline after the method's name, because `Entry.method` finds the name's end by it.
     if (is_fuzzing) assert(call.key[name.text.len] == '\n');
     if (call.key.len > max_call_bytes) return error.Uncacheable;
     if (policy.form == .jsonrpc) {
@@ -184,7 +185,8 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
     return call;
 }
 
-/// The key of a REST call: method name, target, and the headers that affect the response.
+/// Return a REST request as a call whose cache key consists of its method's name in the policy, its path and query, and
+/// the headers that affect the response.
 pub fn fromRest(
     policy: *const policies.Policy,
     name: []const u8,
@@ -197,7 +199,8 @@ pub fn fromRest(
     out.print("{s}\n{s}", .{ name, target }) catch return null;
     var lines = std.mem.tokenizeAny(u8, headers, "\r\n");
     while (lines.next()) |line| {
-        // Services may put the host into links, and choose the format by Accept.
+        // Host and Accept are part of the cache key, because a REST service may put the host into links in its
+        // response, and choose the response's format by Accept.
         const affects_response = std.mem.startsWith(u8, line, "host: ") or std.mem.startsWith(u8, line, "accept: ");
         if (affects_response) out.print(" {s}", .{line}) catch return null;
     }

@@ -35,24 +35,25 @@ const assert = @import("../assertions.zig").assert;
 const verify = @import("../assertions.zig").verify;
 const eql = std.mem.eql;
 
-/// The part of the cache key that stands in for a server id, for clients that sticky sessions have not yet assigned to
-/// a node. It lets those clients share cache entries.
+/// In a pool with sticky sessions, a cache key contains the server id of the client's node. This placeholder is used
+/// for clients that have no node yet, so that they share cache entries with each other.
 const new_client_scope = "any";
 const max_request_bytes = 8 * 1024;
 /// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
 pub const max_response_bytes = 8 << 20;
-/// The largest cache hit that an HAProxy rule sends. Rules copy byte by byte, so a Lua applet is cheaper beyond this.
+/// The largest cache hit, in bytes, that an HAProxy rule sends itself. A Lua applet sends larger ones, which is cheaper
+/// because rules copy byte by byte.
 const max_inline_bytes = 8 * 1024;
 /// Space in HAProxy's buffer for a response's headers.
 const header_bytes = 1024;
 pub const max_output_bytes = 32 * 1024;
 
-/// The largest output that is certain to fit into an HAProxy buffer.
+/// The size limit in bytes for a cache lookup's output, which must fit into an HAProxy buffer.
 pub fn outputLimit(policy: *const policies.Policy) usize {
     return @min(max_output_bytes, @as(usize, @intCast(policy.room)));
 }
 
-/// The client and the target of a request.
+/// Everything except the body that a cache lookup needs to know about a request: its client, pool, path and headers.
 pub const Requester = struct {
     /// The id of the server that last served the client, or `0` if unknown.
     last_server: []const u8,
@@ -83,8 +84,9 @@ fn missOf(requester: *const Requester, pool: *storage.Pool, generation: u64, act
 
 /// Return the part of the cache key that decides with whom the client shares entries.
 ///
-/// Without sticky sessions, all clients share. With them, the clients of one node do. Clients not yet assigned to a
-/// node share with each other if all nodes are trusted and have the head, and otherwise with nobody.
+/// Without sticky sessions, all clients share. With sticky sessions, only clients of the same node share. A client that
+/// has no node yet shares with other such clients if all nodes are trusted and have the newest block, and otherwise
+/// with nobody.
 fn scopeOf(requester: *const Requester, pool: *const storage.Pool, now: i64) []const u8 {
     if (!pool.state.sticky) return "";
     if (!eql(u8, requester.last_server, "0")) return requester.last_server;
@@ -101,8 +103,9 @@ fn sharedStateOf(name: []const u8) struct { u64, bool } {
     return .{ pool.fence, pool.trust.has_third_parties };
 }
 
-/// True if all clients share this call's cache entry and its requests in flight. That needs a result that never
-/// changes, and a pool without third parties, which could forge or delay the result.
+/// True if all clients share this call's cache entry, and may wait for each other's identical requests, whichever node
+/// they stick to. That needs a result that never changes, and a pool without third parties, which could forge or delay
+/// the result.
 fn isShared(pool: *const storage.Pool, call: *const keys.Call) bool {
     return call.method.final and !pool.has_third_parties;
 }
@@ -155,7 +158,7 @@ pub fn recover() void {
 
 // ---- One request
 
-/// The most pieces of text that one call adds to a cached response: a batch's bracket or comma, the envelope's start,
+/// The most strings that one call adds to a cached response: a batch's bracket or comma, the JSON-RPC envelope's start,
 /// the id, the name `result`, the result, and the envelope's end.
 const pieces_per_call = 6;
 
@@ -255,26 +258,30 @@ pub const Cache = struct {
     }
 
     fn routeOf(self: *const Cache, store: *const storage.Store, pool: []const u8, request: Request) Route {
-        // REST responses never go through the Lua filter that collects large responses. They would get the gateway's
-        // headers on the way, which make them uncacheable.
+        // A REST response is cached only if it fits into HAProxy's buffer. The Lua filter that collects larger
+        // responses would see it with the gateway's own headers added, and REST responses with extra headers are
+        // uncacheable.
         if (self.policy.form == .rest) return .lane;
         for (request.calls) |*call| {
             // A batch that reads blocks, transactions or logs goes through the Lua filter that collects large
             // responses. Its response tends to exceed HAProxy's buffer, and HAProxy's own rules would miss an error
             // beyond the first buffer.
             if (request.calls.len > 1 and call.method.isChainData()) return .fill;
-            // Until a result has shown otherwise, expect a block with whole transactions to be large.
+            // A response is expected to exceed HAProxy's buffer if the last one to a similar call did. Without an
+            // earlier one, that is assumed if the last argument is `true`, which requests a block with full
+            // transactions.
             const has_transactions = std.mem.endsWith(u8, call.key, ",true]");
             if (store.large_shapes.get(shapeOf(pool, call)) orelse has_transactions) return .fill;
         }
         return .lane;
     }
 
-    /// Write a digit for each call of a batch: 1 if it is cached, else 0. Write nothing if the batch should be
-    /// forwarded whole, because the pool's calls are free or splitting saves nothing.
+    /// Report which calls of a batch are cached, so that only the others need go to a node: write 1 for each cached
+    /// call and 0 for each other. Write nothing if the batch should stay whole, because calls to the pool's nodes cost
+    /// nothing or splitting saves none.
     ///
-    /// - `mixed`: the batch has uncacheable calls. It is then split even without hits, so that the others can be
-    ///   cached.
+    /// - `mixed`: the batch has both cacheable and uncacheable calls. It is then split even without hits, because the
+    ///   cacheable calls' results are stored only if they are requested separately.
     pub fn split(self: *const Cache, requester: Requester, body: []const u8, mixed: bool, out: *Writer) !void {
         if (body.len > max_request_bytes or keys.bypassesCache(self.policy.form, requester.headers)) return;
         const store = lock();
@@ -296,8 +303,8 @@ pub const Cache = struct {
         const key = try keyOf(store.pools.getPtr(miss.pool).?, miss, call, miss.scope);
         const entry = store.get(key, miss.generation, miss.head) orelse return false;
         if (entry.validity.fresh_until <= self.now) return false;
-        // An entry that may be older than data the client has seen counts as uncached. Otherwise it would join the
-        // batch's cached part and fail the lookup there, which would send that whole part to a node.
+        // An entry that may be older than data the client has seen must count as uncached when a batch is split. The
+        // batch's cached calls are later looked up together, and one refused entry would send them all to a node.
         const started = entry.validity.read.started;
         return call.method.final or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
     }
@@ -316,7 +323,8 @@ pub const Cache = struct {
         const store = lock();
         defer unlock();
         const pool = store.pools.getPtr(miss.pool) orelse return;
-        // The cache is tried even while an identical call is in flight, because an earlier one may have filled it.
+        // Check the cache even if the identical request that this one waits for has not finished, because an earlier
+        // request may have stored the result meanwhile.
         if (self.serve(store, pool, &miss, request, .hit, out)) {
             pool.stats.coalesced += 1;
             return;
@@ -347,7 +355,8 @@ pub const Cache = struct {
         miss.ticket = 0;
     }
 
-    /// Write the response from cached entries; false if any is missing.
+    /// Write the response to a request from the cache. Return false, and write nothing, if any of its calls has no
+    /// entry that this client may be served.
     fn serve(
         self: *const Cache,
         store: *storage.Store,
@@ -406,8 +415,8 @@ pub const Cache = struct {
         for (pieces.items) |piece| size += piece.bytes().len;
         try append(out, &.{ action.text(), "|" });
         const compressed = size >= blobs.min_shared_bytes and miss.encoding == .gzip;
-        // The Lua applet sends compressed and large responses. It also sends those that must end with a newline
-        // (`policy.sized`), which an HAProxy rule would escape.
+        // An HAProxy rule sends small cache hits, and a Lua applet sends compressed or large ones. The applet is also
+        // needed if the policy requires a newline at the end of each response, because a rule would escape it.
         if (compressed or size > max_inline_bytes or self.policy.sized) {
             const id = try store.deliveries.begin(store.allocator, pieces.items, compressed, self.now);
             const encoding: responses.Encoding = if (compressed) .gzip else .identity;
@@ -416,8 +425,9 @@ pub const Cache = struct {
         for (pieces.items) |piece| try append(out, &.{piece.bytes()});
     }
 
-    /// The hash by which identical calls in flight find each other. Unless the result is final, the hash covers the
-    /// head, so that a request never waits for a response about an older block.
+    /// The hash by which identical calls are recognised, so that only one of them goes to a node. Unless the result
+    /// never changes, the hash includes the pool's height, so that a request never waits for a response about an older
+    /// block.
     fn coalescingHash(miss: *const Miss, call: *const keys.Call, key: []const u8) u64 {
         const chain_state = if (call.method.final) 0 else (miss.head << 32) +% miss.fence;
         return std.hash.Wyhash.hash(miss.generation +% chain_state, key);
@@ -438,7 +448,8 @@ pub const Cache = struct {
         for (request.calls, entries) |call, entry| {
             if (!pool.trust.includes(entry.read.node)) {
                 // A third party's cached response is served only to clients whose sticky session is on that node. The
-                // cache key does not ensure that, because its server id is shared by all users of an API key.
+                // server id in the cache key does not ensure that: it is the node that last served anyone with the
+                // client's API key.
                 if (entry.read.node != client.home) return false;
                 // A third party's new blocks and reorgs do not invalidate the pool's cache. So its cached response is
                 // served only if that node's own head has not changed since.
@@ -446,8 +457,9 @@ pub const Cache = struct {
                 if (!call.method.final and !node.isUnchangedSince(entry.read, entry.shown, self.now)) return false;
             }
             if (call.method.final) continue;
-            // An entry is normally refused if the client has since had a response that may be newer. A request that has
-            // waited for this very entry is exempt, because concurrent requests have no order.
+            // For monotonic reads, a cache entry is refused if the client has received a possibly newer response since
+            // the entry was fetched. This does not apply if the request has been waiting for that fetch: the two
+            // responses were then concurrent, and may arrive in either order.
             const is_awaited = miss.action == .later and miss.started > 0 and entry.read.started >= miss.started;
             if (!is_awaited and client.hasOpenReadAfter(entry.read.started)) return false;
             if (!client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
@@ -492,7 +504,7 @@ pub const Cache = struct {
         return out.buffered();
     }
 
-    /// Cache the results in `node`'s response, and release the requests that wait for it.
+    /// Cache the results in `node`'s response, and release the identical requests that have been waiting for it.
     pub fn storeResponse(
         self: *const Cache,
         node: storage.Node,
@@ -593,13 +605,14 @@ pub const Cache = struct {
         }
         validity.fresh_until = self.now + ttl_ms;
         validity.stale_until = validity.fresh_until + call.method.stale * 1000;
-        // An entry must never be older than the pool's head at its request's arrival.
+        // Unless its result never changes, a new cache entry must be for a block at least as high as the pool's head
+        // was when the request arrived.
         verify(call.method.final or validity.head >= miss.head);
         if (isShared(pool, call) or miss.scope.len == 0) {
             return store.put(limits, try keyOf(pool, miss, call, ""), blob, validity);
         }
-        // The entry is stored for the clients whose sticky session is on the responding node. If the requesting client
-        // is not assigned to a node yet, it may also be stored below under the key that this client looks up.
+        // Store the result for the clients whose sticky session is on the responding node. A client without a sticky
+        // session uses another cache key, so if the request came from one, a second entry may be stored below.
         try store.put(limits, try keyOf(pool, miss, call, node.id), blob, validity);
         const has_server = std.ascii.isDigit(miss.scope[0]) and std.mem.findNone(u8, miss.scope, "0123456789") == null;
         if (has_server) return;
@@ -618,8 +631,8 @@ pub const Cache = struct {
         return shown_block.read(rawText(item), fields, shown_block.evidenceOf(call.method, at_latest));
     }
 
-    /// True if the node is known to have had the head when the request arrived. A state read does not report its block,
-    /// and a lagging node's result must not be served as the head's.
+    /// True if the node is known to have had the pool's newest block when the request arrived. Only then may its result
+    /// for a state read be cached: a balance does not name its block, so a lagging node's would pass for current.
     fn hadHead(self: *const Cache, pool: *const storage.Pool, miss: *const Miss, node: storage.Node) bool {
         const known = node_heights.heightOf(miss.pool, node.number(), self.now) orelse
             return pool.state.in_sync and miss.head <= pool.state.height;
@@ -627,8 +640,9 @@ pub const Cache = struct {
     }
 };
 
-/// Release the requests that wait for a call which has ended without a cacheable response. If the call's client has
-/// disconnected, one of them goes to a node for the others.
+/// Release the identical requests that wait for a request which has ended without a cacheable response. Normally each
+/// then goes to a node itself. If the cause was that the client disconnected, only one goes, and the others wait for
+/// its response.
 pub fn finish(miss_line: []const u8, disconnected: bool) void {
     const miss, _ = Miss.parse(miss_line) orelse return;
     const store = lock();
@@ -651,7 +665,8 @@ pub fn read(id: u64, out: *Writer, now: i64) !void {
         if (blob.compressed == null) {
             blob.compressed = compressed;
         } else {
-            // Another thread has compressed the same blob meanwhile.
+            // Another thread has compressed the same cached result while the lock was released, so this copy is not
+            // needed.
             store.allocator.free(compressed.blocks);
         }
     }

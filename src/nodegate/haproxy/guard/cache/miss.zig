@@ -39,22 +39,23 @@ pub const Route = enum {
     }
 };
 
-/// The state of a request that missed the cache. As text, it has these fields in order, a newline, and the request's
-/// body, or for REST its headers.
+/// The state of a request that missed the cache. HAProxy keeps it as a string: these fields in order, a newline, and
+/// the request's body, or for REST its headers.
 pub const Miss = struct {
     action: Action,
     /// The serial number of the request that goes to a node for all identical calls; 0 without coalescing.
     ticket: u64 = 0,
-    /// The encoding that the client accepts and the cache can read.
+    /// `gzip` if the client accepts gzip-compressed responses, and otherwise `identity`.
     encoding: Encoding,
-    /// How the response reaches the cache: `fill` if it is expected to exceed HAProxy's buffer.
+    /// How HAProxy passes the node's response to the cache. An ordinary rule does so (`lane`), unless the response is
+    /// expected to exceed HAProxy's buffer: then a Lua filter collects it as it streams to the client (`fill`).
     route: Route = .lane,
     /// The time at which the request was forwarded to a node, as a `block_history.Stamp`. For a request that waits for
     /// an identical call, it is the time at which the first awaited call was forwarded.
     started: u64 = 0,
     /// The hash by which identical single calls are coalesced.
     key_hash: u64 = 0,
-    /// The pool's cache generation at the request's arrival. Entries of other generations are invalid.
+    /// The pool's cache generation when the request arrived: a number that changes to invalidate all earlier entries.
     generation: u64,
     /// The height of the pool's head at the request's arrival. Entries for lower heads are outdated.
     head: u64,
@@ -73,7 +74,8 @@ pub const Miss = struct {
     method: []const u8,
     path: []const u8,
 
-    /// Parse the text that `write` has produced into the fields and the request; null if it is malformed.
+    /// Parse a serialised cache miss into its fields and the request's body (for REST, its headers); null if it is
+    /// malformed.
     pub fn parse(line: []const u8) ?struct { Miss, []const u8 } {
         const end = std.mem.findScalar(u8, line, '\n') orelse return null;
         const miss = parseFields(Miss, line[0..end]) orelse return null;
@@ -120,7 +122,8 @@ pub fn parseHex(text: []const u8) ?u64 {
     return std.mem.bigToNative(u64, @bitCast(high << @splat(4) | low));
 }
 
-/// Fill a struct from its fields, separated by `|`. The last one takes the rest.
+/// Parse a string of values separated by `|` into the fields of a struct; null if it is malformed. The last field gets
+/// the rest of the string, including any `|`.
 pub fn parseFields(comptime T: type, text: []const u8) ?T {
     const names = comptime std.meta.fieldNames(T);
     var start: usize = 0;

@@ -19,7 +19,8 @@ const max_depth = 64;
 /// IRI returns an unknown transaction as a string that starts with this many nines.
 const unknown_transaction_nines = 2673;
 
-/// What surrounds a JSON-RPC result. Nodes that speak JSON-RPC 1.0 add `"error":null`, which their clients read.
+/// The style of the JSON object around a JSON-RPC result. Cache hits reproduce it, because nodes that speak JSON-RPC
+/// 1.0 add `"error":null`, and their clients expect that member.
 pub const Envelope = enum {
     standard,
     without_version,
@@ -87,7 +88,7 @@ pub const Response = struct {
     /// response `item` has an error or an unknown member.
     pub fn envelopeOf(self: *const Response, item: *const Value) ?Envelope {
         if (self.policy.form != .jsonrpc) return .standard;
-        // The item comes from `match`, which returns only objects for JSON-RPC.
+        // A JSON-RPC response is always an object here, because `match` has skipped all other JSON values.
         verify(item.kind == .object);
         const version = self.document.field(item, "jsonrpc");
         if (version != null and item.count == 3) return if (version.?.is("2.0")) .standard else null;
@@ -150,8 +151,8 @@ pub const Encoding = enum {
     }
 };
 
-/// The body's encoding, or null if the response headers rule out caching. A REST response must be JSON and have no
-/// meaningful headers, since headers are not cached.
+/// Return a response's content encoding, or null if its headers rule out caching. Headers are not cached, so a REST
+/// response must be JSON, and may only have headers that a client can do without, such as Date.
 pub fn cacheableEncoding(form: policies.Form, headers: []const u8) ?Encoding {
     const harmless = [_][]const u8{
         "content-length", "transfer-encoding", "connection",                  "date",

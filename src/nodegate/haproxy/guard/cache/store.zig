@@ -38,14 +38,17 @@ pub const PoolState = extern struct {
 };
 pub const Pool = struct {
     state: PoolState,
-    /// The height of the newest block that was reported to any client, or by the daemon.
+    /// The greatest block height that the cache knows of, from the daemon's probes or from data sent to clients.
+    /// Entries for older heads are no longer served.
     head: u64,
-    /// The server id of the node that has reported `head`; 0 for the daemon.
+    /// The server id of the node from which the cache has learned the pool's newest block; 0 if it is from the daemon's
+    /// probes.
     head_node: u64 = 0,
-    /// The newest block reported to subscribers.
+    /// The height of the newest block that the relay has sent to subscribers.
     announced: u64 = 0,
-    /// The height of the last block above the head that a result such as a transaction receipt has mentioned. It may be
-    /// only a preconfirmation, so it does not raise the head, and invalidates cached responses only once.
+    /// The height of the last block above the pool's head that a result, such as a transaction receipt, has mentioned.
+    /// Such a block may be only a preconfirmation, so it invalidates cached responses without becoming the head. Its
+    /// height is kept so that further mentions do not invalidate them again.
     claimed: u64 = 0,
     /// The EVM chain id, 0 if unknown.
     chain: u64 = 0,
@@ -92,14 +95,16 @@ pub const Announcement = struct {
     hashes: []const u8 = "",
     /// The block replaces blocks that the subscribers have received.
     is_reorg: bool = false,
-    /// The subscribers' addresses, separated by spaces; null for all clients.
+    /// The addresses of the subscribers that receive the block, separated by spaces. If null, every client is assumed
+    /// to have seen the block.
     addresses: ?[]const u8 = null,
 };
 
 /// The cache limits of one policy.
 pub const Limits = struct { name: []const u8, entries: usize, bytes: usize };
 
-/// A cached response. Its key is `POOL|SCOPE|PATH`, the method and the arguments, separated by newlines.
+/// A cached response. Its key has three lines: `POOL|SCOPE|PATH`, the method, and the arguments. SCOPE identifies the
+/// clients that share the entry, usually by the server id of their sticky node.
 pub const Entry = struct {
     partition: *Partition,
     link: std.DoublyLinkedList.Node = .{},
@@ -150,8 +155,9 @@ const Partition = struct { lru: std.DoublyLinkedList = .{}, count: usize = 0, by
 
 /// The head cache's entries, and its state for each pool.
 ///
-/// Each entry is in `entries` and in its partition's list, and is counted by that partition and by its pool's `stats`.
-/// Pools and partitions are never removed.
+/// Entries are partitioned by policy, since each policy has its own size limits. Every entry is both in the map
+/// `entries` and in its partition's LRU list, and counts towards its partition's and its pool's totals. Pools and
+/// partitions are never removed.
 pub const Store = struct {
     allocator: std.mem.Allocator,
     pools: std.StringHashMapUnmanaged(Pool) = .empty,
@@ -186,8 +192,9 @@ pub const Store = struct {
         if (now - self.swept_at >= sweep_interval_ms) self.sweep(now);
     }
 
-    /// Set a pool's chain id, and the nodes whose responses must not be cached: server ids, separated by commas. Their
-    /// entries are removed, as is a head that only one of them has reported.
+    /// Set a pool's chain id, and the nodes whose responses must not be cached (`distrusted`: server ids, separated by
+    /// commas). Their cached responses are removed. If the cache has learned the pool's head from one of them, the head
+    /// is reset to the height from the daemon's probes.
     pub fn setTrust(self: *Store, name: []const u8, chain: u64, distrusted: []const u8, now: i64) !void {
         const pool = self.pools.getPtr(name) orelse return;
         pool.chain = chain;
@@ -204,7 +211,8 @@ pub const Store = struct {
         self.sweep(now);
     }
 
-    /// The pool's current cache generation. Entries of any other are invalid.
+    /// The pool's cache generation: a number that changes when the daemon or a full purge invalidates all its entries.
+    /// Only entries stored under the current number are served.
     pub fn generationOf(self: *const Store, pool: *const Pool) u64 {
         return pool.state.generation +% self.full_purges;
     }
@@ -237,8 +245,8 @@ pub const Store = struct {
         return true;
     }
 
-    /// Record a block that is sent to subscribers, so that the cache serves nothing older afterwards. This applies even
-    /// if a third party has supplied the block.
+    /// Record a block that is sent to subscribers, so that the cache serves nothing older afterwards. A third party's
+    /// blocks normally do not advance the cache's head, but this one does, whichever node has supplied it.
     pub fn announce(self: *Store, name: []const u8, announcement: Announcement, now: i64) void {
         const node = announcement.node;
         const height = announcement.height;
@@ -261,8 +269,8 @@ pub const Store = struct {
         self.large_shapes.put(self.allocator, shape, is_large) catch {};
     }
 
-    /// Return the entry for `key`, and mark it as recently used; null if it is missing, of another generation, or for a
-    /// head below `min_head`.
+    /// Return the cache entry for `key`, and mark it as recently used. Return null if it is missing, was invalidated by
+    /// a change of the pool's `generation`, or is for a block below `min_head`.
     pub fn get(self: *Store, key: []const u8, generation: u64, min_head: u64) ?*Entry {
         const entry = self.entries.get(key) orelse return null;
         if (entry.validity.generation != generation or entry.validity.head < min_head) return null;
@@ -381,7 +389,8 @@ pub const Store = struct {
             self.remove(entry);
             count += 1;
         }
-        // A full purge starts a new generation, which also invalidates the responses in flight.
+        // A purge of the whole cache is counted, because entries are valid only under the count at which their request
+        // arrived. This keeps responses that are still in flight from being served from the cache afterwards.
         if (method.len == 0 and text.len == 0) self.full_purges += 1;
         if (is_fuzzing) self.verifyAccounting();
         return count;

@@ -11,8 +11,10 @@ const proxy_headers = [_][]const u8{
     "cf-connecting-ip", "true-client-ip", "x-client-ip",     "cdn-loop",
 };
 
-/// True if the client may call restricted methods. A privileged API key always grants access. A trusted address does
-/// unless the request may come from a web page, and a local address only if it has not passed a proxy either.
+/// True if the client may call restricted methods, which change a node's state without a signature.
+///
+/// A privileged API key always grants access. Without one, requests from browsers are refused, since any web page could
+/// send them. Other requests must come from a trusted address, or from a local address without passing a proxy.
 pub fn allowsRestricted(self: *const Validator) bool {
     if (self.client.is_privileged) return true;
     if (hasAny(self, &browser_headers)) return false;

@@ -24,8 +24,8 @@ fn checkArg(self: *Validator, method: *const Method, rule: *const policies.Arg, 
         .string, .quantity, .decimal, .block, .duration => true,
         else => rule.single,
     };
-    // Strings with escapes are refused, because the guard does not decode them. If the policy lists the argument's
-    // allowed values (`one_of`), the check below refuses them instead, with a more helpful message.
+    // A string argument with JSON escapes is refused if the policy restricts its content, because the guard does not
+    // decode them. If the policy lists the allowed values, the next check refuses it with a more helpful message.
     if (value.kind == .escaped and inspects_string and rule.one_of == null) {
         return self.reason.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.label } });
     }

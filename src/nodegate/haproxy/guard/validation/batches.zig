@@ -1,4 +1,5 @@
-//! Batch validation: as a whole, or call by call with the calls grouped into sub-batches for nodes.
+//! Validates JSON-RPC batches: either as a whole, or call by call if the batch must be split into sub-batches for
+//! different nodes.
 
 const compare = @import("compare.zig");
 const contract = @import("../contract.zig");
@@ -25,8 +26,9 @@ const max_nonce_batch_bytes = contract.max_buffered_body_bytes;
 /// serve them, such as the archive nodes.
 const Group = struct { number: i64, nodes: []const u8, calls: i64 = 0, cost: i64 = 0, bytes: usize = "[".len };
 
-/// Splits a batch by assigning its calls to numbered groups (sub-batches). A call that must be sent alone gets its own
-/// group, and later calls do not join groups from before it.
+/// Splits a batch by assigning its calls to numbered groups, each of which is sent to a node as one sub-batch. A call
+/// that must be sent alone gets its own group. The calls after it start new groups, so that they are not moved ahead of
+/// it.
 pub const Groups = struct {
     last_number: i64 = 0,
     open: [max_open_groups]Group = undefined,
@@ -107,8 +109,9 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
     verify(at == items.next);
     if (split) return writeSplit(self);
     verify(totals.count == items.count); // no call reaches a node unchecked
-    // A batch of pending nonce reads is split if it is too long for HAProxy to keep for asking a second node. A batch
-    // of more than `max_part_calls` calls stays whole: the relay has it already, and splits it only if necessary.
+    // The relay may compare pending nonces with a second node's, for which HAProxy must keep the request's body. So a
+    // batch of pending nonce reads is split if it is too long to keep. A batch with very many calls stays whole,
+    // because it goes through the relay anyway, which has the body and can split it later.
     const is_too_long = totals.lead.?.isPendingNonce() and self.text.len > max_nonce_batch_bytes;
     if (is_too_long and items.count <= max_part_calls) return writeSplit(self);
     try self.writeAllowed(&totals);
@@ -136,7 +139,8 @@ pub fn calls(self: *Validator, request: Request) void {
 
 fn writeCall(self: *Validator, text: []const u8, source: []const u8, value: ?*const Value) void {
     const offset = @intFromPtr(source.ptr) - @intFromPtr(text.ptr);
-    // The offsets must lie within the body, because the relay uses them to cut the call out of its own copy.
+    // The call's byte range must lie within the batch's body, because the relay uses the range to cut the call out of
+    // its own copy.
     verify(offset + source.len <= text.len);
     const out = &self.out;
     const mark = out.used;

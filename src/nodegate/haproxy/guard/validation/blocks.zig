@@ -15,10 +15,11 @@ const Error = json.Error;
 const Method = policies.Method;
 const Path = policies.Path;
 
-/// A pool's retention of one kind of data: only some nodes have it for blocks below `old`, and none below `first`.
+/// How far back a pool's nodes keep one type of data, such as state or receipts. All nodes have it from the height
+/// `old` on, only some between `first` and `old`, and none below `first`.
 pub const Past = extern struct { old: i64 = 0, first: i64 = 0 };
-/// Special value of `Past.old`: some node ignores the block parameter, so every read at a fixed block is routed like a
-/// read of old data.
+/// A sentinel for the height below which only some nodes can serve a read (`Past.old`). It is used if a node ignores
+/// the block parameter: every read at a specific block then counts as old, and so avoids that node.
 const all_blocks = 1 << 53;
 /// A pool's current heights, and how much history its nodes keep.
 pub const Heights = extern struct {
@@ -44,11 +45,12 @@ pub const Heights = extern struct {
 ///   batch.
 pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0, may_be_missing: bool = false };
 
-/// Special value of `Blocks.newest`: the call reads pending state, which only the node that took a transaction is sure
-/// to have.
+/// A sentinel in place of the height of the newest block that a call needs. It means that the call reads pending state,
+/// which includes a client's transaction for certain only on the node that received it.
 pub const pending = contract.pending_block;
-/// The offset that is added to the height in `Blocks.newest` to mean that only a node with that block may serve the
-/// call. It marks the last block of a range, because a node without that block would silently cut the range short.
+/// A flag, added as an offset to the height of the newest block that a call needs: only a node that has this block may
+/// serve the call. It is set for a range, as in `eth_getLogs`, which a node without the last block would silently cut
+/// short.
 pub const required = contract.required_block;
 const max_block = any_block - 1;
 
@@ -95,7 +97,8 @@ pub fn namesOtherBlock(self: *Validator, method: *const Method, root: ?*const Va
 pub fn readsFinality(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
     if (method.height == null or self.heights.final < 0 or self.policy.decimal) return false;
     const path = method.block orelse return false;
-    // The relay expects the block tag in the first positional argument.
+    // A `safe` or `finalized` tag counts only as the call's first positional argument, because the relay, which handles
+    // these calls, looks for it only there.
     if (path.parts.len != 1 or path.parts[0].index != 0) return false;
     const value = try self.lookup(root, path) orelse return false;
     return value.is("finalized") or value.is("safe");
@@ -148,8 +151,8 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
 }
 
 /// Return the routing constraints of an event search, such as `tx.height>=5`. A search that reaches old blocks goes to
-/// the least-pruned nodes, because others would silently omit matches. It is allowed even if no node has all its
-/// blocks.
+/// the least-pruned nodes, because others would silently omit matches. Unlike a read of a block, a search is not
+/// refused if it starts below every node's oldest block.
 noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
     const query = try self.lookup(root, method.receipts orelse method.blocks orelse return .{}) orelse return .{};
     const past = if (method.receipts != null) self.heights.receipts else self.heights.blocks;
@@ -185,8 +188,9 @@ pub fn blocksOfPath(self: *Validator, method: *const Method) Error!Blocks {
 /// Return the lane whose nodes have the old state, block or receipts that a call reads; null if any node will do.
 /// Refuse the call if no node has them.
 ///
-/// Block 0 and "earliest" count as old only for state reads: every node has the genesis block, and takes "earliest" for
-/// its own oldest block. With decimal heights, 0 never counts as old, because it may mean the latest block.
+/// Block 0 and "earliest" need a node with old data only for state reads: every node has the genesis block itself, and
+/// takes "earliest" for its own oldest block. In APIs with decimal heights, any node may serve height 0, because it may
+/// mean the latest block.
 fn historyLane(
     self: *Validator,
     state: ?*const Value,
@@ -214,8 +218,9 @@ fn historyLane(
     return null;
 }
 
-/// Return the lane for a log range that starts at the genesis block; null if any node will do. A node that keeps fewer
-/// logs than blocks would silently omit the oldest logs.
+/// Return the lane of the nodes with the oldest logs if a call's range starts at block 0 or "earliest"; null if any
+/// node will do. Refuse the call if the pool's logs reach less far back than its blocks, because nodes would silently
+/// omit the pruned logs.
 fn laneFromGenesis(self: *Validator, method: *const Method, start: ?*const Value) Error!?[]const u8 {
     const value = start orelse return null;
     if (method.range == null or isHash(self, value)) return null;
@@ -237,6 +242,7 @@ fn newestOf(self: *const Validator, named: [3]?*const Value) i64 {
         if (value.is("pending")) return pending;
         newest = @max(newest, @min(heightOf(self, value) orelse 0, max_block));
     };
-    verify(newest < any_block); // a height is never taken for a special value
+    // A real height must stay below the sentinels that stand for a block hash or for pending state.
+    verify(newest < any_block);
     return if (newest > self.heights.head - recent_blocks) newest else 0;
 }

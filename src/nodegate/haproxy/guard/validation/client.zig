@@ -1,5 +1,5 @@
-//! Client identification: the address behind trusted proxies, network allowlists and denylists, and the API key.
-//! `accounts.zig` derives from these who the request counts for.
+//! Client identification: the address behind trusted proxies, network allowlists and denylists, and the API key. From
+//! the address and the key, `accounts.zig` determines whose rate limits a request is charged to.
 
 const std = @import("std");
 const credentials = @import("../keys/credentials.zig");
@@ -168,7 +168,7 @@ pub const Client = struct {
     secret: ?[]const u8 = null,
     /// The rate and concurrency limits of the API key. Undefined while `key` is null.
     key_limits: policies.AccountLimits = undefined,
-    /// The key's method allowlist.
+    /// The methods that the client's API key may call; null if it is not limited to a list.
     methods: ?[]const []const u8 = null,
     /// Methods that the API key's allowlist must name explicitly, because wildcards do not match them.
     reserved: []const []const u8 = &.{},
@@ -270,8 +270,9 @@ pub const Client = struct {
     }
 };
 
-/// True if the policy or the gateway requires an API key for `pool`. The relay passes an empty name to skip the
-/// gateway's requirement, which HAProxy has already checked.
+/// True if requests to `pool` need an API key, because either the policy or the gateway's settings require one. With an
+/// empty pool name, only the policy counts. The relay passes that for requests which HAProxy has already checked
+/// against the settings.
 fn requiresKey(policy: *const policies.Policy, pool: []const u8) bool {
     if (policy.client.key_required) return true;
     const keyless_pools = policy.client.keyless_pools orelse return false;

@@ -181,7 +181,8 @@ pub fn matchesItem(rule: *const policies.Item, value: *const Value) bool {
     if (!has_type) return false;
     if (rule.shortest == null and rule.longest == null and rule.atoms == null) return true;
     if (value.kind != .string and rule.type != .text) return false;
-    // The value must be a string, because the next line subtracts its two quotes.
+    // The value must be a JSON string here, because its length is computed as that of its source without the two
+    // quotes.
     verify(isText(value));
     const length = rawText(value).len - 2;
     if (rule.shortest) |min| if (length < min) return false;

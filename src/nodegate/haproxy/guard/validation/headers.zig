@@ -27,11 +27,11 @@ const Span = struct { start: u32 = 0, end: u32 = 0 };
 
 pub const Headers = struct {
     block: []const u8 = "",
-    /// An index into `block`: for each hash bucket of header names, the span from its first to its last line. It speeds
-    /// up lookups of absent headers, which are the most common.
+    /// A hash index of the request's headers. For each bucket of header names, it has the byte range from the first to
+    /// the last header line in that bucket. Most lookups are for absent headers, and end at an empty bucket.
     spans: [bucket_count]Span = @splat(.{}),
-    /// True if HAProxy must remove a header before forwarding, such as one that describes the client or a proxy.
-    /// X-Forwarded-For does not count: it is always rewritten.
+    /// True if the request has a header that HAProxy must remove before forwarding, such as Cookie or X-Real-IP.
+    /// X-Forwarded-For does not set this flag, because HAProxy rewrites that header in every request.
     needs_stripping: bool = false,
     has_traceparent: bool = false,
 
@@ -63,7 +63,7 @@ pub const Headers = struct {
         if (is_stripped) self.needs_stripping = true;
     }
 
-    /// A hash of a name's first letter and length.
+    /// The hash bucket of a header's name, from its first letter and its length.
     fn bucket(letter: u8, length: usize) usize {
         return (letter +% length) % bucket_count;
     }
@@ -84,7 +84,7 @@ pub const Headers = struct {
     pub fn acceptsOpaqueEncoding(self: *const Headers) bool {
         var found = self.values("accept-encoding");
         while (found.next()) |value| {
-            // Of the common codings, only br and zstd have a b or an s.
+            // Looking for the letter b or s is a fast test for br and zstd: gzip, deflate and identity contain neither.
             for (value) |char| if (char | 0x20 == 'b' or char | 0x20 == 's') return true;
         }
         return false;

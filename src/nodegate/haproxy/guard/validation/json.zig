@@ -41,7 +41,8 @@ pub const Kind = enum(u8) { null, true, false, integer, inexact, large, string, 
 pub const Value = struct {
     kind: Kind,
     count: u32 = 0,
-    /// The array index after this value and all of its descendants.
+    /// The index, in the flat array of parsed JSON values, that follows this value and all its descendants: its next
+    /// sibling, if it has one.
     next: u32 = 0,
     number: i64 = 0,
     /// The value's source text. A string without escapes has its quotes removed.
@@ -54,7 +55,7 @@ pub const Value = struct {
     }
 };
 
-/// Like `std.mem.eql`, but without a call if the lengths differ or `b` is a string literal.
+/// Like `std.mem.eql`, but faster: it avoids a function call if the lengths differ or `b` is a string literal.
 pub inline fn eql(a: []const u8, b: anytype) bool {
     if (a.len != b.len) return false;
     if (@typeInfo(@TypeOf(b)).pointer.size == .slice) return std.mem.eql(u8, a, b);
@@ -66,11 +67,12 @@ pub inline fn eqlIgnoreCase(a: []const u8, b: []const u8) bool {
     return a.len == b.len and std.ascii.eqlIgnoreCase(a, b);
 }
 
-/// A hash table slot for finding duplicate field names in large objects in linear time. `stamp` identifies the object.
+/// A slot of the hash table that finds duplicate field names in large JSON objects. `stamp` is the object's serial
+/// number, and `value` the field's index among the parsed values.
 const Slot = struct { stamp: u64 = 0, value: u32 = 0 };
 const max_linear_fields = 8;
 
-/// Per-thread parser memory, allocated once for the largest policy.
+/// The JSON parser's memory for one thread. It is allocated once, for the most JSON values that any policy allows.
 pub const Scratch = struct {
     values: []Value,
     slots: []Slot,
@@ -100,8 +102,8 @@ pub const Scratch = struct {
         // The hash table of field names has at least two slots per JSON value, so it stays half empty and linear
         // probing always ends.
         const slots = std.math.ceilPowerOfTwoAssert(usize, 2 * max_values + 2);
-        // The array has one spare entry, because `isDuplicate` stores a field's name before the limit on values is
-        // checked.
+        // The array of parsed JSON values has one spare entry, because the check for duplicate names writes a field's
+        // name to the next entry before the limit on the number of values is checked.
         const values = try allocZeroed(Value, max_values + 1);
         const seed = @intFromPtr(values.ptr) *% 0x9E3779B97F4A7C15;
         return .{ .values = values, .slots = try allocZeroed(Slot, slots), .seed = seed };
@@ -129,8 +131,11 @@ pub const Scanner = struct {
     used: u32 = 0,
     large: u32 = 0,
 
-    /// Parse a single JSON value. The result lives in `scratch.values` until the next parse. Its strings are slices of
-    /// `self.text`, which may point to a copy of the input afterwards.
+    /// Parse the scanner's input as one JSON document, and return all its values in document order. They are valid
+    /// until the next parse with the same scratch memory.
+    ///
+    /// A short input is first copied, so that its parse can be reused. `self.text` and the values' strings then point
+    /// into the copy.
     pub fn parse(self: *Scanner) Error![]const Value {
         verify(self.at == 0 and self.used == 0); // a scanner is used once
         const last = &self.scratch.last;
@@ -164,7 +169,8 @@ pub const Scanner = struct {
         return self.scratch.values[0..self.used];
     }
 
-    /// Assert the invariant of a parse: following `next` from a container's first item visits exactly its items.
+    /// Assert that the parsed JSON values form a consistent tree: stepping from sibling to sibling through an array or
+    /// object visits exactly its items.
     fn verifyValues(self: *const Scanner) void {
         const values = self.scratch.values[0..self.used];
         assert(values.len <= self.max_values);
@@ -307,14 +313,15 @@ pub const Scanner = struct {
                 at = values[at].next;
             }
         }
-        // The hash table refers to names by their value's index, so the name is stored before its value is parsed.
+        // The hash table that finds duplicate field names holds only indexes into the array of parsed values. So this
+        // field's name is written to its future entry now, before its value is parsed.
         values[self.used].name = name;
         return self.insertName(self.used, name, stamp);
     }
 
     fn insertName(self: *Scanner, index: u32, name: []const u8, stamp: u64) bool {
-        // The object's serial number must belong to the current document, because hash table slots with older numbers
-        // count as free.
+        // The JSON object's serial number must be from the current document. The hash table of field names treats slots
+        // with older numbers as free, and so would miss this object's duplicates.
         verify(stamp >= self.scratch.document);
         var hash = self.scratch.seed ^ stamp;
         for (name) |char| hash = std.math.rotl(u64, (hash ^ std.ascii.toLower(char)) *% 0x9FB21C651E98DF25, 23);

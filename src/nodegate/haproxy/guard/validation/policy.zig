@@ -70,23 +70,25 @@ pub const Method = struct {
     state: ?Path,
     blocks: ?Path,
     receipts: ?Path,
-    /// For a search method, the name of the height in its query, such as `tx.height`. The query is the argument at
-    /// `blocks` or `receipts`; see `search.zig`.
+    /// For a search method, the name by which its query refers to the block height: `tx.height` in the query
+    /// `tx.height>=5`. The guard uses it to route searches of old blocks.
     search_height: ?[]const u8,
-    /// The response field with a block's hash, for a result that has no height; see `shown_block.bareHash`.
+    /// The response field with a block's hash, for a method such as `getbestblockhash` that returns no height. An
+    /// unknown hash shows that the node may have a new block.
     bare_hash: ?[]const u8,
     /// True if a call that names a block or transaction by hash may go to a pruned node first. After a "not found", the
     /// relay retries it on a node with more history; see config/retries/pruned.py.
     hash_lookup: bool,
-    /// The name of a special case of this method, such as `tx_search_by_hash` for `tx_search`. Its cost, limits and
-    /// routing apply instead if a call also satisfies its argument rules.
+    /// The name of a special case of this method in the policy, such as `tx_search_by_hash` for `tx_search`. If a
+    /// call's arguments also satisfy the special case's rules, the call gets the special case's cost, limits and
+    /// routing.
     variant: ?[]const u8,
     is_variant: bool,
     encoded_slash: bool,
     /// For REST, the factor that converts the number in the path, such as an epoch, to a block height.
     epoch_length: i64,
-    /// An optional node capability that the method needs, such as the `trace` API. Nodes known to lack it do not get
-    /// the method's calls while other nodes qualify.
+    /// An optional node capability that the method needs, such as the `trace` API. Nodes known to lack it get the
+    /// method's calls only if no other node can take them.
     feature: ?[]const u8,
     /// The lane for this method's calls for old blocks, if the method needs an optional node capability such as
     /// `trace`. The pool's usual lane for old blocks does not fit, because its nodes may lack the capability.
@@ -105,8 +107,9 @@ pub const Method = struct {
     /// True if, after a "not found", the relay asks the nodes for their heads and retries on the highest, even if no
     /// node is known to be ahead.
     compare_heads: bool,
-    /// Boolean arguments that request data which a node may silently omit. If one of them is true, the relay buffers
-    /// the whole response to check it. With an empty list it checks every call of the method, and with null none.
+    /// The boolean arguments that request data which a node may silently omit. If a call sets one of them to true, the
+    /// relay buffers the whole response and checks it for missing data. An empty list means that every call of the
+    /// method is checked; null means that none is.
     held_if: ?[]const Path,
     /// True if the method's arguments may be given by name, where the policy allows that.
     takes_names: bool,
@@ -129,7 +132,8 @@ pub const Method = struct {
     batch: bool,
     /// Number of nodes that receive each call at once.
     nodes: i64,
-    /// True if the method submits validator registrations, which the relay stores, or needs a node that has them.
+    /// True if the method submits validator registrations, or depends on the node having received them. Its calls go
+    /// through the relay, which stores the registrations.
     registrations: bool,
     /// Number of nodes that must agree on the response.
     quorum: i64,
@@ -154,7 +158,8 @@ pub const Method = struct {
     without_pow: ?[]const u8,
     range: ?Range,
     /// The list arguments, such as IRI transaction hashes, whose items are fetched from other nodes if the first node
-    /// lacks them. Each comes with the greatest length that HAProxy handles; calls with longer lists go to the relay.
+    /// lacks them. Each is paired with the most items whose response HAProxy can buffer; calls with more go to the
+    /// relay.
     gaps: []const Price,
     rest: ?Rest,
 
@@ -163,8 +168,10 @@ pub const Method = struct {
         return self.persist != null and self.height != null;
     }
 
-    /// True if the sizes of a client's earlier results decide whether a batch of this method needs buffering in the
-    /// relay. False for blocks, logs and transactions, whose sizes depend on the chain and cannot be predicted.
+    /// True if the size of this method's results can be predicted from the client's earlier ones. The prediction
+    /// decides whether a batch's response fits into HAProxy's buffer, or must be buffered by the relay.
+    ///
+    /// False for blocks, logs and transactions, whose sizes depend on the chain, and for results that are always small.
     pub fn isHeldBySize(self: *const Method) bool {
         const reads_chain = self.lookup or self.range != null or self.blockArgument() != null;
         return !self.small and (self.state != null or !reads_chain);
@@ -198,7 +205,8 @@ pub const AccountLimits = struct {
     per_1m: i64 = 0,
     /// The most units that one request may cost, which is the lowest of the rate limits.
     max_cost: i64 = std.math.maxInt(i64),
-    /// How error messages describe the limit behind `max_cost`, such as "in 10 seconds".
+    /// The words that name the client's lowest rate limit, such as "in 10 seconds", in the error for a request that
+    /// alone exceeds it.
     max_cost_scope: []const u8 = "",
 
     /// Return the policy's limits, overridden by the rate limits of an API key.
@@ -267,7 +275,7 @@ pub const Policy = struct {
     url_calls: bool,
     agents: []const Glob,
     body_bytes: i64,
-    /// The limit for a body without Content-Length, which the relay must buffer completely.
+    /// The size limit in bytes for a request body without Content-Length, which the relay must buffer completely.
     unsized_bytes: i64,
     /// Largest body, in bytes, that is certain to fit into HAProxy's buffer.
     room: i64,
@@ -292,7 +300,8 @@ pub const Policy = struct {
     archive_lane: []const u8,
     blocks_lane: []const u8,
     receipts_lane: []const u8,
-    /// How to ask a node for its head, for monotonic reads. Null for EVM, whose nodes are asked with `block_call`.
+    /// How to ask a node for its current height, for monotonic reads. Null for EVM, whose nodes are asked for their
+    /// latest block instead.
     monotonic: ?Monotonic,
     block_call: ?BlockCall,
     logs_method: ?[]const u8,
@@ -301,7 +310,8 @@ pub const Policy = struct {
     pruned_results: ?[]const []const u8,
     /// True if any method allows `%2F` in its path.
     encoded_slashes: bool,
-    /// Heights in arguments are JSON numbers or decimal strings, and hashes have any encoding.
+    /// True if calls give block heights as JSON numbers or decimal strings, and hashes in any encoding. False for EVM's
+    /// hexadecimal notation.
     decimal: bool,
     /// True if the policy itself says where JSON-RPC calls and responses name blocks, instead of relying on EVM's
     /// conventions.
@@ -666,8 +676,8 @@ pub fn load(allocator: std.mem.Allocator, name: []const u8, source: []const u8) 
     return if (policy.refusal("policy") == null) error.Invalid else policy;
 }
 
-/// Read the policy-wide settings from the compiled policy's JSON line `base`. The fields listed in `derived_names` are
-/// left for `load` to fill in.
+/// Read the policy-wide settings from their line of the compiled policy's JSON. Fields that come from other lines, such
+/// as the methods and API keys, are left for the caller to fill in.
 fn readBase(reader: Reader, part: *const Value) Error!Policy {
     var out: Policy = undefined;
     out.by_name = .empty;

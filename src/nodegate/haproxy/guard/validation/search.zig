@@ -1,10 +1,11 @@
-//! Event queries as CometBFT has them, such as `tx.height>=5 AND transfer.sender='a'`. All conditions must hold, so
-//! any one of them bounds the search. Pure.
+//! Finds the lowest block that a CometBFT event query can match, such as 5 for `tx.height>=5 AND transfer.sender='a'`.
+//! Conditions are joined only by AND, so a single one on the height limits the whole search. Pure.
 
 const std = @import("std");
 const compare = @import("compare.zig");
 
-/// The operators that give a lower bound, longest first. Go's JSON encoder escapes `>`.
+/// The operators of an event query that set a lower bound on the height, longest first so that `>=` is not read as `>`.
+/// `\u003e` is how Go's JSON encoder writes `>`.
 const operators = [_][]const u8{ "\\u003e=", "\\u003e", ">=", ">", "=" };
 
 /// The heights that a query can match: none below `lowest`, and if `is_exact` is set, none above it either.
@@ -13,7 +14,9 @@ pub const Bound = struct { lowest: i64 = 0, is_exact: bool = false };
 /// Derive the lowest height that a query can match from its conditions on the field `name`. `query` is the source text
 /// of a JSON string.
 pub fn heightBound(query: []const u8, name: []const u8) Bound {
-    if (std.mem.find(u8, query, "\\u0027") != null) return .{}; // an escaped quote could hide where a string ends
+    // A query with a JSON-escaped single quote is assumed to match any height. The scan below would miss that quote,
+    // and could take part of a quoted string for a condition.
+    if (std.mem.find(u8, query, "\\u0027") != null) return .{};
     var bound: Bound = .{};
     var is_quoted = false;
     for (query, 0..) |char, at| {

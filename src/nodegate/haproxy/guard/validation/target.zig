@@ -12,7 +12,8 @@ const Method = policies.Method;
 const eql = std.mem.eql;
 const verify = @import("../assertions.zig").verify;
 
-/// The placeholder byte for `%2F` in a decoded path, which can have no other control characters.
+/// The byte that stands for `%2F` in a decoded path, so that it is not taken for a separator. It is unambiguous,
+/// because paths with control characters are refused.
 const encoded_slash = 1;
 
 /// What remains after the request line and headers are validated: nothing, parsing the body, or applying the rules of a
@@ -22,7 +23,7 @@ const Next = union(enum) { decided, body, method: *const Method };
 pub fn validate(self: *Validator, request: Request) Error!Next {
     const policy = self.policy;
     const verb = request.verb;
-    // The empty line that ends the headers does not count.
+    // The limit on the size of the headers excludes the empty line that ends them.
     if (request.headers.len > policy.head_bytes + "\r\n".len) {
         return self.refuseWithLimit("head-size", policy.head_bytes);
     }
@@ -57,8 +58,8 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
     return if (rest) |method| .{ .method = method } else .body;
 }
 
-/// Refuse a path that the policy does not list, or a query string that it does not allow. REST policies match paths by
-/// method instead.
+/// Refuse a path that the policy does not list, or a query string that it does not allow. This is not used for REST
+/// APIs, where each method has its own path.
 fn checkFixedPath(self: *Validator, target: Target) Error!void {
     for (self.policy.paths) |path| {
         if (compare.matchesPath(path, target.path)) break;
@@ -66,8 +67,9 @@ fn checkFixedPath(self: *Validator, target: Target) Error!void {
     if (target.query and !self.policy.query) return self.refuse("query", "");
 }
 
-/// Validate a call of the form `GET /METHOD`, also below one of the policy's paths, and hand it to the relay.
-/// Restricted methods are refused, because a web page can send a GET that does not look like a browser's.
+/// Validate a call of the form `GET /METHOD` or `GET /ALLOWED_PATH/METHOD`, and hand it to the relay, which translates
+/// it to JSON-RPC. Restricted methods are refused, because a web page can trigger a GET without the headers by which
+/// the guard recognises browsers.
 fn acceptUrlCall(self: *Validator, request: Request, path: []const u8) Error!Next {
     const prefix, const name = std.mem.cutScalarLast(u8, path, '/') orelse .{ "", path };
     try checkFixedPath(self, .{ .path = prefix, .query = false });
@@ -109,7 +111,7 @@ fn wantsWebsocket(self: *const Validator) bool {
 
 const Target = struct { path: []const u8, query: bool };
 
-/// Decode the path and drop its leading slash.
+/// Validate a request's target. Return its percent-decoded path without the leading slash, and whether it has a query.
 fn parseTarget(self: *Validator, text: []const u8, buffer: *[json.max_path_bytes]u8) Error!Target {
     const query_start = std.mem.indexOfScalar(u8, text, '?');
     const path = text[0 .. query_start orelse text.len];
@@ -158,8 +160,8 @@ fn checkSegments(self: *Validator, path: []const u8) Error!void {
     }
 }
 
-/// Refuse `%2F` in a path unless the method allows it. A node may decode `%2F` before it routes, so the path must not
-/// lead to another method that way.
+/// Refuse a path with `%2F` unless the REST method allows encoded slashes. Even then, refuse it if it matches another
+/// method once `%2F` is read as `/`, because a node may decode the path before routing it.
 noinline fn checkEncodedSlashes(self: *Validator, method: *const Method, path: []const u8) Error!void {
     if (std.mem.findScalar(u8, path, encoded_slash) == null) return;
     if (!method.encoded_slash) return self.refuse("path-encoding", "");

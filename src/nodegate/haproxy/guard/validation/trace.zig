@@ -8,8 +8,9 @@ const Output = @import("../decision.zig").Output;
 /// digit.
 const layout = "xx-xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx-xxxxxxxxxxxxxxxx-xx";
 
-/// Write the log fields `trace` and `traceparent`, if the request has exactly one such header and that is valid. The
-/// previous field's value must still lack its closing quote.
+/// Write the access log's JSON fields `trace` and `traceparent`, if the request has exactly one valid `traceparent`
+/// header. `out` must end inside the previous field's string: this closes that string, and leaves its own last one
+/// open.
 pub inline fn writeField(out: *Output, headers: *const Headers) void {
     if (headers.has_traceparent) writeIfValid(out, headers);
 }

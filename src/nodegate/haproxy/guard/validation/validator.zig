@@ -39,11 +39,13 @@ const verify = @import("../assertions.zig").verify;
 pub const Heights = blocks.Heights;
 
 const default_lane = "read";
-/// Lanes whose requests need further HAProxy rules to select a backend.
+/// The lanes whose backend HAProxy's ordinary routing rule cannot select. The guard flags their requests, so that
+/// HAProxy runs its additional rules.
 const special_lanes = [_][]const u8{ "subscriptions", "issuer" };
 const max_id_bytes = 1024;
-/// Maximum calls in a fully cacheable batch that stays out of the relay. Wallets poll in batches up to this size, which
-/// mostly hit the head cache.
+/// The most calls in a fully cacheable batch that HAProxy handles itself. Other batches with possibly large results go
+/// through the relay, which buffers the response. Wallets poll in batches up to this size, and mostly hit the head
+/// cache.
 const max_polling_calls = 8;
 /// Size of the proof-of-work nonce at the end of a block that is submitted in binary form.
 const nonce_bytes = 8;
@@ -56,17 +58,19 @@ pub const Request = struct {
     /// The header lines, in the format that `Headers` parses.
     headers: []const u8 = "",
     body: []const u8,
-    /// The body's size as far as it is known, since `body` may be only the part received. Null if `body` is complete.
+    /// The body's size in bytes as far as HAProxy knows it, since `body` may hold only the beginning. Null if `body` is
+    /// certain to be complete.
     size: ?u64 = null,
     /// The connection's source address. Without it, the network rules are skipped.
     peer: ?Address = null,
-    /// True to check the API key even though `peer` is null.
+    /// True to check the API key even without a client address. Otherwise a request without an address skips all client
+    /// checks.
     check_key: bool = false,
     pool: []const u8 = "",
     /// Callback that takes a pool and the hash of a block or transaction, and returns whether it is recent, and its
     /// block's height if known.
     find_recent: ?*const fn ([]const u8, []const u8) Recent = null,
-    /// Callback that is told the pool and the client's address of each allowed write.
+    /// Callback that is notified of each allowed write, with the pool's name and the client's address.
     on_write: ?*const fn ([]const u8, []const u8) void = null,
     /// Callback that takes a state read's method and arguments, and returns true if the same call was seen recently.
     /// Only repeated state reads are cached.
@@ -83,7 +87,7 @@ pub const Call = struct {
     uncached: bool = false,
     blocks: blocks.Blocks = .{},
     /// The special handling that the call needs in the relay, such as a broadcast or a quorum read; `node` if it needs
-    /// none. A lookup in the persistent cache normally takes precedence.
+    /// none. If the persistent cache may have the result, the call is normally routed to that cache instead.
     route: Route = .node,
     /// True if the persistent cache may have the call's result.
     finalized: bool = false,
@@ -113,9 +117,11 @@ pub const Call = struct {
         return self.method.nonce and self.blocks.newest == blocks.pending;
     }
 
-    /// Return a label for the set of nodes that can serve the call; empty if all can. Calls with different labels are
-    /// not sent together: a node may serve only one of them, and one must not fail because the other's nodes are down.
-    /// Pending nonces are sent only with each other.
+    /// Return a label for the set of nodes that can serve the call, such as the archive nodes; empty if all can.
+    ///
+    /// A batch is split so that only calls with the same label stay together: there may be no node that can serve all
+    /// its calls, and one call must not fail because another's nodes are down. Reads of pending nonces get their own
+    /// label, because the relay compares them between nodes.
     pub fn nodes(self: Call) []const u8 {
         if (self.isPendingNonce()) return self.method.name;
         return self.blocks.lane orelse self.method.feature orelse "";
@@ -151,13 +157,13 @@ pub const Totals = struct {
         if (self.all_cached) return self.count > max_polling_calls;
         const method = self.lead.?.method;
         if (self.count > 1 or method.range != null) return true;
-        // A single read of a recent block or its receipts goes through the relay too, because a lagging node may lack
-        // the block. For older blocks, HAProxy's own retry suffices.
+        // A single read of a recent block or its receipts goes through the relay, which retries it if a lagging node
+        // lacks the block. Lag does not affect older blocks, so HAProxy handles those alone.
         return method.height != null and method.null_is_missing == .@"known-block" and self.blocks.newest > 0;
     }
 
     /// Return how the relay handles the whole request, such as by a broadcast or from the persistent cache; `node` if
-    /// the relay is not needed. Calls that need their own handling are never batched, so one call decides for all.
+    /// the relay is not needed.
     fn route(self: *const Totals) Route {
         const own = self.lead.?.route;
         if (self.finalized and self.idempotent and own != .validator) return .finalized;
@@ -181,10 +187,10 @@ pub const Validator = struct {
     /// A REST request's decoded path, without its leading slash.
     path: []const u8 = "",
     values: []const Value = &.{},
-    /// The JSON text that was parsed last. The strings in `values` point into it.
+    /// The JSON source that was parsed last, into which the parsed values' strings point.
     text: []const u8 = "",
-    /// The JSON-RPC id to echo in an error response, as the client has sent it. It is `[` for a batch, and empty if
-    /// there is no usable id.
+    /// The JSON-RPC id to echo in an error response, as the client has sent it; empty if there is no usable one. A
+    /// batch has no single id, and is marked by the placeholder `[`.
     id: []const u8 = "",
     /// The offset in `out` at which the current call's validation result starts. When a batch is validated call by
     /// call, earlier calls' results precede it.
@@ -385,7 +391,7 @@ pub const Validator = struct {
 
     pub fn firstChild(self: *const Validator, container: *const Value) usize {
         const index = (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value);
-        // The container must come from the most recent parse.
+        // The object or array must come from the most recent parse, because its index was computed from its address.
         verify(index < self.values.len);
         return index + 1;
     }
@@ -484,9 +490,9 @@ pub const Validator = struct {
         const lead = totals.lead orelse call;
         const outranks = method.rank > lead.method.rank or (method.rank == lead.method.rank and call.cost > lead.cost);
         totals.lead = if (outranks) call else lead;
-        // The relay sees one representative method per batch. If that reads nonces and the batch reads pending state,
-        // the relay assumes that all calls are pending nonce reads. To keep a mixed batch from looking like that, the
-        // call that really reads pending state represents it.
+        // The guard describes a batch to the relay by one of its methods, and by whether any call reads pending state.
+        // A nonce read at `latest` batched with a balance read at `pending` could thus look like a batch of pending
+        // nonce reads, which gets special handling. To prevent that, the call at `pending` supplies the method.
         if (call.blocks.newest == blocks.pending) totals.pending = call;
         if (totals.lead.?.method.nonce) totals.lead = totals.pending orelse totals.lead;
     }
@@ -495,8 +501,8 @@ pub const Validator = struct {
         const method = totals.lead.?.method;
         verify(totals.count > 0);
         verify(!method.deny);
-        // Calls that need their own handling in the relay, such as broadcasts, are never batched. `Totals.route` relies
-        // on that.
+        // A batch must not contain a call that needs its own handling in the relay, such as a broadcast, because the
+        // whole batch is routed by just one of its calls.
         verify(totals.count == 1 or totals.lead.?.route == .node);
         if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome(.single);
         if (totals.cost > self.policy.cost) {
@@ -528,7 +534,8 @@ pub const Validator = struct {
         out.fixed(contract.fields.batch_size.length, totals.count);
         out.put(&method.rates.digits);
         out.fixed(contract.fields.nodes.length, if (route == .quorum) totals.lead.?.quorum else method.nodes);
-        // HAProxy's rules read the fields at fixed offsets.
+        // The fields of the validation result written so far must have their exact widths, because HAProxy's rules read
+        // them at fixed offsets.
         verify(out.used == self.start + contract.fields.key.start or out.used == out.buffer.len);
         out.put(self.policy.name);
         out.put("/");
@@ -538,8 +545,9 @@ pub const Validator = struct {
         if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
     }
 
-    /// True if the client's earlier batches suggest that this batch's response fits into HAProxy's buffer. Sizes are
-    /// tracked by a batch's most expensive method, so all its other methods must have small results.
+    /// True if the client's earlier batches suggest that this batch's response fits into HAProxy's buffer, so that the
+    /// relay need not buffer it. Sizes are recorded only under a batch's most expensive method, so the result is false
+    /// if any other of its methods may return large results.
     noinline fn isKnownSmall(self: *const Validator, totals: *const Totals) bool {
         const are_small = self.are_small orelse return false;
         const method = totals.lead.?.method;
@@ -548,12 +556,14 @@ pub const Validator = struct {
         return method.isHeldBySize() and are_small(own, @intCast(totals.count));
     }
 
-    /// The most that the calls of one request to a node may cost together.
+    /// The most compute units that one batch may cost: the policy's limit per request, or the client's lowest rate
+    /// limit if that is less.
     pub fn maxCost(self: *const Validator) i64 {
         return @min(self.policy.cost, self.client.limits(self.policy).max_cost);
     }
 
-    /// Refuse a request that costs more than a whole rate limit, so that waiting would not help.
+    /// Refuse a request that alone costs more compute units than the client's rate limit allows per period. It gets its
+    /// own error, because retrying later would not help.
     noinline fn refuseOverLimit(self: *Validator, totals: *const Totals) Error!void {
         const rule = contract.over_limit_rule;
         // An over-expensive request is not refused here if the client's address is unknown, or if the policy was
@@ -571,10 +581,12 @@ pub const Validator = struct {
     }
 
     inline fn outcomeOf(self: *const Validator, route: Route, needs_rules: bool, other_lane: bool) Outcome {
-        // HAProxy's rules in config/relay/held.py decide whether the relay gets a read with a large response.
+        // A read whose response may have to be buffered is not sent to the relay unconditionally. It is flagged for
+        // HAProxy's additional rules (config/relay/held.py), which make that choice.
         if (route == .held) return .extra_rules;
-        // Requests that need special handling, such as broadcasts, are sent to the relay. A large batch is not, because
-        // the relay is already validating it, and passes it back to HAProxy whole.
+        // Requests that need special handling, such as broadcasts, are sent to the relay. A batch with very many calls
+        // is exempt because it is already there: such batches are validated in the relay, which then passes them back
+        // to HAProxy whole.
         if (route != .node and route != .large_batch) return .fan_out;
         if (needs_rules or self.client.key != null) return .extra_rules;
         return if (other_lane) .other_lane else .allowed;
@@ -596,8 +608,8 @@ pub const Validator = struct {
         params: ?*const Value = null,
     };
 
-    /// Return a call's JSON-RPC fields. Refuse a field name that differs only in letter case, which some nodes would
-    /// accept.
+    /// Return a call's fields `jsonrpc`, `id`, `method` and `params`. Refuse other capitalisations, such as `Method`,
+    /// which some nodes would accept although the guard has not checked them.
     fn membersOf(self: *Validator, call: *const Value) Error!Members {
         var members: Members = .{};
         var at = self.firstChild(call);
@@ -626,8 +638,9 @@ pub const Validator = struct {
         };
     }
 
-    /// Return the id to use for a call that has none. A notification gets the marker `no_id`. Other calls get `null` if
-    /// the policy allows JSON-RPC 1.0, and otherwise an empty string, which gets them refused.
+    /// Return a substitute id for a call that has none: a special marker for a JSON-RPC 2.0 notification, or else
+    /// `null` if the policy allows JSON-RPC 1.0. Otherwise return an empty string, for which the caller refuses the
+    /// call.
     fn missingId(self: *const Validator, call: *const Value) []const u8 {
         if (self.isNotification(call)) return contract.no_id;
         return if (self.policy.jsonrpc_1) "null" else "";
@@ -653,15 +666,16 @@ pub const Validator = struct {
         return false;
     }
 
-    /// True if nodes may reject the block range as too long.
+    /// True if a call's block range is so long that nodes may reject it. The call then goes to the relay, which can
+    /// split the range.
     fn needsRangeSplit(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
         const range = if (method.range) |*range| range else return false;
         return try arguments.rangeLength(self, method, root) > range.split orelse return false;
     }
 
-    /// True for a state read that bypasses the head cache, because the same call was not seen recently or the client
-    /// has sent `Cache-Control: no-cache`. Its response has no block height, so the cache misses no new head by
-    /// ignoring it.
+    /// True for a state read, such as `eth_call`, that bypasses the head cache: the same call was not seen recently, or
+    /// the client has sent `Cache-Control: no-cache`. The cache need not even inspect the response for new blocks,
+    /// because a state read's result names no block.
     fn isUnadmittedStateRead(self: *const Validator, method: *const Method, params: ?*const Value) bool {
         if (method.state == null or method.cache == 0) return false;
         const is_repeated = self.is_repeated orelse return false;
@@ -734,7 +748,8 @@ pub const Validator = struct {
         return if (try blocks.readsFinality(self, method, params)) .finality else .node;
     }
 
-    /// Refuse integers that nodes parse with different precision, except in ids, which are never used in arithmetic.
+    /// Refuse a request with integers beyond ±2**53, which some nodes would round. JSON-RPC ids are exempt, because
+    /// nodes only echo them. `large` is the number of such integers that the parser has found.
     fn refuseLargeIntegers(self: *Validator, large: u32) Error!void {
         if (large == 0) return;
         var remaining = large;
@@ -809,8 +824,9 @@ pub const Validator = struct {
         return scanner.large;
     }
 
-    /// Return the method whose rules apply to a REST request. A block submitted with a missing or zero nonce makes the
-    /// node do proof of work, so it counts as another method.
+    /// Return the policy's method for a REST request: normally `posted`, which its path has matched. An IOTA block that
+    /// is submitted with a missing or zero nonce makes the node do proof of work, so a separate method's rules apply to
+    /// it.
     fn blockSubmissionMethod(self: *Validator, posted: *const Method, request: Request) Error!*const Method {
         const other = posted.without_pow orelse return posted;
         if (try self.hasNonce(request.body)) return posted;
