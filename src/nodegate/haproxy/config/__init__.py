@@ -7,9 +7,9 @@ change, and `rendering` adds the servers. To follow a request, start with `front
 - `firewall`: policy enforcement: guard calls, rate limits, bans, refusals, load shedding
 - `caching`: the head cache
 - `backend`: load balancing, sticky sessions, timeouts, headers sent to nodes, error responses
-- `retries`: failover, referrals to the relay, hedging, monotonic reads, pruned data, resent transactions
+- `retries`: failover, routing decisions by the relay, hedging, monotonic reads, pruned data, resent transactions
 - `relay`: requests that go through the relay: WebSockets, large bodies, split batches, gRPC
-- `cluster`: the peers port, forwarding clients to their home gateways, and the exchange of tips
+- `cluster`: the peers port, forwarding clients to their home gateways, and the exchange of each pool's newest block
 - `providers`: nodes at RPC providers: request rewriting, quotas, key masking
 - `service_routes`: Fabio-compatible routes, access rules and basic authentication
 - `language`: HAProxy's syntax, and condition builders

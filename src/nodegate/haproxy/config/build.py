@@ -124,7 +124,8 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         *log_format.process_lines(gateway),
         *program.process_lines(gateway),
     ]
-    # gRPC needs more streams per connection, so this overrides the limit from `program.process_lines`.
+    # Raise the limit on concurrent HTTP/2 streams per connection for gRPC. This line overrides the firewall's lower
+    # limit, which comes earlier in the section.
     if gateway.grpc:
         lines.append(words("tune.h2.fe.max-concurrent-streams", grpc.MAX_STREAMS))
     if services is not None:

@@ -36,8 +36,8 @@ class GatewaySpec:
     services: Services | None = None
     """The routes declared by services, None if service routes are off."""
     dominant_client: Mapping[str, str] = field(default_factory=dict)
-    """The addresses that may be unconfigured proxies, and so are not banned automatically: the entries of the map
-    `client_address.DOMINANT_CLIENT`."""
+    """The addresses that may be unconfigured proxies, and so are not banned automatically. Each maps to `proxy`, or to
+    `undecided` while there are too few requests to judge."""
     resources: Resources = field(default_factory=Resources)
 
     @cached_property
@@ -60,8 +60,9 @@ class GatewaySpec:
     def pool(self, name: str) -> PoolSettings:
         """Return a pool's settings, with the load balancing algorithm that HAProxy really uses.
 
-        A pool that only service routes define uses round robin: their weights are shares of the requests, which
-        leastconn does not honour under light load. Round robin also replaces leastconn in a pool with `prefer_near`.
+        The default, leastconn, ignores weights under light load. So round robin replaces it where weights matter: in a
+        pool that only service routes define, whose weights are shares of the requests, and in a pool that favours
+        nearby nodes (`prefer_near`).
         """
         pool = self.settings.pool(name)
         is_of_services = self.services and name in self.services.pools and name not in self.settings.pools
@@ -100,8 +101,8 @@ class GatewaySpec:
     def hiding_credentials(self) -> frozenset[str]:
         """The pools that hide clients' credentials from third parties.
 
-        A plain HTTP service may need credentials on every node, so its pool is included only if it sets
-        `credential_headers`.
+        This normally includes every pool with third parties. A generic HTTP service is the exception, because all its
+        nodes may need the credentials: its pool is included only if it sets `credential_headers`.
         """
         mixed = (name for name, each in self.traffic.items() if each.third_parties)
         return self.screened.union(name for name in mixed if self.pool(name).credential_headers)

@@ -39,8 +39,9 @@ def route_entries(gateway: GatewaySpec) -> dict[str, str]:
     """Return the map by which HAProxy finds a request's pool: `HOST/PATH/` → `POOL/DEPTH`, or `POOL/DEPTH/KIND` if the
     pool has a policy. DEPTH is the number of path segments to strip.
 
-    Keys end in `/`, and the longest one that is a prefix of the request's host, path and a slash wins. So `/evm` never
-    matches `/evmos`. If two pools claim a route, the one in the settings gets it.
+    HAProxy appends a slash to the request's host and path, and takes the longest key that is a prefix of the result.
+    Keys end in a slash too, so that the route `/evm` does not match `/evmos`. If two pools claim a route, the one in
+    the settings gets it.
 
     Pools that only service routes define are left out. With service routes, the default route to the pool `main` has
     the key `*`, which HAProxy tries last.

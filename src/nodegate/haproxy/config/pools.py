@@ -10,13 +10,13 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 
 
 def other_lanes(guarded: GuardedPools, pool: str) -> tuple[str, ...]:
-    """A pool's lanes other than the main one, sorted by name."""
+    """Return the sorted names of a pool's lanes, except for the default lane `read`."""
     return tuple(sorted(set(guarded.lanes(pool)) - {MAIN_LANE}))
 
 
 def pool_names(settings: Settings, pools: Iterable[str]) -> tuple[str, ...]:
-    """Return the sorted names of the pools in the settings and in `pools`. If there are none, return `main`, so that
-    the first node needs no reload."""
+    """Return the sorted names of the pools in the settings and in `pools`. If there are none, return the default pool
+    `main`, so that its backend exists and adding the first node needs no reload."""
     return tuple(sorted({*declared(settings), *pools} or {"main"}))
 
 

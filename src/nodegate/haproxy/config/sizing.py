@@ -33,8 +33,8 @@ SPARE_FILE_SHARE = 1 / 5
 too low for `gateway.maxconn`."""
 
 LENIENT_LIMITS = "no strict-limits"
-"""The directive that lets HAProxy start under a low open-file limit. Without it, HAProxy exits unless it could check
-all servers at once while all connections are in use."""
+"""The directive that lets HAProxy start under a low open-file limit. Without it, HAProxy exits at startup unless the
+limit covers the worst case: all connections in use, plus a health check of every server."""
 
 
 def process_lines(options: GatewaySettings, resources: Resources) -> Iterator[Words]:
@@ -65,8 +65,8 @@ def files_needed(maxconn: int, servers: int = 0) -> int:
 
 
 def fitted_maxconn(maxconn: int, open_files: int | None) -> int:
-    """Return `maxconn`, lowered if necessary to fit the open-file limit. Servers are not counted, so that a change of
-    nodes needs no reload."""
+    """Return `maxconn`, lowered if necessary to fit the open-file limit. The result ignores the number of servers,
+    whose health checks need files too. Otherwise adding a node would change `maxconn`, which needs a reload."""
     if open_files is None or files_needed(maxconn) <= open_files:
         return maxconn
     usable = int(open_files * (1 - SPARE_FILE_SHARE)) - files_needed(0)

@@ -26,7 +26,8 @@ from nodegate.haproxy.contract.paths import Paths
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StaticConfig(Topology):
-    """The configuration without servers, its config hash, the maps, and the transports to nodes."""
+    """The part of HAProxy's configuration that does not depend on individual nodes: haproxy.cfg without servers, its
+    hash, the maps, and each backend's options for connecting to nodes."""
 
     pools: tuple[str, ...]
     listen: tuple[str, ...]
@@ -127,7 +128,7 @@ class StaticConfigBuilder:
 
     def set_dominant_client(self, entries: Mapping[str, str]) -> None:
         """Set the addresses that are exempt from automatic bans because they may be unconfigured proxies. The next
-        reconciliation writes them to the map `client_address.DOMINANT_CLIENT`."""
+        reconciliation writes them to an HAProxy map."""
         self._dominant_client = entries
         self._last = None
 
@@ -138,8 +139,8 @@ class StaticConfigBuilder:
         guarded: GuardedPools | None = None,
         routes: Sequence[PlacedRoute] | None = None,
     ) -> StaticConfig:
-        """Return the static config, rebuilt only if an input has changed. Raises Unsafe for a value that HAProxy would
-        reject or misread.
+        """Return the static config, rebuilt only if the arguments, HAProxy's resources or the suspected proxies have
+        changed. Raises Unsafe for a value that HAProxy would reject or misread.
 
         - `names`: pools in addition to those in the settings.
         - `traffic`: the protocol properties, by pool.

@@ -1,9 +1,9 @@
 """Sticky sessions (affinity): a client stays with one node, so its head never goes backwards and it reads its own
 writes.
 
-HAProxy hashes the client's key onto a ring of nodes. Nothing is stored, so all lanes, a reloaded HAProxy and other
-gateways pick the same node. A node that leaves service loses its clients at once and gets them back when it returns.
-See docs/decisions/sticky-sessions.md.
+HAProxy hashes the client's address or API key onto a ring of nodes. Nothing is stored, so all lanes, a reloaded HAProxy
+and other gateways pick the same node. A node that leaves service loses its clients at once and gets them back when it
+returns. See docs/decisions/sticky-sessions.md.
 """
 
 from __future__ import annotations
@@ -60,8 +60,12 @@ _DEFAULT_BALANCE = PoolSettings().balance
 
 
 def has_affinity(pool: PoolSettings, traffic: Traffic) -> bool:
-    """Whether a pool has sticky sessions. Choosing another load balancing algorithm than the default turns them off, so
-    pass the operator's settings, not those from `GatewaySpec.pool`, which may change the algorithm."""
+    """Whether a pool has sticky sessions. An operator turns them off by choosing a load balancing algorithm other than
+    the default.
+
+    - `pool`: the settings as the operator wrote them. Do not pass the result of `GatewaySpec.pool`, in which nodegate
+      itself may have replaced the algorithm.
+    """
     if pool.balance != _DEFAULT_BALANCE:
         return False
     return traffic.affinity if pool.affinity is None else pool.affinity
@@ -79,8 +83,8 @@ def affinity_lines(
     """Return the load balancing lines for a lane with sticky sessions.
 
     - `client_network`: the variable that identifies the client.
-    - `guarded`: the pool has a policy. Even a busy client's transactions, and the reads that depend on them, then stay
-      on its node (read-your-writes).
+    - `guarded`: the pool has a policy. A very busy client's requests are normally spread over all nodes. Under a
+      policy, its transactions and the reads that depend on them still go to its sticky node (read-your-writes).
     - `overflows`: long queues may move requests to other nodes. False in pools with third parties, which could fill a
       queue to get other nodes' clients.
 
@@ -126,8 +130,8 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """Return the rules that send a request for a just-announced block to a node that has the block, even if the
     client's sticky node lags.
 
-    A WebSocket client is assumed to know of every announced block. If the guard cannot name a suitable node, the
-    request is marked so that the relay chooses one.
+    They also apply to every call over a WebSocket, because its client may have learned of the newest block from a
+    subscription. If the guard cannot name a suitable node, the request is marked so that the relay chooses one.
     """
     if not routes_by_height(gateway, pool):
         return ()
@@ -170,14 +174,16 @@ def _checked_logs_method(gateway: GatewaySpec, pool: str) -> str | None:
 def routes_by_height(gateway: GatewaySpec, pool: str) -> bool:
     """Whether the pool sends a call for a new block to a node that is known to have the block.
 
-    Only JSON-RPC pools do. A REST read of a block that its node still lacks is retried after the 404.
+    Only JSON-RPC pools do. In a REST pool, the call goes to any node, and is retried on another if the first responds
+    with 404.
     """
     return BLOCKS_LANE in gateway.guarded.lanes(pool) and gateway.traffic_of(pool).method_key is not None
 
 
 def _method_lines(pool: str) -> tuple[Words, ...]:
-    """Send a call to a node whose provider serves its method (`provider.methods`). Retries alone could alternate
-    between two nodes that refuse the method."""
+    """Return the rules that send a call to a node whose RPC provider offers the call's method (setting
+    `provider.methods`). If this were left to retries, HAProxy could alternate between two providers that both refuse
+    the method."""
     key = f"str({METHOD_SERVERS}{pool}/),concat(,{Var.METHOD})"
     return (
         set_var(Var.METHOD, from_guard("method")),
@@ -191,8 +197,8 @@ def selection_lines(
 ) -> tuple[Words, ...]:
     """Return the rules that ask the relay to choose the node, and that respond with an error if no node suits.
 
-    HAProxy asks the relay for a request that another node has already failed, for one that needs new blocks or logs,
-    and if any condition in `undecided` holds. These rules must follow all others that set `txn.next_server`.
+    HAProxy asks the relay for a request that has already failed on a node, for one that needs new blocks or logs, and
+    if any condition in `undecided` holds. These rules must follow all others that set `txn.next_server`.
     """
     causes = [if_found(Var.TRIED), *undecided]
     if routes_by_height(gateway, pool):
@@ -203,7 +209,8 @@ def selection_lines(
 
 def range_rules(gateway: GatewaySpec, pool: str, referrals: Referrals) -> tuple[Words, ...]:
     """Return the rule that checks whether the node which responded to a call for a block range has the range's last
-    block and its logs. After a retry or a reorg it may not, and HAProxy then asks the relay what to do."""
+    block and its logs. After a retry or a reorg the node may lack them, and its result may be incomplete. HAProxy then
+    asks the relay whether to retry."""
     if not routes_by_height(gateway, pool):
         return ()
     is_range = [(*if_found(name), *cond("status", 200)) for name in (Var.INDEXED, Var.REQUIRED)]

@@ -109,9 +109,9 @@ class _LaneRules:
         self.config = gateway.guarded.lanes(name).get(lane)
         self.sticky = has_affinity(gateway.settings.pool(name), self.traffic)
         self.once = self.config is not None and self.config.once
-        # A pool with very many nodes has no separate lane for writes, and testing every request for a transaction that
-        # may be resent would be slow. So there, failed transactions are resent only if they need or prefer a trusted
-        # node.
+        # Failed transactions are normally resent to another node by the lane for writes. A pool with very many nodes
+        # has one backend for all methods, where testing every request for a transaction would be slow. So that backend
+        # resends only the transactions that the guard has marked as needing or preferring a trusted node.
         self.resends_trusted_calls = (
             name in gateway.guarded.crowded and name in gateway.mixed and self.traffic.method_key is not None
         )
@@ -121,8 +121,9 @@ class _LaneRules:
         self.has_referrals = has_referrals(gateway, name, lane)
         self.is_monotonic = self.sticky and monotonic.applies(gateway, name, lane)
         self.streams = _has_streams(gateway, name, lane)
-        # In a pool with third parties, the failover rules decide whether and where a 503 is retried. `retry-on 503`
-        # could send the call to any third party, although a correct node may respond with 503.
+        # In a pool with third parties, HAProxy does not retry a 503 with `retry-on 503`, but has the failover rules
+        # choose the next node. A 503 may be a trusted node's correct response, and a blind retry would let any third
+        # party replace it.
         self.retries_503_by_rule = self.traffic.third_parties and self.has_referrals
         self.retries = status_retries.retries(self.pool.retries, self.config)
         self.balance = _balance(gateway, name, lane, affinity=self.sticky)
@@ -261,7 +262,8 @@ class _LaneRules:
             # A server added at run time can only use CA files that were loaded at startup.
             yield words("default-server", "ca-file", ca.file)
         if self.traffic.http2:
-            # Each server sets its own protocol. This line only makes the config hash change with the pool's kind.
+            # This line has no effect on servers, each of which sets its own protocol. It makes the configuration's hash
+            # change, and so forces a reload, when a pool switches to or from HTTP/2.
             yield words("default-server", "proto", "h2")
 
     def _headers_and_cookies(self) -> Iterator[Words]:
@@ -336,9 +338,9 @@ class _LaneRules:
 def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
     """Whether HAProxy may resend a failed transaction of this lane to another node.
 
-    It may if the lane has methods whose transactions are safe to resend. The exception is a lane that also has
-    unrepeatable writes, in a pool with provider limits: those writes need a shorter `retry-on` list, and a backend has
-    only one.
+    It may if the lane has methods whose transactions are safe to send twice, with one exception: the lane also has
+    writes that are not, and the pool has providers with rate limits. Such a lane must restrict `retry-on` to requests
+    that never reached a node, and `retry-on` applies to the whole backend.
     """
     if lane is None or not lane.transactions:
         return False
@@ -348,8 +350,9 @@ def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
 def is_never_repeated(lane: LaneConfig | None, traffic: Traffic) -> bool:
     """Whether HAProxy retries this lane's requests only if they have not reached a node.
 
-    This holds for lanes with unrepeatable writes in pools with provider limits. Retries cannot simply be off there: a
-    request that exceeds one provider's limit is not sent, and must go to another node.
+    This holds for a lane with non-idempotent writes, in a pool whose providers have rate limits. Other pools use
+    `disable-l7-retry` for these writes. That would not work here: a request that exceeds one provider's limit is not
+    sent, and must go to another node.
     """
     return lane is not None and lane.once and traffic.metered and not _resends_transactions(lane, traffic)
 
@@ -366,7 +369,8 @@ def _has_streams(gateway: GatewaySpec, name: str, lane: str) -> bool:
 
 
 def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> tuple[Words, ...]:
-    """The load balancing algorithm. Servers change at run time, so any hash must be consistent."""
+    """Return the lines that set a lane's load balancing algorithm. Algorithms that hash the client use consistent
+    hashing, because servers are added and removed at run time."""
     if affinity:
         client_network = gateway.client_network if gateway.policies else gateway.client
         lane_config = gateway.guarded.lanes(name).get(lane)
@@ -380,7 +384,7 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
 
 
 def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:
-    """Return the options for a lane's connections to nodes: reuse, keepalives and the acknowledgement timeout."""
+    """Return the options for a lane's connections to nodes: reuse, keepalives and the TCP user timeout (`tcp-ut`)."""
     pool = gateway.pool(name)
     config = gateway.guarded.lanes(name).get(lane)
     if config is not None and config.once:
@@ -388,7 +392,8 @@ def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:
         if not (resends_all and pool.retries):
             return Connections(are_kept=False)
     has_one_lane = gateway.guarded.of(name) is None or name in gateway.guarded.crowded
-    # A WebSocket is not retried, so it gets no acknowledgement timeout, which a short outage would trigger.
+    # Backends that carry WebSockets or never retry get no TCP user timeout (`tcp-ut`). It would close their connections
+    # during a short network outage, and no retry would hide that from the client.
     if lane == UPGRADE_LANE or (has_one_lane and pool.websocket) or not pool.retries:
         return Connections()
     has_streams = _has_streams(gateway, name, lane) or gateway.traffic_of(name).http2
@@ -422,8 +427,9 @@ def _method_lines(traffic: Traffic) -> tuple[Words, ...]:
 
 
 def _retry_conditions(name: str, traffic: Traffic) -> tuple[Words, ...]:
-    """Return the conditions, any of which makes a request safe to retry in a pool without a policy. JSON-RPC batches
-    are never retried, because they have no single method."""
+    """Return the conditions, any of which makes a request safe to retry in a pool without a policy. The request must
+    have a safe HTTP method, such as GET, or an RPC method that is listed as idempotent. A JSON-RPC batch has no single
+    method, and so is never retried."""
     safe = cond("method", *SAFE_METHODS)
     if traffic.method_key is None:
         return (safe,)
@@ -464,8 +470,9 @@ def _protect_cookies() -> Words:
 def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
     """Return the rules that set the path and Host header which the pool's nodes expect.
 
-    The nodes' base path is prepended to the request's path; `/` adds no trailing slash. An API with the method in the
-    body has a single path, so a client may send either `/` or the node's own path.
+    The nodes' base path is prepended to the request's path: with the base `/rpc`, `/status` becomes `/rpc/status`, and
+    `/` becomes `/rpc`. If the API has a single endpoint, as JSON-RPC does, a client may also send `/rpc` itself, which
+    is not doubled.
     """
     lines: list[Words] = []
     path = pool.upstream_path or traffic.upstream_path
@@ -522,8 +529,9 @@ def _request_id(gateway: GatewaySettings) -> tuple[Words, ...]:
 def _forwarding(gateway: GatewaySpec, pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
     """Return the backend's rules that set the X-Forwarded-* headers.
 
-    With service routes, the frontend has already set them. Only nodes that count the hops in X-Forwarded-For then need
-    a rule: they get the client's address without the chain of trusted proxies.
+    If the gateway has Fabio-style service routes, the frontend has already set these headers, and the backend usually
+    needs no rule. The exception is node software that finds the client by its position in X-Forwarded-For: the header
+    is then reduced to the client's address, without the trusted proxies.
     """
     headers = {"X-Forwarded-For": f"%[var({gateway.client})]"}
     if gateway.services is not None:

@@ -1,8 +1,9 @@
 """Connections to nodes: which are kept for further requests, and how a lost one is noticed.
 
-A new TLS connection costs two round trips. But a router may forget a kept one without telling either end. So keepalives
-hold the router's entry, and a request that its node's host does not acknowledge loses its connection, which causes a
-retry. A node that is merely slow acknowledges at once.
+Connections are reused, because a new TLS connection costs two round trips. But a NAT router or firewall may silently
+drop an idle connection. TCP keepalives usually prevent that. If it still happens, the next request is never
+acknowledged: the TCP user timeout (`tcp-ut`) closes the connection, and HAProxy retries. A node that is merely slow is
+unaffected, because its kernel acknowledges at once.
 """
 
 from __future__ import annotations
@@ -16,26 +17,29 @@ ACK_TIMEOUT_KEYWORD = "tcp-ut"
 MIN_ACK_TIMEOUT = 1.5
 """The least time, in seconds, that a node's host gets to acknowledge a TCP packet.
 
-The timeout also limits a handshake, whose first packet is sent again after one second. For a request, Linux counts from
-the first retransmission timeout, which adds 0.4 s for a nearby node, and 1.4 s at a round trip of 300 ms.
+It exceeds one second because it also applies while connecting, and Linux resends a lost SYN only after one second. On
+an established connection, Linux starts the timer at the first retransmission. So a dead connection is noticed 0.4 s
+later than this for a nearby node, and 1.4 s later at a round trip of 300 ms.
 """
 
 _CONNECT_MARGIN = 0.5
-"""Seconds by which the TCP acknowledgement timeout stays below `connect_timeout`. Linux repeats a handshake at whole
-seconds, so the margin costs no attempt."""
+"""Seconds by which the TCP user timeout (`tcp-ut`) is shorter than the pool's `connect_timeout`. Linux resends a lost
+SYN only at whole seconds, so giving up half a second earlier allows just as many SYNs."""
 
 IDLE_HALF_LIFE = "30s"
-"""The time in which HAProxy closes half of its idle connections to a node. The default of five seconds is shorter than
-a wallet's pauses between calls."""
+"""The time in which HAProxy closes half of its idle connections to a node. With the default of five seconds,
+connections would close during a wallet's usual pause between calls."""
 
 _QUICK_KEEPALIVE = ("3s", "1s")
-"""TCP keepalive idle time and interval for lanes with slow, retryable calls. A retry may pick another connection that a
-router has dropped, so all dead connections must be detected before the call times out."""
+"""TCP keepalive idle time and interval for lanes with slow, retryable calls. They are short because a NAT router may
+drop many idle connections at once. Keepalives must find and close all of them well within a call's timeout, or its
+retries would pick one dead connection after another."""
 
 _QUICKEST_KEEPALIVE = ("2s", "1s")
-"""TCP keepalive idle time and interval for lanes with only quick reads. Even at a round trip of 300 ms, dead idle
-connections are detected before the first retry. Slow calls would need more keepalives at this rate, and so lose their
-connections more often."""
+"""TCP keepalive idle time and interval for lanes with only quick reads. They are so short that, when a request fails on
+a dead connection, the other dead connections are closed before its retry can pick one, even at a round trip of 300 ms.
+Lanes with slow calls use a longer idle time, because every keepalive that is lost during a call may close its
+connection."""
 
 _SLOW_KEEPALIVE = ("20s", "5s")
 """TCP keepalive idle time and interval for connections that may carry something which is not retried, such as a stream.
@@ -59,8 +63,8 @@ class Connections:
         return words("http-reuse", "always") if self.are_kept else words("option", "http-server-close")
 
     def keepalive_lines(self) -> tuple[Words, ...]:
-        # Connections with streams send TCP keepalives rarely: under an acknowledgement timeout, a single lost keepalive
-        # would end the stream.
+        # Connections with streams send TCP keepalives rarely: with a TCP user timeout (`tcp-ut`), a single lost
+        # keepalive would end the stream.
         if self.ack_timeout is None or self.has_streams:
             idle, interval = _SLOW_KEEPALIVE
         else:

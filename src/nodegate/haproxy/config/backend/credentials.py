@@ -1,9 +1,10 @@
 """The backends without third parties, for requests that have a client's credentials or the option `trusted_only`.
 
 HAProxy cannot change headers between attempts, and may retry on any server of a backend. So in a pool with third
-parties, each lane has a second backend with only its trusted nodes. A request with credentials takes that one while it
-has a server. Otherwise it takes the lane's usual backend, which removes them. A request with `trusted_only` takes it in
-any case, so neither a retry nor the relay's choice of a node can reach a third party. See docs/concepts/trust.md.
+parties, each lane has a second backend with only its trusted nodes. A request with credentials goes to the trusted
+backend if any server is up there. Otherwise it goes to the lane's usual backend, which removes the credentials. A
+request with `trusted_only` always goes to the trusted backend, so neither a retry nor the relay's choice of a node can
+reach a third party. See docs/concepts/trust.md.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ _IS_TRUSTED_ONLY = if_equals(Var.TRUST, TrustNeed.ONLY)
 
 
 def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that read from the guard's decision whether a request needs a trusted node. They must follow the
-    client's limits, and precede the caches."""
+    """Yield the rules that read from the guard's decision whether a request needs a trusted node. They must come after
+    the checks of the client's rate limits, and before the cache lookups."""
     if not gateway.mixed:
         return
     for here in [()] if gateway.mixed == gateway.pools else if_pools(gateway.mixed):
@@ -53,8 +54,8 @@ def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
     # party.
     yield words("http-request", "set-header", "Cache-Control", "no-cache", "if", *if_found(Var.TRUST))
     if any(policy.subscriptions for policy in gateway.policies):
-        # Refuse subscriptions and filters that may use only trusted nodes (`trusted_only`). The relay serves all of
-        # them from one feed of blocks, which comes from third parties while no trusted node is available.
+        # Refuse subscriptions and filters if the client demands trusted nodes (`trusted_only`). The relay serves all
+        # subscribers from one feed of blocks, which comes from third parties while no trusted node is available.
         yield set_var(Var.RULE, "str(trusted-only)", *_IS_TRUSTED_ONLY, *if_lane(SUBSCRIPTIONS_LANE))
         yield set_var(Var.CODE, f"int({NO_SUCH_METHOD})", *if_found(Var.RULE))
         yield stop_if_refused()
@@ -100,7 +101,8 @@ def lane_rules(gateway: GatewaySpec, main_backend: str, lane: str | None, *when:
 
 
 def removal_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """Remove the credentials in a backend that may have third parties."""
+    """Yield the rules that remove a client's Authorization and other credential headers, in a backend that may have
+    third parties."""
     if pool not in gateway.hiding_credentials:
         return
     for name in _headers_of(gateway, pool):

@@ -29,12 +29,13 @@ from nodegate.haproxy.contract.errors import (
 )
 
 _STYLES = {"method": Style.JSON_RPC}
-"""The error format of an API, by the name of the JSON field that holds its method. Other APIs get `Style.PLAIN`."""
+"""The format of error responses, by the name of the JSON field in which an API's requests name their method: `method`
+implies JSON-RPC. APIs that are not listed get plain JSON errors."""
 
 
 _NODE_STATUSES = (502, 503, 504)
 _BACKEND_STATUSES = (400, 408, 500, *_NODE_STATUSES)
-"""Statuses that HAProxy can return after it has chosen the pool. All others come earlier."""
+"""The HTTP statuses of the errors that HAProxy itself can return once a request is in a pool's backend."""
 
 NODE_ERROR_RULES = {502: "node-failed", 503: "%[nbsrv,iif(queue,no-node)]", 504: "timeout"}
 """The value of the header X-Nodegate-Rule in HAProxy's own error responses, by status, in a pool with a policy. A 503
@@ -105,8 +106,8 @@ def overloaded(style: Style, pool: str, retry: str) -> Words:
 def _retry_seconds(policy: str) -> str:
     """Return the Retry-After seconds of a 503, as a log-format string.
 
-    The value is 10 if the pool has a policy and its nodes are up but full: after 10 s without requests, a client gets
-    priority in the queues. Otherwise it is 1.
+    The value is normally 1. It is 10 if the pool has a policy and its nodes are up but full. Queues favour the clients
+    with the least usage in the last 10 s, so a client that pauses for that long is served first.
     """
     return "%[nbsrv,iif(10,1)]" if policy else "1"
 

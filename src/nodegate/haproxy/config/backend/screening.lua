@@ -1,8 +1,9 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Screens the responses of third parties. It is appended to contract.lua, and screening.py has the HAProxy rules. The
--- argument API has five lists of what a response may contain: STATUSES|TYPES|ERROR_TYPES|HEADERS|RULES. RULES are the
--- prefixes of the rules by which a volunteer's gateway may decline a request.
+-- Checks the status and headers of third parties' responses. This file is appended to contract.lua, and screening.py
+-- has the HAProxy rules. The argument API has five lists of what a response may contain:
+-- STATUSES|TYPES|ERROR_TYPES|HEADERS|RULES. RULES is for a third party that is itself a nodegate gateway: it has the
+-- allowed prefixes of X-Nodegate-Rule, the header in which that gateway says why it declined a request.
 --
 --   lua.nodegate_discard_invalid API   an action, while HAProxy can still retry: makes it retry an invalid response
 --   lua.nodegate_screen API            an action: refuses an invalid response, and filters the headers of a valid one
@@ -20,12 +21,12 @@ end
 local FRAMING = set_of("content-length,transfer-encoding,vary")
 local HANDSHAKE = set_of("connection,upgrade,sec-websocket-accept,sec-websocket-protocol,sec-websocket-extensions")
 
--- The patterns that the values of some headers must match to reach the client. Location may only be an id, which cannot
--- lead to another site, and Retry-After stays under two minutes.
+-- The patterns that some of a third party's response headers must match, or they are removed. Location must be
+-- alphanumeric, so that it cannot redirect to another site. Retry-After must be under 100 s.
 local VALUES = { location = "^%w+$", ["retry-after"] = "^%d%d?$", ["content-encoding"] = "^[Gg][Zz][Ii][Pp]$" }
 
--- A cache of the parsed lists of statuses, content types and headers that third parties may return, by their text in
--- haproxy.cfg. It needs no limit, because each pool has only a few such texts.
+-- A cache of the parsed lists of statuses, content types and headers that third parties may return, keyed by the
+-- unparsed string from haproxy.cfg. It needs no size limit, because each pool has only a few such strings.
 local apis = {}
 
 local function api_of(text)
@@ -46,14 +47,16 @@ local function has_prefix(text, prefixes)
   return false
 end
 
--- Returns a header's only value in lower case, or `default` if the header is absent. A repeated header yields ",",
--- which passes no check, because clients differ in which value they take.
+-- Returns a header's only value in lower case, or `default` if the header is absent. For a repeated header it returns
+-- ",", which all callers treat as invalid: clients differ in which of the values they use, so checking one would not be
+-- safe.
 local function sole(values, default)
   if not values then return default end
   return values[1] and "," or string.lower(values[0])
 end
 
--- The media type without its parameters; nil for a list of types, of which browsers take the last.
+-- Returns the Content-Type without its parameters, such as "application/json". Returns nil, meaning invalid, if the
+-- header lists several types, because a browser would use the last one.
 local function media_type(headers)
   local value = sole(headers["content-type"], "")
   return not string.find(value, ",", 1, true) and (string.match(value, "^([^%s;]+)%s*;") or value) or nil
@@ -65,8 +68,8 @@ local function is_empty(txn, status, headers)
   return (is_complete == true or is_complete == 1) and txn.f:res_body_len() == 0
 end
 
--- Whether the response is the internal 425 which says that a volunteer's gateway has not taken the request, for example
--- because it is full or denies the method (providers/quotas.py).
+-- Whether a third party that is itself a nodegate gateway has declined the request, for example because it is full or
+-- denies the method. HAProxy turns such a refusal into status 425, to retry it elsewhere (providers/quotas.py).
 local function is_held_back(txn, status) return status == HELD_BACK and txn:get_var(Var.HELD_BACK) == txn.f:srv_name() end
 
 local function has_type(api, status, name) return api.types[name] or (status >= 400 and api.error_types[name]) end
@@ -128,8 +131,8 @@ core.register_action("nodegate_screen", { "http-res" }, function(txn, text)
   local headers = http:res_get_headers()
   if not is_valid(txn, api, status, headers) then
     if txn:get_var(Var.IN_DOUBT) ~= server then return act.DENY end
-    -- The invalid response arrived too late for a retry by HAProxy. Mark it, so that the later action `nodegate_finish`
-    -- has the relay fetch another node's response, or sends an error.
+    -- The invalid response arrived too late for a retry by HAProxy. Mark it as invalid. The Lua action
+    -- `nodegate_finish`, which runs later, then has the relay fetch another node's response, or sends an error.
     mark_invalid(txn, status)
     status = BAD_GATEWAY
   end

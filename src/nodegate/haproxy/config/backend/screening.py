@@ -1,7 +1,8 @@
-"""Screening: a third party gets no credentials, and only the responses of its kind's API reach clients.
+"""Screening of traffic to and from third parties: requests lose their credentials, and a response reaches the client
+only with a status, content type and headers that the node's API normally uses.
 
-Every way to a node ends in a lane, so the rules here also cover the relay, the caches and other gateways.
-See docs/concepts/trust.md.
+The rules are in the lanes' backends, so they also cover requests from the relay, the caches and other gateways. See
+docs/concepts/trust.md.
 """
 
 from __future__ import annotations
@@ -34,21 +35,21 @@ _CORS_HEADERS = tuple(
 them allows credentials."""
 
 SNIFFED_BYTES = 32
-"""Bytes of a response's body that HAProxy waits for to tell JSON from an error page, if the content type is
-unexpected."""
+"""Bytes of a third party's response body that HAProxy waits for if the content type is unexpected. They suffice to
+distinguish mislabelled JSON from an error page."""
 
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Return the `global` line that loads screening.lua, if any pool is screened. The program is separate from the
-    guard's, because pools without a policy need it too."""
+    """Return the `global` line that loads screening.lua, which validates third parties' responses, if any pool needs
+    it. It is separate from the guard's Lua program, because pools without a policy need it too."""
     if not gateway.screened:
         return ()
     return (words("lua-load-per-thread", gateway.paths.directory / PROGRAM.file_name),)
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
-    """Return the map of the nodes whose responses are not screened. It lists the exceptions, so that a new node is
-    screened from its first response."""
+    """Return the HAProxy map of the nodes that are exempt from the validation of third parties' responses. Listing the
+    exempt nodes is the safe default: a new node is validated even before the map is updated."""
     if not gateway.screened:
         return {}
     nodes = (node for pool in gateway.screened for node in gateway.traffic_of(pool).chosen_nodes)
@@ -60,7 +61,8 @@ def request_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     node after the last rule, and may retry on any other."""
     if pool not in gateway.screened:
         return
-    # Waiting for the body makes HAProxy send 100 Continue itself. Under a policy, the frontend has already waited.
+    # Third parties do not get the header `Expect: 100-continue`, so HAProxy must send the 100 Continue itself, which it
+    # does when it waits for the body. In a pool with a policy, the frontend has already waited.
     if gateway.guarded.of(pool) is None:
         expects = cond("req.hdr(expect)", "-m", "found")
         timeout = f"{round(gateway.settings.gateway.client_timeout * 1000)}ms"
@@ -68,10 +70,11 @@ def request_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     # These two headers are exempt from the removal of credentials: Sec-WebSocket-Key only looks like one, and
     # Authorization has its own rule in credentials.py.
     kept = "sec-websocket-key|authorization"
-    # Expect is removed too, because it would make a correct node send an interim response.
+    # Besides credentials, remove the Expect header. It would make an honest third party send 100 Continue, which is not
+    # among the statuses that it may return.
     parts = (*_CREDENTIALS, "expect")
-    # A substring search spares most requests the regular expression, which costs several times as much. Referer has its
-    # own rule, because every browser sends it.
+    # Credential headers are removed by a regular expression, which runs only if this much cheaper substring search
+    # finds a candidate. Referer is removed separately: every browser sends it, so it would defeat that shortcut.
     has_any = cond("req.hdr_names", "-m", "sub", *parts)
     yield words("http-request", "del-header", "Referer")
     yield words(
@@ -129,14 +132,16 @@ def response_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     yield words("http-response", "deny", "deny_status", 504, "if", *cond("status", 504), *is_third_party)
     timeout = f"{math.ceil(gateway.pool(pool).server_timeout)}s"
     wait = ("wait-for-body", "time", timeout, "at-least", SNIFFED_BYTES)
-    # A slow response has skipped the `tcp-response` rules, so the start of its body must be awaited here.
+    # If the content type is unexpected, wait for the start of the body, to check whether it is JSON anyway. The
+    # `tcp-response` rules normally do this, but a response that arrives after their `inspect-delay` skips them.
     for is_mislabelled in _if_mislabelled(gateway, pool):
         yield words("http-response", *wait, "if", *is_mislabelled)
     yield words("http-response", "lua.nodegate_screen", *_arguments(gateway, pool), "if", *is_third_party)
 
 
 def _if_mislabelled(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
-    """Conditions for a third party's response whose content type is not of its API, or is repeated."""
+    """Yield two conditions on a third party's response: its Content-Type is not one that the pool's API uses, and it
+    has several Content-Type values."""
     responses = gateway.traffic_of(pool).responses
     assert responses is not None
     has_other_type = (

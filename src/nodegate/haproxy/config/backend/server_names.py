@@ -3,8 +3,8 @@
 In pools that send each node its own Host header, that header is the server's name (`http-send-name-header`). In other
 pools the name is the node id. A map translates names to node ids.
 
-HAProxy hashes clients to numeric ids, so a node must keep its id regardless of its position: in all lanes, across
-reloads and restarts, and on other gateways.
+Sticky sessions hash each client to a server's numeric id. So a node must have the same numeric id everywhere: in all
+lanes, across reloads and restarts, and on other gateways.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from nodegate.haproxy.contract.variables import Var
 
 
 def named_pools(settings: Settings, pools: Iterable[str], services: Services | None) -> frozenset[str]:
-    """The `pools` that send each node its own Host header. Services get the header that Fabio would send."""
+    """Return those of `pools` in which each node gets its own host name in the Host header. Pools behind Fabio-style
+    service routes are excluded, because the routes determine their Host header."""
     others = services.pools if services is not None else frozenset()
     return frozenset(
         name
@@ -40,8 +41,8 @@ def server_name(server: Server) -> str:
 
 
 def node_keys(backend: str, name: str) -> tuple[str, str]:
-    """Return a server's two keys in the node map: `NAME/POOL`, because pools may share server names, and `NAME`, for
-    gateways with a single pool."""
+    """Return the two keys under which HAProxy's map from server names to node ids lists a server. A gateway with
+    several pools looks up `NAME/POOL`, because pools may share server names. One with a single pool looks up `NAME`."""
     return f"{name}/{pool_and_lane(backend)[0]}", name
 
 
@@ -81,7 +82,8 @@ MAX_SERVER_ID = 2**20 - 1
 def server_ids(names: Iterable[str], taken: Mapping[int, str] | None = None) -> dict[str, int]:
     """Numeric ids for the servers `names`, hashed from each name. `taken` maps the ids in use to their names.
 
-    A collision takes the next free id. Among 1,000 nodes, expect at most one.
+    If a name hashes to an id that is in use, it gets the next free one. Among 1,000 nodes, expect at most one such
+    collision.
     """
     holders = dict(taken or {})
     ids: dict[str, int] = {}

@@ -17,9 +17,9 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
 
 CHECK_INTERVAL = "30s"
-"""Interval of HAProxy's own TCP check of a healthy server. It is long because nodegate probes, and traffic reveals
-failures at once. 10,000 servers cost 333 connections per second, measured at 2 % of a core. HAProxy resets them before
-the handshake completes, so the node's software never sees them."""
+"""Interval of HAProxy's own TCP check of a healthy server. It is long because the daemon probes the nodes too, and
+clients' requests reveal failures at once. 10,000 servers cost 333 connections per second, measured at 2 % of a core.
+HAProxy resets these connections before the handshake completes, so the node's software never sees them."""
 
 LANE_CHECK_INTERVAL = "120s"
 """Interval of HAProxy's TCP check of a server in any lane but `read`. It is long, because the same node is checked more
@@ -32,8 +32,8 @@ back within a second of its recovery, even while the daemon is down."""
 
 REWRITTEN_CHECK = (*_FAST_RECHECK, "observe", "layer7", "error-limit", "1", "on-error", "fastinter")
 """The health check options for a node that has its own path, headers or key, and so is reached through the internal
-frontend that rewrites requests. A refused connection then looks like any other failure, so an error triggers an
-immediate check instead of marking the server down."""
+frontend that rewrites requests. Behind that frontend, a node that refuses connections looks like any other HTTP error.
+So an error triggers an immediate check instead of marking the server down."""
 
 NO_SNI = ("sni", f"var({Var.TLS_NAME})")
 """The server option that suppresses SNI, by taking the name from a variable that is unset.
@@ -53,8 +53,8 @@ class CaBundle:
 
     file: str
     private: bool
-    """Whether the operator configured the bundle for this pool. If so, a valid signature alone authenticates a node,
-    without a host name."""
+    """Whether the operator configured the bundle for this pool. If so, any certificate from these CAs is accepted for a
+    node that has only an IP address. With the system's public CAs, a node needs a host name to verify."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,7 +86,8 @@ def server_line(server: Server, transport: Transport) -> Words:
     """Return the words after `server` in the configuration file. Raises Unsafe for an invalid name, address or TLS
     setting.
 
-    A server that is not ready is written as disabled: after a start it has nothing to drain.
+    A server that is draining or in maintenance is written as `disabled`, because a newly started HAProxy has no
+    connections to drain.
     """
     line = words(server_name(server), target_address(server, transport), *server_options(server, transport))
     if server.state is ServerState.READY:
@@ -95,8 +96,9 @@ def server_line(server: Server, transport: Transport) -> Words:
 
 
 def target_address(server: Server, transport: Transport) -> str:
-    """Return the address to which HAProxy sends the server's requests: the node's, or the rewriting frontend's socket.
-    Raises Unsafe for an invalid address."""
+    """Return the address to which HAProxy sends the server's requests: normally the node's. If the node needs its own
+    path, headers or key, it is the socket of the internal frontend that adds them. Raises Unsafe for an invalid
+    address."""
     address = address_of(server)
     if not server.rewritten:
         return address

@@ -13,10 +13,11 @@ end
 
 do
   local GATEWAY_TIMEOUT = 504
-  -- The least time that a body gets, even if the request has used up its timeout in a queue or at other nodes.
+  -- The least time that HAProxy waits for the rest of a response's body, even if the request has already used up its
+  -- timeout in a queue or at other nodes.
   local MIN_WAIT_MS = 750
-  -- How much earlier than HAProxy's server timeout the wait ends. That timeout would close the connection without an
-  -- error response.
+  -- The wait for a response's body ends this long before HAProxy's server timeout, so that the client gets a 504. The
+  -- server timeout would close the connection without an error response.
   local MARGIN_MS = 100
   local FIRST_POLL_MS, MAX_POLL_MS = 2, 50
 

@@ -1,8 +1,8 @@
 """A lane's timeout rules: they count timed-out calls for outlier detection, and end responses that arrive too slowly.
 
-HAProxy's `timeout server` starts again with every byte. So a response that HAProxy buffers for inspection must also be
-complete, or fill the buffer, within its method's timeout. This deadline does not apply to streams, nor to the rest of a
-large response.
+HAProxy's `timeout server` starts again with every byte, so a node could trickle a response forever. These rules add a
+deadline: within the method's timeout, the response must be complete or fill HAProxy's buffer. Streams have no deadline,
+nor does the part of a large response that follows the first buffer.
 """
 
 from __future__ import annotations
@@ -18,16 +18,17 @@ from nodegate.haproxy.contract.variables import Var
 GATEWAY_TIMEOUT = 504
 
 _CLIENT_HAS_LEFT = (400, 499)
-"""The statuses that HAProxy, depending on its version, gives a request whose client has disconnected. Many clients give
-up before the method's timeout."""
+"""The statuses that HAProxy, depending on its version, gives a request whose client has disconnected. They can count as
+a node's timeout too, because many clients give up on a slow node before HAProxy does."""
 
 
 def deadline_line(gateway: GatewaySpec, pool: str, *, is_hurried: bool) -> Words:
     """Return the rule that responds with 504 if a response's body is still incomplete at the method's timeout.
 
-    The rule must precede the others that wait for the response. Quick responses do not reach Lua.
+    The rule must precede the others that wait for the response. To save CPU, it calls Lua only for slow responses.
 
-    - `is_hurried`: hedging ends the lane's `tcp-response` rules early, so the wait is an `http-response` rule.
+    - `is_hurried`: the lane hedges slow reads. It then has a short `inspect-delay`, which would cut off a
+      `tcp-response` rule, so an `http-response` rule is returned instead.
     """
     action = ("lua.nodegate_await_body", *_error_arguments(gateway.traffic_of(pool), pool))
     if is_hurried:

@@ -30,9 +30,9 @@ def call_fields(trace: str | None = None) -> str:
 def trace_line(gateway: GatewaySpec) -> Words:
     """Return the rule that saves the trace id for the access log, if the request has exactly one valid `traceparent`.
 
-    The header is validated as in `guard/validation/trace.zig`. If other pools have policies, the log format reads
-    method and trace id from `txn.decision`, so the rule writes both there. Requests without a trace then need no
-    further rule.
+    The header is validated as in `guard/validation/trace.zig`. The id normally goes to its own variable. But if any
+    other pool has a policy, the shared log format takes the method and trace id from `txn.decision`, which the guard
+    fills for those pools. The rule then writes both fields there.
     """
     header = "req.fhdr(traceparent)"
     trace_id = f"{header},bytes(3,32)"

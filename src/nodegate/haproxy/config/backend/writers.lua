@@ -47,7 +47,8 @@ do
     local own = destination(txn, backend)
     local least = own and load_of(backend, own) or 0
     if least < LONG_QUEUE_LOAD then return end
-    -- Only trusted nodes are candidates, because a third party could fill a queue to get other nodes' clients.
+    -- Move the transaction only to a trusted node. If third parties were candidates, one could flood another node's
+    -- queue in order to receive that node's transactions.
     for _, server in ipairs(preference.trusted_servers(txn, own)) do
       local load = load_of(backend, server.name)
       local is_deprioritised = server.weight == 1

@@ -21,8 +21,8 @@ lookups by hash."""
 
 
 def _queue_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """Return the rule that moves a call from its node's long queue to another node, in a lane whose calls need no order
-    (`writers.lua`)."""
+    """Return the rule that sends a call to a less busy node if the client's sticky node has a long queue
+    (`writers.lua`). Lanes whose calls must reach one node in order, such as transactions with nonces, get no rule."""
     config = gateway.guarded.lanes(pool).get(lane)
     if config is None or config.ordered:
         return ()
@@ -38,12 +38,13 @@ def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...
 
 def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
     """Return the rules that record which node took a client's transaction, and send the client's next requests there.
-    Requests that are spread for load are unaffected, because their hash key is not the client's."""
+    This does not apply to requests that have lost their stickiness because the client is very busy or the queues are
+    long."""
     policy = gateway.guarded.of(pool)
     if policy is None:
         return ()
-    # In some APIs one method carries both reads and transactions. With third parties, its transactions are diverted to
-    # a trusted node, so the client's next reads must go there too.
+    # In some APIs, such as GraphQL, one method carries both reads and transactions. In a pool with third parties,
+    # HAProxy diverts the transactions to a trusted node, so the client's next reads must go there too.
     follows_queries = policy.has_writing_queries and pool in gateway.mixed
     # On EVM chains, only a few lanes need to keep a client on the node that took its transaction. On other chains all
     # do, because any read may depend on a pending transaction.

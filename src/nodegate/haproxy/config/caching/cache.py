@@ -71,25 +71,29 @@ IF_FILL = (
 
 
 LARGE_HIT_BYTES = 16_384
-"""The size above which every cache hit costs its client one compute unit. Of the smaller hits, only one in
-`HITS_PER_UNIT` is charged."""
+"""The size in bytes above which every cache hit costs its client one compute unit. Smaller hits cost a tenth of that on
+average: one is charged only if it is the client's tenth, twentieth, … request."""
 
 BODY_TIMEOUT = "1h"
-"""How long HAProxy buffers a cacheable response. The lane's own timeouts expire much earlier."""
+"""The timeout for receiving the body of a cacheable response. HAProxy needs a value, but this one is meant never to
+expire: the method's own timeout ends a slow response much earlier."""
 
 _DELIVERIES = ("hit--|@", "stale|@")
 """The prefixes of `txn.cache` for a large or compressed hit, which a Lua applet must send."""
 
 
 def lookup_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
-    """Look the request up in the cache, after all rules that can refuse it. Identical misses are coalesced: the first
-    goes to a node and the others wait. A sticky client gets the head of its own node, because another node may be ahead
-    or behind, and the client would see the chain go backwards."""
+    """Return the rules that look a request up in the head cache. They must follow all rules that can refuse it.
+
+    Identical misses are coalesced: the first goes to a node, and the others wait for its response. With sticky
+    sessions, a hit must match the head of the client's own node. A response from a node that is ahead or behind could
+    make the client see the chain go backwards.
+    """
     if not is_enabled(gateway):
         return ()
     return (
-        # An old worker skips the cache: after a reload it learns of no new blocks, but still gets one request on each
-        # idle connection.
+        # An HAProxy worker that a reload has replaced skips the cache. It may still get one request on each idle
+        # connection, but no longer learns of new blocks, so its hits could be stale.
         set_var(Var.CACHE, CACHE_LOOKUP, *when, "!", *cond("stopping")),
         words("http-request", "lua.nodegate_cache_wait", "if", *if_state("later")),
     )
@@ -151,17 +155,19 @@ def _deliver_line() -> Words:
 def _fill_backend(gateway: GatewaySpec) -> Backend:
     """Build the backend whose Lua filter caches responses that exceed HAProxy's buffer.
 
-    The backend sends the request through HAProxy a second time. That second trip is charged and logged, and takes the
-    request's lane.
+    The backend has no nodes. It sends the request back into HAProxy, normally via the relay, and copies the response
+    into the cache as it streams by. The request is routed to its lane, charged and logged on that second trip.
     """
-    # Overwrite the client's limits in the guard's decision with nines. The request has already passed them, and must
-    # not be refused as a further concurrent request when this backend sends it through HAProxy again.
+    # The guard's decision string has the client's rate and concurrency limits as 30 digits. Replace them with nines,
+    # which lifts the limits. The request has already passed them, and must not be refused as a further concurrent
+    # request when this backend sends it through HAProxy again.
     unlimited = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
     headers = identity_headers(gateway) | {
         CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
         DECISION: f"%[var({Var.DECISION}),{unlimited},base64]",
-        # Pass on the result of the cache lookup without its fourth field, which says that a large response is expected,
-        # and would send the request to this backend in a loop.
+        # This backend sends the request through HAProxy again, with the result of its cache lookup in a header. The
+        # fourth field is left empty: it says that a large response is expected, which would route the request to this
+        # backend once more, in a loop.
         FILL: f"%[var({Var.CACHE}),field(1,|,3)]||%[{_lookup_field(5)}]",
     }
     first = if_state("first")
@@ -199,7 +205,8 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
 
 def fill_header_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """Return the rules that recognise a cache miss which the backend for large responses (`cache_fill`) sends through
-    HAProxy again. They restore only a part of its lookup result, so that the response is not stored twice."""
+    HAProxy again. They copy the result of its earlier cache lookup from a header to `txn.cache`. The copy lacks the
+    data for storing the response, because `cache_fill` stores it."""
     if not is_enabled(gateway):
         return ()
     return (
@@ -235,8 +242,9 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     good = cond("status", 200)
     lines = [
         _track_leader(),
-        # Identical cache misses wait for the first one. If that one has to queue, publish its priority, so that a
-        # waiting request with a better priority can go to a node instead.
+        # Identical cache misses wait for the first one. If that one has to queue for a node, write its queue priority
+        # to a stick table. A waiting request whose client has a higher priority then stops waiting, and goes to a node
+        # itself.
         words(
             "http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_DELAY, "if", *cond("queue", "gt", 0), *first
         ),
@@ -244,7 +252,8 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         words("http-request", "set-header", "Accept-Encoding", f"%[{_lookup_field(3)}]", "if", *cacheable),
     ]
     if sticky:
-        # Remember the client's sticky node for cache lookups, unless the request was diverted to another node.
+        # Record the responding node as the client's sticky node, so that later cache hits match that node's head. Skip
+        # this if the request was diverted from its sticky node to another.
         lines.append(
             words(
                 "http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.NEXT_SERVER)

@@ -1,8 +1,8 @@
 """Invalidation of the head cache. Pure.
 
-Each pool has a generation number, and a new one invalidates all its cached responses. Some responses also expire when
-the head moves, which the guard learns from clients' responses too. A node's entries are dropped when it becomes
-unhealthy or leaves the majority's chain.
+Each pool has a generation number, and a new one invalidates all its cached responses. Some responses also expire when a
+new block appears, which the guard learns from the daemon's probes or from nodes' responses to clients. A node's entries
+are dropped when it becomes unhealthy or leaves the majority's chain.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from hashlib import blake2b
 from nodegate.common.model import FleetHealth, Node, PoolView
 
 MAX_LEAD_SECONDS = 60.0
-"""How far a head in a node's response may be ahead of the last reconciled head, in seconds of block time. Without this
-limit, a node with a bogus height would invalidate the other nodes' cached responses."""
+"""How far a block in a node's response may be ahead of the pool's height at the last reconciliation, for the head cache
+to accept it as the new head. It is in seconds: with 12 s blocks, 60 allows five blocks. Without this limit, a node with
+a bogus height would invalidate the other nodes' cached responses."""
 DEFAULT_BLOCK_TIME = 0.1
 """Seconds per block that are assumed until a pool's block time is known."""
 
@@ -40,8 +41,8 @@ class Generations:
     cached responses."""
 
     since: int
-    """A Unix time that identifies this run of the daemon. Each run starts new generations, because it may have missed a
-    reorg."""
+    """A Unix time that identifies this run of the daemon. A new value invalidates the head cache of all pools, because
+    a reorg may have happened while the daemon was down."""
     pools: Mapping[str, PoolSnapshot] = field(default_factory=dict)
     restarts: Mapping[str, int] = field(default_factory=dict)
     """How often each pool's cache was invalidated: by a reorg that did not raise the head, a reset, or a change of

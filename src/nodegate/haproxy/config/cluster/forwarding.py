@@ -1,10 +1,11 @@
 """Forwards a client's requests to its home gateway, which knows the newest block that the client has seen, its
 transactions and its filters.
 
-The first gateway that serves a client claims it in a replicated table. Another gateway only validates the request and
-passes it on, so the home alone limits, bills and logs it. A request that the home declines, or that cannot reach it, is
-retried on the sender's own listener for forwarded requests. A gateway that is dead or cut off is nobody's home
-(`standings`). See docs/concepts/clustering.md.
+The first gateway that serves a client records itself as the client's home gateway in a replicated stick table. Any
+other gateway only validates the client's requests and forwards them. So only the home gateway applies rate limits,
+counts usage and logs. If it declines a request or is unreachable, the forwarding gateway serves the request itself.
+Nothing is forwarded to a gateway whose daemon is dead or cut off from the cluster (standings.py). See
+docs/concepts/clustering.md.
 """
 
 from __future__ import annotations
@@ -119,7 +120,7 @@ def _peers(gateway: GatewaySpec) -> list[PeerGateway]:
 
 def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules that look up the client's home gateway, or make this gateway its home. They run after the guard
-    has validated the request, and before it is counted."""
+    has validated the request, and before the request counts against any rate limit."""
     pools = _pools(gateway)
     if not pools:
         return
@@ -148,18 +149,20 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
     # A banned client is not forwarded but refused here, because its home gateway may not have the ban.
     for is_banned in (bans.if_address_banned(gateway), *bans.key_ban_conditions()):
         yield (*stay, *is_banned)
-    # HAProxy cannot retry a large request if the home gateway declines it. So this gateway compares the two policy
-    # versions itself, and forwards the request only if they match.
+    # A home gateway declines a request if its policy differs from the sender's, and the sender then retries locally. A
+    # request that exceeds HAProxy's buffer cannot be retried. So for such a request, the sender compares the two policy
+    # versions in advance, and forwards the request only if they match.
     yield set_var(Var.SENDER_VERSION, _VERSION, *is_elsewhere)
     is_same = cond(f"var({Var.HOME_KEY}),table_gpt(1,{HOMES}),sub({Var.SENDER_VERSION})", "eq", 0)
     yield (*stay, *_IS_UNBUFFERED, "!", *is_same)
     yield words("http-request", f"unset-var({Var.SENDER_VERSION})", "if", *is_elsewhere, *_IS_UNBUFFERED)
     for policy in _policies(gateway):
-        # A WebSocket that is tunnelled to a node leaves no state in a gateway, so it is not forwarded.
+        # A WebSocket that is tunnelled to a node leaves no state in a gateway, so it is not forwarded to the client's
+        # home gateway.
         if not policy.subscriptions:
             yield (*stay, *if_outcome(Outcome.UPGRADE), *gateway.under(policy))
     if streams := sorted({path for pool in pools for path in gateway.traffic_of(pool).lasting}):
-        # A gRPC stream leaves no state in a gateway, so it is not forwarded.
+        # A gRPC stream leaves no state in a gateway, so it is not forwarded to the client's home gateway.
         yield (*stay, *cond("path", *streams))
     yield words("http-request", "allow", "if", *is_elsewhere)
 
@@ -175,8 +178,8 @@ def _lookup_lines() -> Iterator[Words]:
 
 
 def _claim_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
-    """Yield the rules that record this gateway as the client's home. Each request renews the entry. If two gateways
-    claim a client at once, the client's next requests settle the conflict."""
+    """Yield the rules that record this gateway as the client's home gateway in a replicated stick table. Each request
+    renews the entry. If two gateways write it at once, they agree again once a later write has been replicated."""
     yield words("http-request", f"track-sc{TRACK_HOME}", f"var({Var.HOME_KEY})", "table", HOMES, "if", *when)
     yield words("http-request", f"sc-set-gpt(0,{TRACK_HOME})", gateway_number(gateway.guarded.sharing.me))
     yield words("http-request", f"sc-set-gpt(1,{TRACK_HOME})", _VERSION)
@@ -228,10 +231,10 @@ def _checks_backend(gateway: GatewaySpec) -> Backend:
 
 
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: bool) -> Backend:
-    """Build a backend that sends a request to its client's home gateway, and retries it on this gateway.
+    """Build a backend that sends a request to its client's home gateway, and falls back to this gateway if that fails.
 
-    The other gateways are backup servers, so only `use-server` leads to them, and HAProxy ignores that rule for a
-    retry.
+    A `use-server` rule selects the home gateway for the first attempt. HAProxy ignores that rule on a retry, and
+    balances among the primary servers. These all point to this gateway, because the others are declared as backups.
     """
     identity = identity_headers(gateway)
     headers = {name: identity[name] for name in (CLIENT, PEER, PROTO, ID, ROUTE)}
@@ -243,8 +246,8 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
         words("balance", "roundrobin"),
         words("timeout", "connect", "1s"),
         words("timeout", "server", IDLE_TIMEOUT),
-        # This timeout ends a WebSocket to a dead home gateway in an old worker, which runs no health checks. A live
-        # home gateway pings every 30 s.
+        # After a reload, the old HAProxy worker runs no health checks, so only this timeout closes its WebSockets to a
+        # home gateway that has died. A live home gateway never reaches the timeout, because it pings every 30 s.
         words("timeout", "tunnel", "2m"),
         words("http-reuse", "always"),
         words("retries", 1),
@@ -261,8 +264,9 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
         # This gateway is listed twice, because HAProxy pauses before a retry in a backend with a single primary server.
         words("server-template", _OWN_SERVER, 2, own_socket, "pool-max-conn", 0, *protocol),
     ]
-    # A gateway that has lost power acknowledges no packets. The TCP timeout retries the reads that were sent to it
-    # before a failed health check aborts them.
+    # A gateway that has lost power acknowledges no packets. With this TCP user timeout, HAProxy soon notices that, and
+    # retries idempotent requests locally. Otherwise they would hang until the health check fails, which aborts them
+    # without a retry.
     early_retry = ("tcp-ut", "1500ms") if is_repeatable else ()
     for peer in _peers(gateway):
         tracking = (
@@ -282,12 +286,13 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the first rules for a forwarded request: respond to health checks, and decline if this gateway is full or
     has no nodes.
 
-    The rules must run before the internal headers are removed. A request that this gateway retries on itself gets no
-    `txn.home_key`, so it is not declined, and does not change its client's home.
+    The rules must run before the internal headers are removed. They also see the requests that this gateway failed to
+    forward, and now serves itself. Those are never declined, and do not change their client's home gateway.
     """
     is_check = ("!", *cond(f"req.hdr({ROUTE})", "-m", "found"))
-    # A gateway of release 0.6.0, which does not send this header, ignores heartbeats and forwards to every peer that
-    # passes its health check. So its check must fail once this gateway's daemon is dead or cut off.
+    # Gateways normally learn from heartbeats that a peer's daemon is dead. Release 0.6.0, which is recognised by the
+    # lack of this header, does not: it forwards to every peer that passes its health check. So its check must fail once
+    # this gateway's daemon is dead or cut off.
     is_trusting = ("!", *cond(f"req.hdr({JUDGES_HOMES})", "-m", "found"))
     has_no_lease = standings.if_lease_has_expired(gateway.guarded.sharing.me)
     yield from _respond(HTTPStatus.SERVICE_UNAVAILABLE.value, *is_check, *is_trusting, *has_no_lease)
@@ -306,12 +311,13 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def receiver_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules by which a home gateway accepts or declines a forwarded request, after validation and before
-    counting.
+    """Yield the rules by which a home gateway accepts or declines a forwarded request. They run after the guard has
+    validated the request, and before it counts against any rate limit.
 
-    Forwarding must not change what a client may do, so the home declines if it has another policy, or does not know an
-    API key yet. A call for a filter is accepted despite another policy: only the home has the filter, and both gateways
-    have validated the whole call.
+    Forwarding must not change what a client may do, so the home gateway declines if its policy differs from the
+    sender's, or if its guard refuses the request, for example for an API key that it does not know yet. Calls such as
+    `eth_getFilterChanges` are accepted even if the policies differ: only the home gateway has the filter, and both
+    gateways have validated the whole call.
     """
     is_same = cond(f"{_VERSION},sub({Var.SENDER_VERSION})", "eq", 0)
     yield from _decline(("!", *is_same, "!", *if_lane(SUBSCRIPTIONS_LANE)), if_outcome(Outcome.REFUSED))

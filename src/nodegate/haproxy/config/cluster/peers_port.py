@@ -1,5 +1,8 @@
-"""The peers port of a gateway that forwards. It carries both table replication and forwarded requests, so that a
-cluster needs no further port. Both sides show a certificate, and only connections for requests use ALPN."""
+"""The port on which a gateway accepts other gateways, if clients are forwarded to their home gateways.
+
+It carries both stick table replication and forwarded requests, so that a cluster needs no further port. All connections
+use mutual TLS. Those for forwarded requests are recognised by their ALPN protocol.
+"""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ works while the daemon is down.
 
 | Key | Values | Read by |
 |---|---|---|
-| `heartbeat_key` | `gpt0`: the daemon's start time; `gpc0`: its standing | the other daemons |
+| `heartbeat_key` | `gpt0`: the daemon's start time; `gpc0`: its connectivity | the other daemons |
 | `exclusion_key` | `gpt0`: 1 while the writer sends no client to the other gateway | the writer's HAProxy |
 | `lease_key` | none | the writer's HAProxy, for the checks of release 0.6.0 |
 """
@@ -22,8 +22,8 @@ from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Words
 
 GRACE = 15.0
-"""Seconds for which a gateway remains its clients' home after its daemon was found dead or cut off. A restart of the
-daemon takes less time."""
+"""Seconds for which a gateway remains its clients' home after its daemon was found dead or cut off. The period is
+longer than a restart of the daemon, so that a restart moves no clients."""
 
 EXCLUSION_LIFETIME = 30.0
 """Seconds for which HAProxy obeys its daemon's order not to forward to another gateway, unless the order is renewed.
@@ -35,7 +35,7 @@ class Heartbeat:
     """A daemon's latest sign of life to the other gateways, read from the replicated stick table."""
 
     standing: int
-    """Whether the daemon is connected to the cluster, as a `Standing` number (`gateway/cluster/standing.py`)."""
+    """The daemon's state of connection to the rest of the cluster, as a value of the enum `Standing`."""
     started: int
     """The daemon's start time, in whole seconds."""
     age: Seconds

@@ -1,9 +1,10 @@
 """The gateways of a cluster exchange each pool's *tip*: the newest block that a gateway has seen, and the node that has
 it.
 
-A lookup that finds nothing is retried on a node that is known to be ahead. Another gateway's client may have seen a
-block long before this gateway's next probe, so each gateway writes its tip to a replicated table, and reads the others'
-for a lookup. `guard/chain/tip.zig` has the columns.
+If a node returns `null` for a block or receipt, HAProxy retries on a node that is known to be ahead. But a client may
+learn of a block through another gateway, long before this gateway's next probe finds it. So each gateway writes its tip
+to a replicated stick table, and reads the others' tips when it handles such a call. `guard/chain/tip.zig` has the
+columns.
 """
 
 from __future__ import annotations
@@ -44,8 +45,9 @@ def publishing_lines(gateway: GatewaySpec, phase: str, *when: str) -> Iterator[W
 
 
 def merging_lines(gateway: GatewaySpec, *phase: str) -> Iterator[Words]:
-    """Yield the rules that pass the other gateways' newest blocks to the guard, if the request looks up something that
-    a lagging node may lack.
+    """Yield the rules that pass the other gateways' newest blocks to the guard, if the request asks for something that
+    a lagging node may lack, such as a receipt. If the result is empty, the guard then knows which node is ahead for a
+    retry.
 
     - `phase`: the words that name HAProxy's rule set.
     """

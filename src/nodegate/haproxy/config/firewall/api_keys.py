@@ -46,14 +46,14 @@ def _for_pool(sample: str, converter: str) -> str:
 
 
 def moving_lines() -> Iterator[Words]:
-    """Move a key from the Authorization header or the URL to X-Api-Key, the only place that the relay and the cache
-    know."""
+    """Yield the rules that move an API key from the Authorization header or the URL to the header X-Api-Key. The relay
+    and the cache look for it only there."""
     yield from extraction_lines()
     yield from header_lines()
 
 
 def extraction_lines() -> Iterator[Words]:
-    """Take a key out of the Authorization header and the URL."""
+    """Yield the rules that remove an API key from the Authorization header and the URL, and save it in a variable."""
     has_authorization = cond("req.hdr(authorization)", "-m", "found")
     yield set_var(Var.AUTHORIZATION_KEY, _for_pool("req.hdrs", "authorization_key"), *has_authorization)
     yield words("http-request", "del-header", "Authorization", "if", *if_found(Var.AUTHORIZATION_KEY))
@@ -77,8 +77,11 @@ def redaction_line() -> Words:
 
 
 def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Remove the API key from requests that go to a node, and track WebSockets to nodes by their key. Requests for the
-    relay keep the key, which it needs for the calls that it sends back."""
+    """Yield the rules that remove the API key from requests that go to a node. Requests for the relay keep it, because
+    the relay passes it on when it sends their calls back through HAProxy.
+
+    A WebSocket to a node is first recorded under its key, so that the daemon can close it if the key is revoked.
+    """
     served = any(policy.subscriptions for policy in gateway.policies)
     to_node = ("!", *if_lane(SUBSCRIPTIONS_LANE)) if served else ()
     yield words("http-request", "del-header", HEADER, "if", *if_outcome(Outcome.EXTRA_RULES), *to_node)
@@ -92,8 +95,9 @@ def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def stream_lines(*when: str) -> Iterator[Words]:
-    """Track a long-lived request by its key and HAProxy's stream id, so that the daemon can close it. The connection
-    would not identify it: a proxy sends the streams of many keys over one."""
+    """Yield the rules that record a WebSocket or event stream in a stick table, so that the daemon can close it if its
+    API key is revoked. The entry names the key and HAProxy's stream id. The TCP connection would not do, because a
+    proxy may send the streams of many keys over one."""
     keyed = ("!", *cond(from_guard("api_key"), "-m", "str", "--", "-"))
     yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%rt", *when, *keyed)
     tracked = if_found(Var.TUNNEL)

@@ -1,8 +1,8 @@
 """Bans: to which requests they apply, and the strikes that lead to them.
 
-A strike is a refusal by one of the policy's `suspect` rules. It counts against the request's client
-(`guard/accounts.zig`), which is banned once it has too many. So a request with a valid API key never gets its address
-banned, and of that address's bans only an operator's applies to it.
+A strike is a refusal by one of the policy's `suspect` rules. It counts against the request's API key if it has a valid
+one, and otherwise against its address (`guard/accounts.zig`). Too many strikes ban that key or address. A request with
+a valid key ignores automatic bans of its address, but not a ban that an operator has set.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def if_address_banned(gateway: GatewaySpec) -> Words:
     """Return the condition that the request falls under a ban of its address. It never holds for clients that are
-    exempt from limits. The frontend must also have `acl_lines`."""
+    exempt from limits. It uses an ACL that the frontend must declare with `acl_lines`."""
     return (*_if_banned(f"var({gateway.client_network})", BANS), *if_guard(Part.ACCOUNT), _APPLIES)
 
 
@@ -67,21 +67,23 @@ def _with_whole_key(client: str) -> tuple[str, str]:
     """Return the samples for the two ids under which a client with an API key may be banned: `key:NAME/ADDRESS` for one
     user of a shared key, and `key:NAME` for all its users.
 
-    A shared key may have a ban of the second form from when it belonged to one customer, or from release 0.5.0.
+    Automatic bans of a shared key use the first form. The second is checked too, because the key may have been banned
+    before it became shared, or by release 0.5.0.
     """
     return client, f"{client},field(1,/)"
 
 
 def key_lines() -> Iterator[Words]:
-    """Identify the client of a refused request by its API key. If the key is banned, report the ban instead of a limit
-    that the request has exceeded."""
+    """Yield the rules that check whether an already refused request has a banned API key. If so, the error names the
+    ban as its cause, instead of a rate limit, for example. The rules also save the key's client id for later rules."""
     yield set_var(Var.KEY_CLIENT_ID, from_guard(Part.KEY_CLIENT_ID))
     for client in _with_whole_key(_KEY_CLIENT):
         yield set_var(Var.RULE, "str(banned)", *_if_banned(client, KEY_BANS))
 
 
 def retry_after_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Set a banned client's Retry-After to the remaining seconds of its ban. The rules must follow `key_lines`."""
+    """Set a banned client's Retry-After to the remaining seconds of its ban. The rules must follow those from
+    `key_lines`, which identify the API key."""
     address = _remaining_ms(f"var({gateway.client_network})", BANS)
     yield set_var(Var.RETRY, f"{address},div(1000)", *if_equals(Var.RULE, "banned"))
     for client in _with_whole_key(_KEY_CLIENT):
@@ -92,10 +94,11 @@ def retry_after_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
     """Yield the rules that count a client's suspicious refusals (strikes), and ban it if it has too many. They must
-    follow `key_lines`.
+    follow those from `key_lines`, which identify the API key.
 
     An address's strikes are counted in the stick table entry for its rate limit. A client with an API key gets a
-    separate entry, because one key may have several rate limit entries, and many clients.
+    separate entry, because its rate limit entry need not match what is banned: one key may have several such entries,
+    or many users who share one.
     """
     yield from _excuse_lines(policy)
     # Requests during a ban do not extend it.
@@ -114,11 +117,12 @@ def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words
 def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
     """Exempt a malformed request from counting towards a ban (`Var.EXCUSED`), if most of its client's requests are
     valid."""
-    # Count the client's refusals, except those due to a ban: they include valid requests, so one ban would lead
-    # to the next.
+    # Count the client's refusals, to work out whether most of its requests are valid. Refusals due to a ban are left
+    # out: they hit valid requests too, so a client would come out of one ban looking abusive enough for the next.
     count = words("http-request", f"sc-inc-gpc(2,{TRACK_LONG})", "if", "!", *if_equals(Var.RULE, "banned"))
     yield count
-    # A request that returns from the relay has been counted as two requests, so its refusal counts twice too.
+    # A request that went through the relay has passed HAProxy twice, and counts twice in the client's request rate.
+    # Count its refusal twice too, so that the share of refused requests stays correct.
     yield (*count, *if_found(Var.DECIDED))
     yield set_var(Var.REFUSED, f"sc_gpc_rate(2,{TRACK_LONG})")
     admitted = f"sc_http_req_rate({TRACK_LONG}),sub({Var.REFUSED})"
@@ -128,8 +132,8 @@ def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
 
 def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
     has_too_many = cond(limit(f"str({policy.name}/ban/after)", Var.REFUSALS), "le", 0)
-    # Clients at a proxy's address are normally not banned. One whose id is `key:NAME`, without `/ADDRESS`, may be,
-    # because that ban hits nobody else.
+    # HAProxy normally bans no client whose address seems to be a proxy's, because that would hit all users behind it.
+    # It does ban a single customer's API key (client id `key:NAME`, without `/ADDRESS`), which hits nobody else.
     is_whole_key = cond(_KEY_CLIENT, "-m", "reg", "^[^/]+$")
     yield set_var(
         Var.PENALTY,
@@ -139,7 +143,8 @@ def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
         *(*is_whole_key, *has_too_many),
     )
     penalised = if_found(Var.PENALTY)
-    # HAProxy tracks only the first sample that has a value, so the address is banned only if there is no API key.
+    # Ban the API key if the request has one, and otherwise the address. Both rules use the same stick counter, and
+    # HAProxy ignores the second once the first has tracked a key.
     for client, table in ((_KEY_CLIENT, KEY_BANS), (f"var({gateway.client_network})", BANS)):
         yield words("http-request", f"track-sc{TRACK_BAN}", client, "table", table, "if", *penalised)
     # Never shorten an existing ban: an operator may have set a longer one while this request was in flight.

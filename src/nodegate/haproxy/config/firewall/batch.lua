@@ -15,7 +15,7 @@ local MAX_RESPONSES = 200
 -- guard's five-line decision on that call, and the call's JSON-RPC id, which is the decision's second line.
 local CALL = "%d+|(%d+)|(%d+)\n([^\n]*\n([^\n]*)\n[^\n]*\n[^\n]*\n[^\n]*)\n"
 
--- The calls of a body, and whether it is a batch.
+-- Returns the JSON-RPC calls in a request body, each with its JSON, id and guard's decision, and whether it is a batch.
 local function calls_in(pool, body)
   local calls = {}
   for start, length, decision, id in string.gmatch(guard.calls(pool, body) or "", CALL) do

@@ -1,8 +1,8 @@
 """The limits on clients' connections.
 
-An address may be a NAT with thousands of clients. So it first loses keep-alive, which costs a handshake, and only later
-has connections refused. HTTP/2 has no header that ends a connection, so the daemon closes those
-(`runtime.connections`).
+An address may be a NAT with thousands of clients. So near its limit, HAProxy only disables keep-alive for it, which
+costs each request a handshake. At the limit, HAProxy refuses its new connections. HTTP/2 has no `Connection: close`, so
+the daemon closes idle HTTP/2 connections instead (`runtime.connections`).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 KEPT_PERCENT = 75
-"""The percentage of a connection limit up to which connections are kept alive. The rest is reserved for clients that
-have a request."""
+"""The percentage of a connection limit up to which connections are kept alive. Above it, HAProxy closes connections
+after each response, so that idle ones cannot lock out new clients."""
 
 GUARANTEED_CONNECTIONS = 300
 """The number of connections that one address may have even on a nearly full gateway, if no policy sets a limit."""
@@ -34,8 +34,8 @@ ADDRESS_SHARE = 1 / 2
 """The share of `gateway.maxconn` that one address may have at most."""
 
 FULL_SHARE = 7 / 8
-"""The share of `gateway.maxconn` above which the gateway counts as full, and limits each address to
-`GUARANTEED_CONNECTIONS`."""
+"""The share of `gateway.maxconn` above which the gateway counts as full. It then refuses new connections from addresses
+that already have their guaranteed minimum."""
 
 _LIMIT = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
 """The sample for the connection limit of one address. It is the highest limit of all policies, because a new

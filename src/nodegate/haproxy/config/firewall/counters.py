@@ -38,7 +38,7 @@ refusals by firewall rule, because a refused request never reaches a lane."""
 
 TRACK_STREAMED = TRACK_RULE
 """The stick counter slot that detects whether a streamed response breaks off, in which case it does not count towards
-its API key's usage. Load shedding uses the same slot, and has precedence."""
+its API key's usage. Load shedding uses the same slot for queued requests, and has precedence."""
 
 TRACK_TUNNEL = TRACK_BAN
 """The stick counter slot for a WebSocket or event stream with an API key (`api_keys`). It reuses the slot for bans and
@@ -93,11 +93,11 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
 """The definitions of the firewall's stick tables, by name.
 
 All are created even if unused, so that any limit can change at run time. An entry takes about 200 bytes. `CLIENTS_1M`
-counts an account's compute units, its strikes (see `bans`), and all its refusals.
+counts an account's compute units, the refusals that count towards a ban, and all its refusals.
 
 A ban has its end in `gpt0`. Its `gpc0` is 0 if an operator has set it, `BY_NODE` if a node has, and otherwise counts
-the automatic bans. Its entry expires a fixed time after its creation: bans last at most 24 days, and HAProxy supports
-at most 596 hours. API keys have their own table of bans, because peers of earlier releases replicate `BANS` only if its
+the automatic bans. Entries expire after 595 hours, which is longer than the longest ban (24 days), and just below
+HAProxy's maximum. API keys have their own table of bans, because peers of earlier releases replicate `BANS` only if its
 key length is unchanged.
 """
 
@@ -108,7 +108,8 @@ PER_PROCESS_TABLES = (CONNECTIONS, REFUSED_CONNECTIONS, FIRST, TUNNELS, STREAMED
 """The stick tables that count one HAProxy worker's in-flight work, and so are not handed over at a reload."""
 
 RATE_LIMIT_TABLES = (CLIENTS, CLIENTS_1M, RATES)
-"""Tables that are summed across gateways, each of which writes its own entries (`sharing`)."""
+"""The stick tables for rate limits. In a cluster, each gateway counts a client in an entry of its own, and HAProxy
+compares the sum of these entries with the limit."""
 
 
 def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:

@@ -20,15 +20,16 @@ from nodegate.haproxy.contract.variables import Var
 
 PATH = "/nodegate/usage"
 TRUSTED_PATH = "/nodegate/trusted"
-"""The path that responds with 204 if the caller is exempt from this gateway's limits. Another gateway's registration
-page probes it."""
+"""The path that responds with 204 if the caller is exempt from this gateway's limits. When this gateway joins another
+gateway's pool as a third-party node, that gateway requests the path to find out whether it is exempt."""
 KEY_NAME_HEADER = "x-nodegate-key-name"
 MAX_CONNECTIONS = 8
 POOL_READS_PER_10S = 10
 
 _AFTER_KEY_CHECK = ("http-method", "path-unknown", "header-required")
-"""The refusals with which the guard reacts to `GET /nodegate/usage` only because it is no call to a node. They imply
-that the client and its API key were accepted, so HAProxy passes the request to the daemon instead."""
+"""The names of the firewall rules by which the guard refuses `GET /nodegate/usage` merely because it is not part of the
+nodes' API. The guard checks them after the API key, so such a refusal shows that the key is valid. HAProxy then passes
+the request to the daemon instead of sending the error."""
 
 
 def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:

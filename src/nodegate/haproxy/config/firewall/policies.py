@@ -28,7 +28,7 @@ LIMITS = "limits"
 
 MESSAGES = "texts"
 SHARED_MAPS = (GUARD, LIMITS, MESSAGES)
-"""Maps shared by all policies. `policy_map` names those of a single policy."""
+"""The names of the HAProxy maps that all policies share. Other maps exist once per policy."""
 
 POLICY_MAPS = ("networks", "proxies", "cors")
 
@@ -41,9 +41,12 @@ MAX_BUFFERED_BYTES = 14_336
 ones go through the relay (`relay.large_bodies`), because larger buffers would slow down every request."""
 
 MAX_HISTORY_BYTES = 98_304
-"""The largest response, in bytes, that HAProxy can take from the relay to replace a pruned node's 404 in a REST API. A
-larger one has to be fetched from the unpruned node a second time. The size fits a block of IOTA's HORNET node as
-JSON."""
+"""The size limit, in bytes, for a response that the relay hands to HAProxy after a retry for pruned data.
+
+When a pruned node of a REST API returns 404, the relay asks a node with a longer history. A response up to this size
+replaces the 404 directly; a larger one has to be fetched from that node again. The size fits a block of IOTA's HORNET
+node as JSON.
+"""
 
 MAX_TRANSACTIONS = MAX_BUFFERED_BYTES // 2676
 """The most transactions that a call to IOTA's IRI node may ask for, if HAProxy is to fetch those that the node lacks
@@ -54,11 +57,11 @@ UNLIMITED = 2_000_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnforcedPolicy:
-    """A compiled policy, as HAProxy enforces it. Everything except `maps` belongs to the static config."""
+    """A compiled policy, as HAProxy enforces it. A change to any field but `maps` may need a reload of HAProxy."""
 
     name: str
-    """The name that identifies the policy's counters, limits and guard program: the kind, or `KIND:POOL` for a pool's
-    own policy."""
+    """The name that identifies the policy's counters, limits and compiled rules in the guard: the kind, or `KIND:POOL`
+    for a pool's own policy."""
     style: errors.Style
     version: str
     lanes: Mapping[str, LaneConfig]
@@ -83,7 +86,8 @@ class EnforcedPolicy:
     basic_auth: bool = False
     """Whether nodes have passwords of their own, so that HAProxy removes clients' Authorization headers."""
     sized_responses: bool = False
-    """Whether clients parse HTTP by hand, and need `Content-Length` in this exact spelling (`head.sized_responses`)."""
+    """Whether responses must spell the header `Content-Length` with capitals, for clients that parse HTTP by hand
+    (policy key `head.sized_responses`). HAProxy normally writes header names in lower case."""
     subscriptions: bool = False
     """The gateway serves subscriptions and filters itself, and terminates their WebSockets."""
     monotonic: bool = False
@@ -95,8 +99,8 @@ class EnforcedPolicy:
     """The methods that look something up by hash. If a pruned node finds nothing, the call is retried on a node with
     the longest history."""
     has_writing_queries: bool = False
-    """Whether a method carries both reads and transactions, which only keywords in the body distinguish. Calls with
-    these keywords prefer trusted nodes."""
+    """Whether the API has a method that serves both reads and transactions, such as a GraphQL endpoint. The guard then
+    recognises a transaction by keywords in the body, and HAProxy sends it to a trusted node if one is available."""
 
     @property
     def kind(self) -> str:
@@ -114,8 +118,8 @@ class GuardedPools:
     crowded: frozenset[str] = frozenset()
     """The pools that have too many nodes for separate lanes, so that all their methods share one backend."""
     plain: frozenset[str] = frozenset()
-    """The pools that have no policy, but still have a separate lane for non-idempotent requests: those whose API has no
-    method name in the body, and those with provider limits."""
+    """The pools that have no policy, but still have a separate lane for non-idempotent requests. These are REST pools,
+    and pools whose providers have rate limits."""
     sharing: Sharing = field(default_factory=Sharing)
     """The peers with which bans and counters are shared."""
 

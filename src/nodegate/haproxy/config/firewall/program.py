@@ -13,8 +13,9 @@ from nodegate.haproxy.contract.paths import GUARD, map_reference
 from nodegate.haproxy.guard import library
 
 MAX_STREAMS = 20
-"""Concurrent requests per HTTP/2 connection. A request holds a buffer while its body arrives, before it counts towards
-`client.max_concurrent`. With HAProxy's default of 100, one client's connections held 250 MB."""
+"""Concurrent requests per HTTP/2 connection. It is low to bound memory: each request holds a buffer while its body
+arrives, and the client's concurrency limit applies only after that. With HAProxy's default of 100, one client's
+connections held 250 MB."""
 
 BEFORE_LUA = (
     words(".if", "version_atleast(3.1)"),

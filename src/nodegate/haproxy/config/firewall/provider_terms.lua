@@ -18,7 +18,8 @@ local ERRORS = {
   ["provider-rests"] = { -32005, "no node can take the request now: a provider is throttling requests" },
   ["provider-page"] = { -32603, "no node can take the request now: a provider returned an HTML page" },
 }
--- The longest list of method counts in txn.called, which must fit into a stick table key.
+-- The size limit for a batch's list of method counts, such as `eth_call*2,eth_chainId`. The list becomes part of a
+-- stick table key; a longer one is omitted.
 local MAX_CALLED_BYTES = 160
 local terms_cache = {}
 
@@ -32,7 +33,7 @@ local function terms_of(text)
       for part in string.gmatch(string.lower(pattern) .. "*", "([^*]*)%*") do parts[#parts + 1] = part end
       terms.methods[#terms.methods + 1] = parts
     end
-    -- Only the latest parsed limits are cached, so that outdated ones do not accumulate.
+    -- Replace the whole cache with this provider's parsed limits, so that outdated entries do not accumulate.
     terms_cache = { [text] = terms }
   end
   return terms

@@ -119,8 +119,8 @@ def _rpc_responses() -> tuple[Words, ...]:
     """Return the rules that send a JSON-RPC refusal: one error with the call's id, or one per call if a whole batch is
     refused.
 
-    A single refused call of a batch arrives on its own, because the relay splits such batches
-    (`nodegate.relay.requests.batches.splitting`).
+    If only some calls of a batch are refused, these rules see each as a request of its own, because the relay splits
+    the batch (`nodegate.relay.requests.batches.splitting`).
     """
     style = errors.Style.JSON_RPC
     error = errors.rpc_error(f"%[var({Var.CODE})]", _MESSAGE)

@@ -48,8 +48,9 @@ from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 EXPOSED_HEADERS = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After, *"
-"""Response headers that cross-origin pages may read: the gateway's, and all that nodes send. A node's own list would
-not do, because some nodes have none, and cache entries do not keep it."""
+"""Response headers that cross-origin pages may read: the gateway's, and all that nodes send. The gateway replaces a
+node's Access-Control-Expose-Headers with this list, because some nodes do not send that header, and cached responses
+lack it."""
 
 
 def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
@@ -63,8 +64,8 @@ def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]
         yield set_var(Var.CLIENT, from_guard("client"))
         yield set_var(Var.CLIENT_NETWORK, f"var({Var.CLIENT}),ipmask(32,64),concat()")
     yield from bans.acl_lines(gateway)
-    # With service routes, HAProxy is about to add X-Forwarded-For to every request. So this is the last point at which
-    # that header reveals a proxy.
+    # Mark a request that came through a proxy now, while X-Forwarded-For still proves that. On a gateway with service
+    # routes, HAProxy is about to add that header to every request.
     if gateway.services is not None:
         yield _mark_proxied_for_relay()
 
@@ -84,7 +85,7 @@ def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """Yield the rules for a request that has passed its client's limits: cache lookup, API keys, header cleanup and
-    per-method limits. Most requests leave early, once they are counted for their method."""
+    per-method limits. Most requests need only the first few rules, and skip the rest through `http-request allow`."""
     if returned:
         yield referrals.admission_line()
     yield from cache.fill_admission_lines(gateway) if returned else cache.split_lines(gateway)
@@ -147,8 +148,8 @@ def _keyed_exit(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
 
 
 def _password_removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Remove the client's Authorization header where nodes have passwords of their own. The guard keeps a request with
-    that header off the fast paths, so the removal precedes its cache lookup and its handover to the relay."""
+    """Remove the client's Authorization header where nodes have passwords of their own. No request with that header
+    takes a fast path around this rule, so neither the cache nor the relay sees the header."""
     for policy in gateway.policies:
         if policy.basic_auth:
             here = gateway.under(policy)
@@ -211,8 +212,8 @@ def sanitize_headers(*, forwarded: bool) -> tuple[Words, ...]:
 
 
 def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
-    """Return the rules for a method's own rate limits, per client and overall. Only admitted requests count, so
-    refusals lock nobody out."""
+    """Return the rules for a method's own rate limits, per client and overall. Refused requests are not counted, so a
+    flood of them cannot use up the limit that all clients share."""
     rated = if_found(Var.RATED)
     mine = if_found(Var.PAIR)
     pair = f"var({Var.PAIR})"
@@ -289,14 +290,15 @@ def cors_lines(gateway: GatewaySpec) -> Iterator[Words]:
 def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
     """Yield a lane's policy rules: charge the client unless it is exempt, set the method's timeout, and log the rule
     behind an error response from HAProxy itself."""
-    # The lane for pruned data needs no policy rules: it gets only retries, which lack the guard's decision with the
-    # cost and timeout.
+    # The lane for pruned data gets no such rules. It serves only the gateway's own retries on nodes with a longer
+    # history, and those carry no decision from the guard, which would supply the cost and timeout.
     if policy is None or lane == HISTORY_LANE:
         return
     if lane != UPGRADE_LANE:
         for tracked in (TRACK_SHORT, TRACK_LONG):
             yield words("http-request", f"sc-add-gpc(0,{tracked})", from_guard("cost"))
-        # Fair queuing: the lightest user goes first, because HAProxy orders its queues by arrival time plus offset.
+        # Fair queuing: the more compute units a client has spent in the last 10 s, the larger its priority offset.
+        # HAProxy orders its queues by arrival time plus offset, so light users go first.
         yield words("http-request", "set-priority-offset", QUEUE_DELAY)
     yield words("http-request", "set-timeout", "server", from_guard("timeout"))
     # For HAProxy's own error responses, copy the cause from X-Nodegate-Rule (such as `timeout`) to the access log. Only
@@ -306,6 +308,6 @@ def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
 
 
 def retry_conditions(lane: str) -> tuple[Words, ...]:
-    """Return the condition under which a request of this lane may be retried: the guard has found it idempotent. The
-    lane for pruned data gets no condition, because all its requests may be."""
+    """Return the condition under which a request of this lane may be retried: the guard has found it idempotent. Return
+    no condition for the lane that repeats reads on nodes with a longer history, where every request may be retried."""
     return () if lane == HISTORY_LANE else (if_guard("idempotent"),)

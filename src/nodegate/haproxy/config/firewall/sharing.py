@@ -26,8 +26,8 @@ STANDALONE_NAME = "gateway"
 
 HOMES = f"{SECTION}/homes"
 """The stick table that maps a client and pool to the number of their home gateway, and the checksum of that gateway's
-policy version. It is declared in the `peers` section, because an old worker empties the tables of backends while it
-still gets requests."""
+policy version. It is declared in the `peers` section instead of a backend: after a reload, the old HAProxy worker
+empties its backends' tables, although it still gets requests that need this one."""
 
 TIPS = f"{SECTION}/tips"
 """The table of each gateway's newest block, by pool (`cluster.tips`)."""
@@ -39,12 +39,12 @@ STANDINGS = f"{SECTION}/standings"
 (`cluster.standings`)."""
 
 STANDINGS_EXPIRY = 86_400
-"""Seconds after which an entry in the table of heartbeats expires. An entry's age is derived from this value, so it
-must be the same in all releases."""
+"""Seconds after which an entry in the table of heartbeats expires. A heartbeat's age is computed as this value minus
+the entry's remaining lifetime, so the value must be the same in all releases."""
 
 SUFFIX_SEPARATOR = "@"
-"""The character in a stick table key between the client's account and the id of the gateway that wrote the entry.
-Accounts never contain it."""
+"""The separator in a stick table key of the form `CLIENT@GATEWAY`, where GATEWAY identifies the gateway that wrote the
+entry. The client's part never contains it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,7 +140,8 @@ def _gateways(sharing: Sharing, paths: Paths) -> Peers:
     others = sorted(
         (other for other in sharing.others if other.name != sharing.me), key=lambda other: other.name
     )
-    # With forwarding, `cluster.peers_port` owns the port and terminates TLS, so this section binds a Unix socket.
+    # If clients are forwarded to home gateways, a frontend (peers_port.py) listens on the peers port and terminates
+    # TLS. It passes replication traffic to the Unix socket that this `peers` section binds.
     if sharing.forwards:
         _, *homes = stick_table(144, "200k", "1h", "gpt(2)")
         _, *tips = stick_table(144, "20k", "10s", f"gpt({TIP_COLUMNS})")

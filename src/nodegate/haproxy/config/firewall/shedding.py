@@ -12,8 +12,9 @@ of these:
   real throughput, however heavy the overload is.
 - Twice the requests at nodes, so that a lane of slow calls has the next one ready for each that ends.
 
-Bulk clients are neither shed nor counted: an indexer keeps a fixed number of requests in flight and slows down with the
-nodes, and its priority offset lets other clients pass. Trusted clients have no account, and are not shed either.
+A client that fills much of the lane alone, such as an indexer, is neither shed nor counted: it keeps a fixed number of
+requests in flight and slows down with the nodes, and its priority offset lets other clients pass. Clients that are
+exempt from limits are not shed either.
 """
 
 from __future__ import annotations
@@ -31,8 +32,9 @@ from nodegate.haproxy.contract.variables import Var
 MAX_BULK_CLIENTS = 8
 """The most clients of a lane that can count as bulk clients, which are exempt from load shedding.
 
-A bulk client has more requests in flight than the lane has at its nodes, and more than 1/`MAX_BULK_CLIENTS` of the
-lane's total. Many busy clients together are an ordinary overload.
+A bulk client, such as an indexer, fills a lane's queue by itself, and slows down when the nodes do. It is recognised by
+its requests in flight: more than all the lane's nodes are serving, and more than an eighth of the lane's total. If the
+load comes from more clients than this, it is an ordinary overload, and is shed.
 """
 
 TARGET_DELAY_SHARE = 0.1
@@ -42,7 +44,7 @@ than the few seconds over which throughput is measured."""
 
 def shedding_lines(style: errors.Style, pool: str, queue_timeout: float) -> Iterator[Words]:
     """Yield the rules that refuse new requests while a lane is overloaded. They must be the backend's last
-    `http-request` rules, because a request that finds no queue skips all after the first.
+    `http-request` rules, because the first is an `allow` that skips all later rules while the lane's queue is empty.
 
     - `queue_timeout`: the longest wait in the lane's queue, in seconds.
     """
@@ -58,7 +60,7 @@ def shedding_lines(style: errors.Style, pool: str, queue_timeout: float) -> Iter
     )
     yield words("http-request", "allow", "if", *bulk)
     yield set_var(Var.BACKLOG, _counter("conn_cur"))
-    # The count is used as a divisor, so 1 is added to it.
+    # Add 1 to the number of recently completed requests, to avoid a division by zero when computing Retry-After.
     yield set_var(Var.COMPLETED, f"{_counter('gpc0_rate')},add(1)")
     in_time = f"var({Var.COMPLETED}),mul({target_delay}),div({THROUGHPUT_SECONDS}),add({Var.AT_NODES})"
     limits = (_counter("conn_rate"), in_time, f"var({Var.AT_NODES}),mul(2)")

@@ -15,13 +15,14 @@ from nodegate.haproxy.contract.variables import Var
 
 _HEADER_OVERHEAD = len(": \r\n")
 """Bytes per header that the sample `req.hdrs` includes, but HAProxy's buffer does not store. Trailers are detected by
-comparing the two sizes, so these bytes are subtracted. The sample's final empty line is not: it is as long as the
-buffer's two end markers."""
+comparing the two sizes, so these bytes are subtracted. The empty line that ends `req.hdrs` needs no correction, because
+the buffer has two end markers of the same total size."""
 
 
 def refusal_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Refuse a request that has HTTP trailers, or whose end did not fit into HAProxy's buffer. gRPC calls and
-    WebSockets stay open, and are exempt."""
+    """Return the rules that refuse a request without Content-Length if it has HTTP trailers, or might have some because
+    its end did not fit into HAProxy's buffer. gRPC calls and WebSockets are exempt, because their requests stay
+    open."""
     unsized = (
         *if_outcome(Outcome.EXTRA_RULES),
         "!",

@@ -17,8 +17,9 @@ BACKEND = "challenges"
 because they are not nodes."""
 
 QUEUE_BACKEND = f"{BACKEND}-queue"
-"""The name of the backend that queues ACME challenges, so that only one at a time is tried on the cluster's gateways.
-Concurrent ones would share the round robin, and so skip servers."""
+"""The name of the backend that queues ACME challenges, so that only one at a time is tried on the cluster's gateways. A
+challenge reaches every gateway through retries in round-robin order. Concurrent challenges would advance the same round
+robin, and so each would skip some gateways."""
 
 SEARCH_BACKEND = f"{BACKEND}-search"
 """The name of the backend that tries the local ACME client and the other gateways in turn, until one has the
@@ -43,7 +44,8 @@ def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
     address."""
     if gateway.acme is None or gateway.acme in gateway.listen:
         return ()
-    # A dual-stack listener already covers the address, and a separate one would take all its IPv4 clients.
+    # Add no ACME listener if a dual-stack client listener, such as `[::]:80`, already covers its IPv4 address. The more
+    # specific bind would take all IPv4 connections away from the client listener.
     if gateway.acme in map(ipv4_part, gateway.listen):
         return ()
     return (
@@ -72,7 +74,8 @@ def search_lines(gateway: GatewaySettings) -> tuple[Words, ...]:
 
 
 def frontend_lines(gateway: GatewaySettings) -> tuple[Words, ...]:
-    """Allow challenges on the client listeners too: port forwarding or a redirect from port 80 may lead there."""
+    """Return the rules that accept ACME challenges on the clients' listeners too, because port forwarding or a redirect
+    from port 80 may send the CA's requests there."""
     if gateway.acme is None:
         return ()
     return (
@@ -95,8 +98,8 @@ def search_frontend(gateway: GatewaySettings, paths: Paths) -> tuple[Frontend, .
 
 
 def backends(gateway: GatewaySettings, paths: Paths) -> tuple[Backend, ...]:
-    """The backends for challenges. They use `server-template`, because nodegate takes every `server` line for a
-    node."""
+    """Return the backends for ACME challenges. They use `server-template`, because nodegate takes every `server` line
+    for a node."""
     if gateway.acme is None:
         return ()
     # The ACME client listens on either IPv4 or IPv6 loopback, so a refused connection is retried on the other.
@@ -126,7 +129,8 @@ def _search_backend(servers: Sequence[Words]) -> Backend:
         words("option", "redispatch", 1),
         words("option", "http-server-close"),
         words("retries", len(servers) - 1),
-        # certbot closes the connection if it lacks the challenge, which another gateway reports as 502.
+        # Try the next server on any sign that this one lacks the ACME challenge. certbot just closes the connection,
+        # which arrives as an empty response, or as a 502 if it runs on another gateway.
         words("retry-on", "conn-failure", "empty-response", "response-timeout", 404, 502, 503, 504),
         words("timeout", "connect", "1s"),
         words("timeout", "server", "3s"),

@@ -1,5 +1,6 @@
-"""The client's address behind proxies: from the PROXY protocol, or from a trusted proxy's header. Also the rules for a
-private address that looks like a proxy which the settings do not name (`nodegate.gateway.daemon.dominant_client`)."""
+"""The client's address behind proxies: from the PROXY protocol, or from a trusted proxy's header. It also exempts
+suspected proxies from bans: private addresses that send most of the traffic, but are not configured as proxies
+(`nodegate.gateway.daemon.dominant_client`)."""
 
 from __future__ import annotations
 
@@ -24,7 +25,7 @@ MAX_HOPS = 4
 limit."""
 
 UNMAPPED = r'regsub("^::ffff:([0-9.]+)$","\1")'
-"""The converter that turns an IPv4-mapped IPv6 address (`::ffff:192.0.2.1`) into that IPv4 address, as text."""
+"""The converter that turns an IPv4-mapped IPv6 address (`::ffff:192.0.2.1`) into that IPv4 address, as a string."""
 
 HAS_PROXY_HEADERS = cond("req.hdr_names", "-m", "sub", "forwarded", "x-real-ip")
 """The condition that a request has a header that proxies add, such as X-Forwarded-For."""
@@ -35,7 +36,7 @@ class Mark(StrEnum):
 
     PROXY = "proxy"
     UNDECIDED = "undecided"
-    """There are too few requests so far to tell whether the address is a proxy."""
+    """There are too few requests so far to decide whether the address is a proxy."""
 
 
 def ipv4_lookalikes(listed: Iterable[str]) -> dict[str, str]:
@@ -72,7 +73,8 @@ def is_trusted_proxy(address: str) -> Words:
 
 
 def speaks_proxy_protocol() -> Words:
-    """The condition that the connection comes from `gateway.proxy_protocol`, which must not be empty."""
+    """Return the condition that the connection's source is in one of the networks that must send a PROXY header. Use it
+    only if the setting `gateway.proxy_protocol` lists any."""
     return _is_marked("src", PROXY_PROTOCOL, Mark.PROXY)
 
 
@@ -93,10 +95,12 @@ def connection_rule(options: GatewaySettings) -> Words:
 
 
 def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Make the client that trusted proxies report the request's source address, for all later rules and the guard.
-    Also keep the scheme that they report.
+    """Yield the rules that replace a request's source address with the client address that trusted proxies report, so
+    that all later rules and the guard see the real client. They also save the reported X-Forwarded-Proto.
 
-    The header is read from right to left while the current hop is a trusted proxy. An invalid entry ends the walk."""
+    HAProxy reads X-Forwarded-For, or its configured replacement, from right to left. It stops at the first address that
+    is not a trusted proxy, or before an invalid entry.
+    """
     options = gateway.settings.gateway
     if not options.trusted_proxies:
         return
@@ -106,8 +110,8 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield mark_proxied(*proxied)
     scheme = "req.hdr(x-forwarded-proto,1),lower"
     yield set_var(Var.REPORTED_PROTO, scheme, *cond(scheme, "-m", "str", "http", "https"), *proxied)
-    # Discard the address header's entries up to its last quotation mark. HAProxy does not split at commas after an open
-    # quote, so a client could otherwise hide the addresses that proxies append.
+    # Discard the entries of X-Forwarded-For (or its replacement) up to the last quotation mark. HAProxy does not split
+    # at commas after an open quote, so a client could otherwise hide the addresses that proxies append.
     quoted = cond(f"req.fhdr({name})", "-m", "sub", '"')
     yield words(
         "http-request", "replace-header", name, '^.*"[^,]*(.*)$', r"unknown\1", "if", *quoted, *proxied
@@ -131,6 +135,6 @@ def may_be_banned(gateway: GatewaySpec) -> Words:
 
 
 def mark_proxied(*when: str) -> Words:
-    """Return the rule that marks a request as proxied, by adding `Via`. The guard never treats a request with that
-    header as local, in HAProxy or in the relay."""
+    """Return the rule that marks a request as proxied, by adding `Via`. The guard denies a request with that header the
+    methods that are restricted to local clients, even if it comes from a loopback address."""
     return words("http-request", "add-header", "Via", "1.1 nodegate", "if", *when)

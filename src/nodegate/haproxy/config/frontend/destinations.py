@@ -42,8 +42,8 @@ def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool
     """Yield a frontend's `use_backend` rules.
 
     - `speaks_grpc`: the frontend may get gRPC calls.
-    - `returned`: its requests come from the relay. A gRPC call then does not go to the relay again, but may go to the
-      lane of the least-pruned nodes.
+    - `returned`: its requests come from the relay. A gRPC call then does not go to the relay again, and if the relay is
+      retrying it for pruned data, it goes to the nodes with the longest history.
     """
     settings = gateway.settings
     pools = gateway.pools
@@ -66,8 +66,9 @@ def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool
 
 
 def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator[Words]:
-    """Route by the guard's decision. Refusals come before any pool, and a request is also refused if a rule failed to
-    evaluate (fail closed). See docs/decisions/policy-enforcement.md."""
+    """Yield the `use_backend` rules for requests under a policy, which follow the guard's decision. The rules for
+    refused requests precede all that lead to a node. A request without a valid decision, as after an error in the
+    guard, is refused too (fail closed). See docs/decisions/policy-enforcement.md."""
     under = [(policy, gateway.under(policy)) for policy in gateway.policies]
     crowded = [(name, if_equals(Var.POOL, name)) for name in sorted(gateway.guarded.crowded)]
     yield from _to_caches(gateway, returned=returned)
@@ -94,7 +95,8 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
             yield _to(own, *if_outcome(Outcome.UPGRADE), *opened, *here)
     for policy, here in under:
         yield _to(refusals_name(policy.name), "!", *if_outcome(Outcome.EXTRA_RULES, Outcome.UPGRADE), *here)
-    # The remaining requests have passed the extra rules for rate limits, API keys and headers, and go to a node.
+    # The remaining requests are allowed and go to a node. They are WebSocket upgrades, and requests that left the fast
+    # path for extra checks: per-method rate limits, API keys or header cleanup.
     for name, here in crowded:
         yield from lane_rules(gateway, f"pool_{name}", MAIN_LANE, *here)
     yield from lane_rules(gateway, DYNAMIC_POOL, UPGRADE_LANE, *if_outcome(Outcome.UPGRADE))
@@ -134,8 +136,9 @@ def _to_relay(policy: EnforcedPolicy, here: Words, *, returned: bool) -> Iterato
 def _lanes_with_all_nodes(gateway: GatewaySpec) -> tuple[str, ...]:
     """Return the lanes that get a `use_backend` rule of their own on a single-pool gateway, highest concurrency first.
 
-    They are the lanes that include all nodes, and so get most calls; the lanes for plain reads and WebSockets have
-    other rules. Comparing a lane's name takes a sixth of the CPU time of building a backend's name per request.
+    A generic rule builds the backend's name from the lane's name for each request. A rule for a fixed lane takes a
+    sixth of that CPU time, so the lanes that include all nodes, and thus get most calls, each have one. The lanes for
+    plain reads and WebSockets are left out, because they already have their own rules.
     """
     lanes = {
         name: lane_config.concurrency or math.inf
@@ -146,7 +149,8 @@ def _lanes_with_all_nodes(gateway: GatewaySpec) -> tuple[str, ...]:
 
 
 def _to_once_lane(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
-    """Send non-idempotent requests to their own lane, in pools that have no guard to do so."""
+    """Yield the rules that send non-idempotent requests to a separate lane, which never sends a request twice. They are
+    for pools without a policy, where the guard does not choose the lane."""
     known = f"var({Var.POOL}),concat(/,{Var.METHOD}),map_str({map_reference(METHODS)})"
     others = [name for name in gateway.pools if name not in gateway.guarded.plain]
     for here in if_pools(others):

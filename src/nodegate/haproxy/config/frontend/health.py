@@ -1,11 +1,11 @@
 """The health listener: plain HTTP for keepalived, cloud load balancers and DNS, served by HAProxy itself.
 
-`GET /` counts the ready nodes of all pools, `GET /POOL` those of one; `?ready=N` requires at least N (default 1).
-The status is 200 if there are enough, 503 if not, and 404 for an unknown pool.
+`GET /` counts the ready nodes of all pools, `GET /POOL` those of one; `?ready=N` requires at least N (default 1). The
+status is 200 if there are enough, 503 if not, and 404 for an unknown pool.
 
-A load balancer that sends the PROXY protocol to clients' addresses may or may not send it with its checks. HAProxy has
-no optional PROXY header, so a TCP frontend then adds one where it is missing, and passes the check to an internal
-listener.
+A load balancer that sends the PROXY protocol with clients' traffic may or may not send it with its health checks.
+HAProxy has no optional PROXY header, so a TCP frontend then adds one where it is missing, and passes the check to an
+internal listener.
 """
 
 from __future__ import annotations
@@ -70,8 +70,9 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def _tcp_lines(address: str) -> tuple[Words, ...]:
-    """Return the lines of the TCP frontend that adds a PROXY header to health checks which lack one. A header from
-    outside `gateway.proxy_protocol` ends up behind the added one, where it is invalid HTTP."""
+    """Return the lines of the TCP frontend that adds a PROXY header to health checks which lack one. If an address that
+    is not listed in `gateway.proxy_protocol` sends a PROXY header, the frontend adds its own all the same. The sender's
+    header is then parsed as HTTP, and rejected."""
     signatures = (each.hex() for each in _SIGNATURES)
     has_header = cond(f"req.payload(0,{_SIGNATURE_BYTES})", "-m", "bin", *signatures)
     return (

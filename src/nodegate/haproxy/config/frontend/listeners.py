@@ -113,7 +113,7 @@ def forwarded(gateway: GatewaySpec) -> Frontend:
 
 
 def grpc_calls(gateway: GatewaySpec) -> Frontend:
-    """The frontend for gRPC calls that the relay sends back."""
+    """Build the frontend through which the relay sends clients' gRPC calls back to HAProxy, on their way to a node."""
     options = gateway.settings.gateway
     return Frontend(
         name=grpc.FRONTEND,

@@ -27,7 +27,7 @@ _TARGET = Expanded(f"${{{_TARGET_VARIABLE}-fd@{DESCRIPTOR}}}")
 
 MAX_LINE_BYTES = 4000
 """The longest access log line, without a logged body. It fits into a pipe's page of 4096 bytes, so writes are atomic.
-Each logged byte of a body raises the limit by six."""
+If bodies are logged, HAProxy's limit is raised by six bytes for each byte of body, the worst case of JSON escaping."""
 
 # The arrival time in ISO 8601. `bytes(10,3)` takes the milliseconds from the 13 digits of the Unix timestamp.
 _TIME = (
@@ -71,8 +71,8 @@ FIELDS: dict[str, str] = {
     "retries": '"%rc"',
     "termination": '"%ts"',
 }
-"""The fields of an access log line, and their log-format values. The unnamed entry expands to several fields.
-`nodegate.core.views.why` explains a line, starting from `termination`."""
+"""The fields of an access log line, and their log-format values. The entry with the empty key stands for all fields
+that describe the call: API key, method, class, lane and cost."""
 
 NO_REQUEST: dict[str, str] = FIELDS | {
     "time": '"%[date,utime(%Y-%m-%dT%H:%M:%S)].000Z"',
@@ -86,8 +86,8 @@ NO_REQUEST: dict[str, str] = FIELDS | {
 _FORGED_PROXY_HEADER = {
     "reason": '"the request is not valid HTTP, or has a PROXY header from an address outside gateway.proxy_protocol"'
 }
-"""The logged reason for unparsable input while the PROXY protocol is on. HAProxy cannot tell invalid HTTP from a PROXY
-header that an unlisted address has sent, and its response is fixed."""
+"""The logged reason for unparsable input while the PROXY protocol is on. It names two causes, because HAProxy cannot
+distinguish invalid HTTP from a PROXY header that an unlisted address has sent."""
 
 _BODY = f"var({Var.BODY}),json(utf8s)"
 
@@ -101,7 +101,8 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """
     directory = gateway.paths.directory
     return (
-        # The master keeps its environment across reloads, so the previous log target must be cleared.
+        # The guard's library announces its log target in this environment variable. HAProxy's master keeps its
+        # environment across reloads, so the value from the previous load must be cleared.
         words("unsetenv", _TARGET_VARIABLE),
         words("lua-load", directory / PROGRAM.file_name, directory / library_name(), DESCRIPTOR),
     )

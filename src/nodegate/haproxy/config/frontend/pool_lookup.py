@@ -14,8 +14,8 @@ from nodegate.haproxy.config.service_routes import rules
 from nodegate.haproxy.contract.variables import Var
 
 STRIP_DEPTH = 4
-"""The number of leading path segments that HAProxy can always strip from a request. A route with a deeper prefix needs
-more rules, and so a reload."""
+"""The number of path segments in a route's prefix, such as 2 for `/eth/mainnet`, up to which the rules that strip the
+prefix are always generated. Such routes can be added at run time; a deeper one needs a reload."""
 
 
 def lookup_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
@@ -54,9 +54,9 @@ def _route_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _native_path_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Let clients use the paths of the nodes' own API, such as `/ext/bc/C/rpc`, wherever the policy allows `/`. Only
-    these exact paths are accepted, so the nodes' other APIs stay closed. Pools whose nodes have no path need no
-    rule."""
+    """Yield the rules that rewrite the nodes' own RPC path, such as `/ext/bc/C/rpc`, to `/` before the guard validates
+    it. Clients can then use either path, although the policy allows only `/`. The path must match exactly, so that the
+    nodes' other APIs stay closed."""
     for name in gateway.pools:
         enforced = gateway.guarded.of(name)
         traffic = gateway.traffic_of(name)
@@ -73,8 +73,9 @@ def _native_path_lines(gateway: GatewaySpec) -> Iterator[Words]:
 def _policy_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules that set `txn.policy` to the name of the request's policy.
 
-    The name is normally the pool's kind, from the routes map. A pool with a policy of its own gets a rule instead: the
-    map changes at run time, and could name a policy that the running HAProxy has not loaded.
+    The name is normally the pool's kind, which HAProxy reads from the same map entry as the pool. If a pool has a
+    policy of its own, that name is written into haproxy.cfg instead, because the map changes at run time, and could
+    name a policy that the running HAProxy has not loaded.
     """
     if gateway.policies:
         yield set_var(Var.POLICY, f"var({Var.ROUTE}),field(3,/)")
@@ -84,7 +85,8 @@ def _policy_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _strip_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Strip the prefix that selected the pool. The remainder starts with a slash."""
+    """Yield the rules that strip the path prefix which selected the pool: `/eth/status` becomes `/status`, and `/eth`
+    becomes `/`."""
     routes = [route for name in gateway.pools for route in routes_of(name, gateway.settings.pool(name))]
     deepest = max((route.count("/") for route in routes), default=0)
     yield set_var(Var.DEPTH, f"var({Var.ROUTE}),field(2,/)")

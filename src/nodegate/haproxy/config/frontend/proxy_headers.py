@@ -26,7 +26,8 @@ _PROTO = "^([^,]*[; ])?proto=[^a-z]?([a-z]+).*$"
 
 
 def id_format(gateway: GatewaySpec) -> str:
-    """The request id's format. With trusted proxies it comes from a variable, so unparsable requests have no id."""
+    """Return the log-format string for a request's id. If trusted proxies may supply the id, it is read from a variable
+    that a rule sets. No rule runs for an unparsable request, whose id is then `-`."""
     if not gateway.trusted_proxies:
         return REQUEST_ID
     return f"%[var({Var.REQUEST_ID},-)]"

@@ -19,8 +19,8 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
     """Yield the rules that let requests for the registration page skip all further rules. They must precede routes and
     policies.
 
-    The client's address is added to X-Forwarded-For instead of replacing it: the page walks back over the
-    proxies that it trusts.
+    The client's address is added to X-Forwarded-For instead of replacing it, because the registration page reads that
+    header itself, with its own list of trusted proxies.
     """
     if not is_enabled(settings):
         return

@@ -55,7 +55,8 @@ def request_rules(
     # ACME challenges and the registration page have no pool and no policy.
     yield from acme.frontend_lines(options)
     yield from registration.frontend_lines(settings)
-    # The pool determines the policy, and the path that the guard sees, which is the path sent to nodes.
+    # The pool lookup precedes validation: it selects the policy, and strips the pool's prefix from the path, so that
+    # the guard checks the path that nodes will get.
     yield from pool_lookup.lookup_lines(gateway, returned=is_routed)
     yield from api_keys.closed_pool_lines(gateway)
     if returned and gateway.policies:
@@ -84,10 +85,12 @@ def request_rules(
 
 
 def _buffers_first(gateway: GatewaySpec, *, speaks_grpc: bool) -> bool:
-    """Whether every request waits for its body. The guard validates only complete bodies, and the log may include them.
+    """Whether the frontend waits for every request's body before it runs any other rule. It does if the guard must
+    validate bodies, or the access log includes them.
 
-    gRPC calls are validated by path, and a client that keeps its stream open must not wait for a refusal. So their
-    bodies are buffered only after validation, which still allows retries.
+    A frontend with gRPC calls waits later, unless bodies are logged. The guard validates a gRPC call by its path alone,
+    and waiting for a stream that the client keeps open would delay a refusal. The body of an allowed call is buffered
+    after validation, so that it can be retried.
     """
     if gateway.settings.gateway.log_bodies:
         return True
@@ -121,7 +124,8 @@ def _admission_lines(
             yield from forwarding.sender_lines(gateway)
     if speaks_grpc and not returned:
         yield from api_keys.moving_lines() if gateway.policies else ()
-        # A gRPC call goes to the relay before the client's limits, because it is counted when it comes back.
+        # A gRPC call that needs the relay goes there before the client's rate limits are checked. It is counted and
+        # checked when the relay sends it back to HAProxy, and would otherwise count twice.
         yield from grpc.relay_lines(gateway)
     if gateway.policies:
         yield from rules.limit_lines(gateway)

@@ -20,7 +20,8 @@ def cond(sample: str, *match: object) -> Words:
 
 
 def acl_lines(name: str, sample: str, match: str, values: Sequence[str]) -> Iterator[Words]:
-    """Declare a named ACL. Unlike an anonymous one, it takes any number of values, because its lines add up."""
+    """Declare a named ACL. Unlike an anonymous one, it takes any number of values, because HAProxy joins several `acl`
+    lines of the same name with `or`."""
     for start in range(0, len(values), VALUES_PER_LINE):
         yield words("acl", name, sample, "-m", match, *values[start : start + VALUES_PER_LINE])
 
@@ -87,7 +88,8 @@ def if_lane(name: str) -> Words:
 
 
 def guard_flag(flag: DecisionField) -> str:
-    """The sample for a fixed-offset flag of the guard's decision, as a string."""
+    """Return the sample expression that extracts one flag from the guard's decision, a string in which each flag has a
+    fixed position."""
     start, length = flag.value
     return f"var({Var.DECISION}),bytes({start},{length})"
 

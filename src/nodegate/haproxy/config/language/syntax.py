@@ -24,7 +24,7 @@ MAX_WORDS = 64
 
 class Expanded(str):
     """A configuration word in which HAProxy is to expand an environment variable. It equals only itself, so that the
-    cache of rendered lines never confuses it with a user's string of the same text, which must stay literal."""
+    cache of rendered lines never confuses it with a user's string with the same characters, which must stay literal."""
 
     __slots__ = ()
 
@@ -47,8 +47,9 @@ class Line(str):
 def _guard_sample(name: str) -> Expanded:
     """Return a reference to the environment variable that holds the sample expression for one of the guard's functions.
 
-    The guard sets the variable before HAProxy parses the rules. From 3.1 on, the master parses the rules without the
-    guard; the default after the dash avoids a warning there.
+    The guard sets the variable before HAProxy parses the rules. The reference has a default, as in `${NAME-default}`,
+    because from HAProxy 3.1 on the master also parses the rules, without loading the guard, and would warn about an
+    empty word.
     """
     return Expanded(f"${{NODEGATE_{name.upper()}-lua.nodegate_{name}}}")
 
@@ -58,7 +59,7 @@ GUARD = _guard_sample("guard")
 LIMIT = _guard_sample("limit")
 """The sample that names the client's limit which the request exceeds, if any."""
 SETTLE = _guard_sample("settle")
-"""The sample that bills the request's calls to its API key, if they were served."""
+"""The sample whose side effect adds the request's calls to its API key's usage, if they were served."""
 QUEUE_DELAY = _guard_sample("queue_delay")
 CACHE_LOOKUP = _guard_sample("cache_lookup")
 CACHE_STORE = _guard_sample("cache_store")
@@ -129,7 +130,8 @@ class Section:
 
 
 class Peers(Section):
-    """`peers NAME`: other HAProxies that share counters. Its `server` lines are not nodes, and none is ever added."""
+    """`peers NAME`: other HAProxies that share counters. Its `server` lines name these peers. Unlike a backend's, they
+    cannot change at run time."""
 
 
 class Userlist(Section):

@@ -30,7 +30,8 @@ local function masked(text, forms)
   return text
 end
 
--- The number of bytes at the end of `text` that may be the beginning of a key whose rest has not arrived yet.
+-- The number of bytes at the end of `text` that may be the beginning of the provider's API key, whose rest has not
+-- arrived yet.
 local function undecided(text, forms)
   local longest = 0
   for _, form in ipairs(forms) do
@@ -70,10 +71,13 @@ function KeyMask:http_headers(txn, message)
   if status ~= 101 and not is_grpc then filter.register_data_filter(self, message.channel) end
 end
 
--- Masks the buffered part of the body, and returns the number of bytes to forward, or nothing to forward all. Bytes at
--- the end that may begin a key are held back. HAProxy offers them again, but may stop reading until its buffer is
--- empty. So once they are alone in the buffer, they move to `self.removed`, and are put back at the offset `self.at`
--- later. The buffer is changed only after all forwarded bytes have left it, so that a mask always fits.
+-- Overwrites the provider's API key in the buffered part of a response's body. Returns the number of bytes to forward,
+-- or nothing to forward all.
+--
+-- A key may span two chunks, so trailing bytes that could begin one are not forwarded yet. They cannot simply stay in
+-- the buffer, because HAProxy may not read on until it is empty. So once all else is sent, they move to `self.removed`,
+-- and a later call reinserts them at the offset `self.at`. The buffer is modified only after all forwarded bytes have
+-- left it, so that the masked data fits.
 function KeyMask:forwardable(message)
   local body = message:body() or ""
   local text = self.removed == "" and body or sub(body, 1, self.at) .. self.removed .. sub(body, self.at + 1)
@@ -93,8 +97,9 @@ function KeyMask:forwardable(message)
   if safe ~= body then
     if is_sending then return 0 end
     self.removed = ""
-    -- Write the masked text back. It includes bytes that an earlier call took out as the possible start of a key, so it
-    -- may not fit. In that case, write what fits and leave a byte unforwarded, so that HAProxy calls the filter again.
+    -- Write the masked data back to HAProxy's buffer. It includes bytes that an earlier call took out as the possible
+    -- start of a key, so it may not fit. In that case, write what fits and leave a byte unforwarded, so that HAProxy
+    -- calls the filter again.
     if message:set(safe) ~= #safe then
       if message:set(sub(safe, 1, #body)) ~= #body then error("a response of a node with a key cannot be masked") end
       local forwarded = math.min(#body - 1, #safe - held)
@@ -105,8 +110,9 @@ function KeyMask:forwardable(message)
   if held > 0 then return #safe - held end
 end
 
--- Delays of the timer that wakes the filter while it holds bytes back, because HAProxy can miss the moment at which its
--- buffer has been sent. An expired timer would fire forever and cannot be cancelled, so NEVER_MS replaces it.
+-- Delays for the filter's wake-up timer. While the filter withholds bytes that may begin an API key, it has HAProxy
+-- call it again every 20 ms, because HAProxy may not do so by itself. The timer cannot be cancelled, and would keep
+-- firing once expired, so afterwards it is set to the far future.
 local RETRY_MS, NEVER_MS = 20, 1700000000
 
 function KeyMask:http_payload(_, message)

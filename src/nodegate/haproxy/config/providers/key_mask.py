@@ -22,8 +22,9 @@ FILTER = words("filter", "lua.nodegate_key_mask")
 
 
 def frontend_lines(secrets_map: str) -> tuple[Words, ...]:
-    """Return the rules that look up the strings to mask for the chosen node, and ask it for an uncompressed response. A
-    compressed response cannot be masked, so it counts as a failure, as it does for probes."""
+    """Return the rules that look up the chosen node's API key, in all the encodings to mask in its response, and ask
+    the node not to compress. If it compresses anyway, the key could not be masked, so HAProxy treats the response as a
+    node failure."""
     keyed = if_found(Var.KEY_FORMS)
     coding = "res.hdr(content-encoding)"
     compressed = (*cond(coding, "-m", "found"), "!", *cond(coding, "-i", "-m", "str", "identity"))

@@ -37,15 +37,16 @@ CALLS = "st_provider_calls"
 """The stick table that counts calls by node and HAProxy process, so that processes do not overwrite each other's
 counts."""
 COOLDOWNS = "st_provider_rests"
-"""The stick table with the end of each node's cooldown."""
+"""The stick table that stores, by node, the Unix time until which it gets no requests because its provider is
+throttling."""
 METHODS = "st_provider_methods"
 """The stick table that counts requests by node, process and methods. A key lists all methods of a batch
-(`NODE|PID|eth_call*2,eth_chainId`), because a request has only one counter."""
+(`NODE|PID|eth_call*2,eth_chainId`), because HAProxy cannot track a separate entry for each call of a request."""
 
 
 REFUSED = 425
-"""The internal status for a request that a provider's limits keep from its node. It is Too Early (RFC 8470): HAProxy
-can retry on it, and nodes have no reason to return it."""
+"""The internal status for a request that is not sent to the chosen node, because it would exceed the provider's limits.
+It is Too Early (RFC 8470): HAProxy can retry on it, and nodes have no reason to return it."""
 
 MIN_COOLDOWN = 1
 DEFAULT_COOLDOWN = 5
@@ -55,23 +56,24 @@ MAX_COOLDOWN = 3600
 
 
 PAUSING_PAGE_STATUSES = (200, 401, 404, 503)
-"""The statuses with which a provider's HTML page means that the endpoint is closed, and starts a cooldown. A client can
-provoke other statuses, such as a firewall's 403, 413 for a large body, or 504 for a heavy call."""
+"""The statuses with which an HTML page from a provider shows that its endpoint is out of service. HAProxy then sends
+the node no requests for a while. Other statuses are left out because a client could provoke them to pause the node: a
+firewall's 403, 413 for a large body, or 504 for a heavy call."""
 
 _CALL_RULES = (
     "method-", "arg-", "range-", "batch-", "body-", "cost", "head", "url-size", "path-unknown", "query", "upgrade",
     "user-agent", "json-depth", "json-values", "key-method", "rate-overall", "concurrent", "budget-", "no-node",
 )  # fmt: skip
-"""Prefixes of the rules by which a volunteer's nodegate declines one call. A client can provoke them, so they
-start no cooldown."""
+"""Name prefixes of the firewall rules by which a third party, if it runs nodegate too, refuses a single call. HAProxy
+retries the call elsewhere. It keeps using the node, because any client could provoke these refusals."""
 
 REFUSAL_RULES = (*_CALL_RULES, "provider-")
 """Prefixes of the rule names that may appear in X-Nodegate-Rule when a provider's limit or a volunteer's gateway
 declines a request."""
 
 _ACCESS_RULES = ("key-", "network-")
-"""Prefixes of the rules by which a volunteer's gateway denies this gateway all access. Such a refusal starts a
-cooldown."""
+"""Name prefixes of the firewall rules by which a third party, if it runs nodegate too, refuses this gateway's API key
+or address. HAProxy then sends the node no requests for a while."""
 
 IF_VOLUNTEER = cond(f"var({Var.NODE}),concat(/{VOLUNTEER}),map_str({map_reference(SECRETS)})", "-m", "found")
 
@@ -107,7 +109,8 @@ def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
     calls = stick_table(112, "10k", "24h", "gpc(2),gpc_rate(1,1s)", *peer_words(shared=False))
     cooldowns = stick_table(64, "10k", "2h", "gpt0", *peer_words(shared=True))
-    # Entries expire soon, because batches can have many combinations of methods.
+    # This table counts a provider's calls by method. Its entries expire soon, because each combination of methods in a
+    # batch takes one.
     called = stick_table(256, "10k", "10m", "gpc(1)")
     return tuple(
         Backend(name=name, lines=(table,))
@@ -177,8 +180,8 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
             *cond(_term(Term.RATE), "gt", 0),
             *cond(f"{_term(Term.RATE)},sub({Var.SPENT})", "lt", 0),
         ),
-        # Tell the daemon that the provider's rate limit was reached, by recording a cooldown for the node. The cooldown
-        # ends at once, so it blocks no request.
+        # Notify the daemon that the provider's rate limit was reached, by recording a cooldown for the node. The
+        # cooldown ends at once, so it blocks no request.
         words(
             "http-request",
             "sc-set-gpt0(0)",
@@ -197,8 +200,8 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
     """Return the rules that detect throttling by a provider, start a cooldown, and have the request retried on another
     node.
 
-    - `external`: the condition that somebody else runs the node. Own nodes see the client's address, so their limits
-      concern only that client.
+    - `external`: the condition that somebody else runs the node. Only such nodes get a cooldown. An own node sees the
+      client's address, so its 429 throttles only that client, not the gateway.
     - `coded`: the JSON-RPC errors that identify throttling in pools whose responses the guard does not classify.
     """
     over = if_found(Var.REFUSAL)
@@ -221,7 +224,8 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
             words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *external, *each)
             for each in _throttling_conditions(coded, has_lua=has_lua)
         ),
-        # An HTML page instead of an API response: the endpoint is closed, or something else responds in its place.
+        # Treat an HTML page from a provider like throttling: pause the node and retry elsewhere. The page shows that
+        # the endpoint is closed, or that something else responds in its place.
         words(
             "http-response",
             f"set-var({Var.REFUSAL})",
@@ -285,8 +289,8 @@ def _declined_lines() -> tuple[Words, ...]:
 
 
 def unreachable_lines() -> tuple[Words, ...]:
-    """Return the lines that report a failed connection to a volunteer's gateway as a declined call, so that even a
-    write is retried on another node."""
+    """Return the lines that turn a failed connection to a third party's nodegate gateway into the internal status 425.
+    That status means that the node has not processed the request, so HAProxy retries even a write on another node."""
     content = ("content-type", "application/json", "string", body(Style.PLAIN, 503, "no node is reachable"))
     is_own = (*cond("status", 503), *cond(f"res.hdr({DECLINED})", "-m", "found"))
     return (
@@ -323,11 +327,13 @@ def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Ite
 
 
 def pool_lines() -> tuple[Words, ...]:
-    """Return a lane's rules for provider limits. They mark the gateway's own calls, and turn the internal status 425
-    into a response for the client when no node has taken the request."""
+    """Return a lane's rules for provider limits. They mark the gateway's own calls with a header, so that their share
+    of a provider's quota can be counted. They also handle a request that every tried node's limits have refused: its
+    internal status 425 becomes one for the client, such as 429."""
     last = cond("status", REFUSED)
-    # If a volunteer's gateway has declined the call, replace the internal status 425 with 200, 403 or 503. This must
-    # come first: the later rules would log a 425 as a refusal by this gateway.
+    # A refusal by a third party's nodegate gateway has been given the status 425, to trigger a retry. If no retry is
+    # left, restore a status like the original one: 200, 403 or 503. This must come first: the later rules would log a
+    # 425 as a refusal by this gateway.
     declined = (
         words(
             "http-response", "set-status", status, "if", *last, *cond(f"res.hdr_val({DECLINED})", *original)

@@ -36,8 +36,9 @@ version. Their servers are placeholders, not nodes."""
 
 
 BY_HEADER = "by-header"
-"""The name of the rewriting frontend's second listener, which learns the chosen node from an internal header. The first
-learns it from Host, which works only for pools that send each node its own Host header."""
+"""The name of one of the two listeners of the frontend that adds a node's own path, headers or key to a request. This
+listener reads the chosen node's id from an internal header. The other reads it from Host, which works only for pools
+that send each node its own Host header."""
 
 
 DEFAULT_HEADERS = ("authorization", "x-api-key")
@@ -73,8 +74,8 @@ class Upstream(IntEnum):
     SOCKET = 7
     """The node's path for WebSockets."""
     STRIP = 8
-    """The number of leading segments of the request's path that the node's own path replaces, or `whole` for all of
-    them. These segments are the base path that the pool's other nodes expect."""
+    """The number of leading path segments to replace with the node's own path, or `whole` to replace the entire path.
+    For example, with 1 and the node's path `/v2/KEY`, `/rpc/status` becomes `/v2/KEY/status`."""
     EXTERNAL = 9
     """1 for a provider's node, which must not learn the client's identity."""
     SOCKET_PORT = 10
@@ -167,7 +168,7 @@ def _path() -> tuple[Words, ...]:
 
 
 def _query() -> tuple[Words, ...]:
-    """Add the node's own query in front of the client's."""
+    """Return the rules that put the query string of the node's URL, such as `apikey=…`, in front of the client's."""
     own = f"%[{upstream(Upstream.QUERY)}]"
     has_own = cond(upstream(Upstream.QUERY), "-m", "len", "1:")
     return (
@@ -186,16 +187,18 @@ def _header(name: str) -> Words:
 
 
 def _no_error_pages(statuses: Iterable[int] = (502, 503, 504)) -> Iterable[Words]:
-    """Send no response for an unreachable node: the pool's backend retries on another one, and knows the error
-    format."""
+    """Return the lines that make the internal frontend for providers close the connection if a node fails, instead of
+    sending an error page. The pool's backend, which is its client, then retries on another node, or sends an error in
+    the format of the pool's API."""
     return (words("errorfile", status, "/dev/null") for status in statuses)
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     """Return the backends that send rewritten requests to nodes.
 
-    Each combination of TLS mode, CA file and HTTP version needs its own, because these are server options. Each has
-    variants for nodes without a key, for nodes with one, and for volunteers.
+    Each combination of TLS mode, CA file and HTTP version needs its own, because these are server options. Each comes
+    in up to three variants: a plain one, one that masks the node's API key in responses, and one for third parties that
+    run nodegate too.
     """
     settings = gateway.settings
     transports = dict[str, Words]()

@@ -36,8 +36,8 @@ do
     self.chunks = nil
   end
 
-  -- Counts `bytes` of this audit sample against the memory budget. Drops the sample if those from the same node now
-  -- take more memory than remains free, so that one node's unfinished responses cannot crowd out the other nodes'
+  -- Counts `bytes` of this audit sample against the memory budget. Drops the sample if all samples of its node together
+  -- now take more than the budget has left, so that one node's unfinished responses cannot crowd out the other nodes'
   -- samples.
   function Sample:hold(bytes)
     self.size = self.size + bytes

@@ -1,4 +1,4 @@
-"""Beacon event streams: HAProxy hands them to the relay, which reopens them at another node
+"""Beacon event streams: HAProxy hands them to the relay, which reopens a stream on another node if its node fails
 (`nodegate.relay.event_streams`).
 
 The client is charged and counted once, at the handover. The relay's requests to nodes do not count for the client, or
@@ -41,7 +41,8 @@ BACKEND = subscriptions.BACKEND + "events."
 _IS_STREAM = cond(from_guard(Part.METHOD), "-m", "str", EVENTS_LANE)
 
 _IS_RECHECK = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
-"""The condition that the request is the relay's check whether an open event stream would still be admitted."""
+"""The condition that a request is not a new event stream, but the relay's replay of an open stream's request, to check
+that the firewall would still allow it."""
 
 IF_HANDED_OVER = (*if_outcome(Outcome.FAN_OUT), *_IS_STREAM)
 
@@ -106,6 +107,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
     relay = relay_backend(BACKEND + policy.name, gateway, headers, *lines)
-    # Event streams go to the relay's main process, because the relay stops its workers when the load falls.
+    # Event streams go to the relay's main process. Its worker processes are stopped when the load falls, which would
+    # end their long-lived streams.
     with_fallback = finalized.with_fallback(gateway, policy, relay, gateway.paths.subscriptions_socket)
     return Backend(name=relay.name, lines=with_fallback.lines)

@@ -64,16 +64,17 @@ def if_broadcast() -> Words:
 
 
 def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Return the rules that tell the relay which node has responded, because a cache entry records its node. They
-    belong to the frontend `calls`."""
+    """Return the rules that name the responding node in a header of each response to the relay. The persistent cache
+    stores that name with the entry."""
     # Keep the header that names the responding node if the response comes through the backend that caches large
     # responses: that backend's server is not the node.
     is_named = cond("be_name", "-m", "str", FILL_BACKEND)
     is_resent = if_found(Var.RESENT_TO)
     return (
         words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]", "unless", *is_named),
-        # If the call was resent, name the node whose response the client gets. Otherwise the persistent cache could ask
-        # that node to confirm its own result.
+        # If HAProxy has replaced the first node's response with another's, name the second node in the header. The
+        # persistent cache has a different node confirm each result, and with the wrong name it could ask a node to
+        # confirm its own.
         words("http-after-response", "set-header", SOURCE, f"%[var({Var.RESENT_TO})]", "if", *is_resent),
         # Nodes must not be able to forge these internal headers.
         *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED)),
@@ -95,8 +96,9 @@ def hit_lines() -> tuple[Words, ...]:
 
 
 def report_lines() -> tuple[Words, ...]:
-    """Return the rule that recognises a request in which the relay only reports hits of the persistent cache. It must
-    run before the frontend `calls` removes the internal headers."""
+    """Return the rule that recognises a request by which the relay has HAProxy charge a client for hits of the
+    persistent cache. Such a request goes to no node. It must run before the frontend `calls` removes the internal
+    headers."""
     return (set_var(Var.HITS, f"req.fhdr({HITS}),b64dec"),)
 
 
@@ -104,8 +106,9 @@ def reports_backend() -> Backend:
     """Build the backend that charges a client for calls which the relay has found in the persistent cache, and logs
     them.
 
-    The relay states their cost in a request without a body, which must pass the client's limits. If it does not, the
-    relay gets an unlogged 429, and sends the calls themselves, so that they are refused in their protocol's format.
+    The relay states the calls' cost in a request without a body. If that exceeds the client's rate limit, HAProxy
+    responds with 429 and logs nothing. The relay then sends the calls to HAProxy as if they were uncached, so that the
+    client gets the usual refusal in its API's format.
     """
     refused = ("if", *if_found(Var.RULE))
     lines = (
@@ -127,8 +130,8 @@ def with_fallback(
     """Return a variant of the backend `relay` that sends requests on to a node while the relay is down.
 
     HAProxy does so by retrying the request on a second server. That retry also covers an idle connection that the relay
-    has just closed, so connections to the relay are reused. The exception is a REST policy, whose broadcasts may be too
-    large for a retry.
+    has just closed, so connections to the relay are reused. For REST APIs they are not reused: a request that the relay
+    is to broadcast may exceed HAProxy's buffer, and so could not be retried.
 
     - `socket`: the relay's socket; by default the one that it shares with its workers.
     """
@@ -143,7 +146,8 @@ def with_fallback(
         *(line for line in relay.lines if line[:2] not in replaced),
         *reuse,
         # A large request may leave no buffer space for the two internal headers that are set next. With strict mode
-        # off, HAProxy sends it without them, and it fails only if the relay is down.
+        # off, HAProxy omits them instead of failing the request. The relay can do without them; only the fallback that
+        # bypasses a dead relay cannot.
         words("http-request", "strict-mode", "off"),
         words("http-request", "set-header", DECISION, direct),
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
@@ -155,8 +159,9 @@ def with_fallback(
 
 
 def evidence_frontend(gateway: GatewaySpec) -> Frontend:
-    """Build the frontend for the requests that the persistent cache itself sends to nodes. Each goes to the server that
-    it names, and is neither retried nor hedged. It counts for a provider's quota, but for no client."""
+    """Build the frontend for the requests that the persistent cache itself sends to nodes, for example to confirm a
+    result on a second node. Each goes to the server named in its header, and is neither retried nor hedged. It counts
+    for a provider's quota, but for no client."""
     decision = internal_call_line("evidence", timeout=1000 * EVIDENCE_TIMEOUT, idempotent=False)
     return Frontend(
         name="evidence",

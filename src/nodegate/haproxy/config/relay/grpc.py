@@ -51,7 +51,7 @@ BACKEND = "grpc:"
 """The name of the backend that hands gRPC calls to the relay. Its server is not a node."""
 
 FRONTEND = "grpc"
-"""The frontend for the calls that the relay sends back."""
+"""The name of the frontend through which the relay sends gRPC calls back to HAProxy, on their way to a node."""
 
 MAX_STREAMS = 50
 """Concurrent calls per HTTP/2 connection. A gRPC client uses one connection for all calls, and some stay open."""
@@ -65,12 +65,14 @@ def if_grpc_pool(gateway: GatewaySpec) -> Words:
 
 
 def if_admitted() -> Words:
-    """The condition that a call goes to a node: neither the guard nor a rule refuses it."""
+    """The condition that a call goes to a node: the guard has allowed it, and no rate limit, ban or other check in
+    HAProxy has refused it."""
     return (*if_outcome(Outcome.ALLOWED, Outcome.OTHER_LANE, Outcome.EXTRA_RULES), *unless_found(Var.RULE))
 
 
 def call_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Turn HAProxy's own responses into trailers-only responses in the client's protocol."""
+    """Yield the rules that make HAProxy's own errors valid gRPC responses (trailers-only): they get HTTP status 200,
+    and the content type of gRPC or gRPC-Web, whichever the client uses."""
     rule = "http-after-response"
     here = if_grpc_pool(gateway)
     web = cond("req.hdr(content-type)", "-i", "-m", "beg", "application/grpc-web")
@@ -87,9 +89,12 @@ def exposed_headers_line(gateway: GatewaySpec) -> Words:
 
 
 def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Hand gRPC-Web calls and streams to the relay, and calls for pruned data while the nodes differ in their history.
-    Calls that the guard refuses and calls of banned clients stay here, so the relay never reads their bodies. The call
-    that comes back is fully validated, counted and logged."""
+    """Yield the rules that select the gRPC calls which go through the relay: gRPC-Web calls, long-lived streams, and
+    calls for old data if some nodes have pruned more than others.
+
+    HAProxy itself refuses invalid calls and those of banned clients, so that the relay never reads their bodies. The
+    other calls are rate limited and logged only when the relay sends them back to HAProxy.
+    """
     traffic = [gateway.traffic_of(pool) for pool in gateway.grpc]
     lasting = sorted({path for each in traffic for path in each.lasting})
     historic = sorted({path for each in traffic for path in each.historic})
@@ -104,8 +109,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield set_var(Var.GRPC, f"str({STREAM})", *posted, *cond("path", *lasting))
     if gateway.policies:
         keep = ("http-request", f"unset-var({Var.GRPC})", "if", *handed)
-        # A call that the guard finds too large still goes to the relay: the limit applies to the decoded body, and
-        # gRPC-Web's base64 is a third larger.
+        # A gRPC call that the guard refuses normally skips the relay, but not if it is merely too large. gRPC-Web's
+        # base64 adds a third, so the size is checked again after the relay has decoded the body.
         too_large = cond(f"var({Var.DECISION}),field({RefusalField.RULE},|)", "-m", "str", "body-size")
         yield words(*keep, *if_outcome(Outcome.REFUSED), "!", *too_large)
         yield words(*keep, *bans.if_address_banned(gateway))
@@ -148,8 +153,9 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules for the internal headers of a gRPC call that comes back from the relay.
 
-    The request says whether the call is for the least-pruned nodes. The response tells the relay whether its node lacks
-    old data and, unless the client is exempt from limits, the client's id and stream limit.
+    A request header says whether the call must go to the nodes with the longest history. Response headers inform the
+    relay whether the responding node has pruned old data. They also give it the client's id and maximum number of
+    streams, unless the client is exempt from limits.
     """
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")

@@ -1,7 +1,8 @@
 """Handover to the relay and back, for WebSocket calls, large bodies and the parts of split requests.
 
-A returning request is validated, charged, rate limited, logged and forwarded like any other of the same client, which
-headers identify. Only the gateway can connect to those listeners.
+The relay sends these requests back to HAProxy, with internal headers that identify the client. HAProxy validates, rate
+limits, logs and forwards them like that client's other requests. The headers can be trusted, because they arrive on
+Unix sockets to which only the gateway can connect.
 """
 
 from __future__ import annotations
@@ -36,11 +37,12 @@ CALLS = "calls"
 """The name of the frontend for the requests that the relay sends back to HAProxy."""
 
 FALLBACK = "direct"
-"""The name prefix of the fallback server, which bypasses the relay and leads straight to the frontend `calls`."""
+"""The name prefix of the server that takes requests in place of the relay while that is down. It leads straight back
+into HAProxy, which then sends them to a node."""
 
 COMPRESSION = (words("compression", "algo", "gzip"), words("compression", "type", "application/json"))
-"""Compresses JSON for clients that accept gzip, unless it is compressed already. Lanes leave that to the nodes, because
-this filter would slow down every request."""
+"""The directives that gzip uncompressed JSON responses from the relay, for clients that accept it. Pools' backends do
+not use them and leave compression to the nodes, because the filter would slow down every request."""
 
 _IS_FROM_RELAY = cond(f"req.hdr({POOLED})", "-m", "found")
 
@@ -87,8 +89,9 @@ def relay_backend(
 
 
 def fallback_lines(gateway: GatewaySpec, socket: Path) -> tuple[Words, ...]:
-    """Return the lines that send a request to the relay at `socket`, and retry it on the frontend `calls` if the relay
-    refuses the connection or dies. Unlike a health check, the retry loses no request."""
+    """Return the lines that send a request to the relay at `socket`. If the relay refuses the connection or dies,
+    HAProxy retries on its own internal frontend, which sends the request straight to a node. A health check would not
+    do: requests would fail until it had noticed the outage."""
     return (
         words("balance", "first"),
         words("retry-on", "conn-failure", "empty-response"),
@@ -107,14 +110,15 @@ def _header_line(header: str, text: str) -> Words:
 
 
 def peer_line() -> Words:
-    """Return the rule that sets `txn.peer` to the connection's address, unless it is set. The rule must precede those
-    that send `identity_headers`."""
+    """Return the rule that saves the address which connected to the gateway, possibly a proxy's, in `txn.peer`, unless
+    that is set already. It must precede the rules that pass this address to the relay or another gateway in a
+    header."""
     return set_var(Var.PEER, f"var({Var.SESS_CLIENT})", *unless_found(Var.PEER))
 
 
 def charge_hit_lines(*when: str) -> tuple[Words, ...]:
-    """Return the rules that charge the client for a hit of the persistent cache, and count it for its method. A hit
-    never reaches a lane, which charges other requests."""
+    """Return the rules that charge the client for a hit of the persistent cache, and count it for its method. Other
+    requests are charged in their lane's backend, which a hit never reaches."""
     return (
         words("http-response", f"sc-add-gpc(0,{TRACK_SHORT})", from_guard(Part.COST), "if", *when),
         words("http-response", f"sc-add-gpc(0,{TRACK_LONG})", from_guard(Part.COST), "if", *when),
@@ -152,7 +156,7 @@ def client_lines() -> tuple[Words, ...]:
     """Return the rules that restore the client's address, route and request id from the internal headers of the relay
     or another gateway, and then remove those headers."""
     return (
-        # Some load balancing algorithms use the source address.
+        # Make the client's address the request's source, because `balance source` hashes it.
         words("http-request", "set-src", f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT, f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT_NETWORK, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
@@ -165,8 +169,9 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
         *stopping_lines(),
-        # Keep only the word `charged`, so that the API key is not charged again. The details after the colon stay with
-        # the client's original request, which alone counts towards the key's usage.
+        # If the client's original request was already charged to its API key, this header is `charged:RESERVATION`.
+        # Keep the word `charged`, which prevents a second charge. Drop the quota reservation, which only the original
+        # request may add to the key's usage.
         set_var(Var.CHARGED, f"req.hdr({CHARGED}),field(1,:)"),
         set_var(
             Var.UNBUFFERED,

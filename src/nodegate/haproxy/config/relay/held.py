@@ -1,5 +1,6 @@
-"""Hands reads to the relay if HAProxy could not inspect or replace their responses: log ranges, batches that are not
-known to be small, and results that may have gaps.
+"""Routes reads through the relay if their responses may exceed HAProxy's buffer, in which case HAProxy could neither
+check them nor retry. These are log ranges, batches that are not known to be small, and calls whose results may silently
+omit data.
 
 The guard marks them with `Route.HELD`. The relay only adds retries to them, so they go straight to a node while it is
 busy or down. See docs/decisions/failover.md.
@@ -19,9 +20,9 @@ from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.variables import Var
 
 MAX_IN_RELAY = 64
-"""The number of requests in flight at the relay, per policy, from which reads with large results go straight to a node.
-Below it, the relay buffers their responses so that it can retry. The cap keeps the relay from limiting throughput, and
-bounds its memory for request bodies."""
+"""The limit on requests in flight at the relay, per policy, for reads with large results. These reads normally go
+through the relay, which buffers their responses so that it can retry. At the limit, they go straight to a node. The cap
+keeps the relay from limiting throughput, and bounds its memory for request bodies."""
 
 
 def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:

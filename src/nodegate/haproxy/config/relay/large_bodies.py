@@ -65,8 +65,8 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     lines = (
         words("timeout", "server", _SERVER_TIMEOUT),
         words("http-reuse", "never"),
-        # Not even one client's requests share a connection: if the relay dies on a reused one, HAProxy disconnects the
-        # client without a response.
+        # Close the connection to the relay after each request. If the relay died on a reused connection, HAProxy would
+        # disconnect the client without a response.
         words("option", "http-server-close"),
         # A request that the relay has sent back through HAProxy is logged there, with its method and node, and not
         # again here.

@@ -6,8 +6,9 @@
 --   lua.nodegate_only_reads          a sample: 1 if all calls of the request's batch may be repeated
 
 do
-  -- How long a request waits while the relay's socket refuses connections. When the relay dies, the daemon listens on
-  -- the socket until a new relay runs, and even a busy daemon starts to do so within this time.
+  -- How long a request waits while the relay's socket refuses connections. That state is brief: when the relay dies,
+  -- the daemon takes over its socket and queues connections for the next relay. Even a busy daemon does so within this
+  -- time.
   local MAX_WAIT_MS = 2020
   -- How long a starting relay may take to respond. Afterwards the request is sent anyway, and waits in the socket's
   -- backlog.
@@ -17,9 +18,9 @@ do
   -- the next relay still has the filters, and recognises a repeated poll.
   local FILTERS_LANE = "subscriptions"
 
-  -- The refusals that apply to every client. A call with one of them never reaches a node, so it does not make its
-  -- batch unsafe to repeat. Other refusals prove nothing, because the batch is validated here without knowing its
-  -- client.
+  -- The firewall rules that refuse a call whoever sends it. After a crash of the relay, HAProxy retries a batch only if
+  -- each call is safe to repeat, or is refused by one of these rules and so never reached a node. Other refusals do not
+  -- count, because this check ignores the client, who may be allowed the call.
   local REFUSED_FOR_ALL = { ["method-denied"] = true, ["method-unknown"] = true }
 
   -- Waits until the relay responds to an HTTP request. Merely connecting would prove nothing: a dying process keeps its

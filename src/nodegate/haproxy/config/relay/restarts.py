@@ -1,5 +1,5 @@
-"""Requests that only the relay can serve outlast its restart: HAProxy's one retry leads to a frontend where they wait
-for it.
+"""Lets requests that only the relay can serve survive its restart. If the relay fails, HAProxy retries such a request
+once, on an internal frontend that holds it until a new relay responds.
 
 The retry cannot go to the relay itself. HAProxy does not pause after a Unix socket has refused a connection, so it
 would use up any number of retries before the daemon listens in the relay's place. See
@@ -32,7 +32,8 @@ _FAILURES = (502, 503)
 """HAProxy's statuses for a relay that has closed the connection (502), or has not restarted (503)."""
 
 _FAILED = "relay-failed"
-"""The internal rule name that marks HAProxy's error response for a failed relay. No client sees it."""
+"""The value of X-Nodegate-Rule that marks HAProxy's internal error response when a request also fails on the restarted
+relay. The request's original backend recognises it, and sends the client its own error instead."""
 
 
 def surviving_restart(gateway: GatewaySpec, relay: Backend, repeat_lines: tuple[Words, ...]) -> Backend:
@@ -69,20 +70,24 @@ def _await_relay(gateway: GatewaySpec) -> Words:
 
 
 def repeat_lines_for_filters() -> tuple[Words, ...]:
-    """Return the rule that repeats only calls for filters after the relay has died.
+    """Return the rule that lets HAProxy retry only filter calls, such as `eth_getFilterChanges`, if the relay dies
+    before it responds.
 
-    The next relay has the filters, and recognises a repeated poll by its request id. A call from a split batch is
-    repeated too, because the relay worker that has the batch may still be running.
+    This is safe because the new relay restores the filters, and recognises a repeated poll by its request id. The rule
+    also covers a filter call that a relay worker has split from a batch: that worker may have survived, and still wait
+    for the response.
     """
     return (words("http-request", "disable-l7-retry", "unless", *if_lane(SUBSCRIPTIONS_LANE)),)
 
 
 def repeat_lines_for_reads() -> tuple[Words, ...]:
-    """Return the rules that repeat only reads after the relay has died.
+    """Return the rules that let HAProxy retry only reads on a new relay, if the relay dies before it responds.
 
-    A transaction is not repeated: the new relay would not know that a node's "already known" error means success.
+    A transaction is not retried, because the old relay may have sent it already. A node would then respond with
+    "already known", and the new relay would pass that on as a failure.
     """
-    # The guard's decision on a batch that must be split says nothing about its calls, so Lua checks each of them.
+    # For a batch that the relay must split, the guard's decision does not say whether all calls are idempotent. So a
+    # Lua function checks each call.
     is_batch = (
         *cond(from_guard(Part.ID), "-m", "str", BATCH_ID),
         *cond("req.body_size", "le", MAX_BUFFERED_BYTES),
@@ -90,15 +95,16 @@ def repeat_lines_for_reads() -> tuple[Words, ...]:
     is_read = (*if_guard(Part.IDEMPOTENT), "or", *is_batch, *cond("lua.nodegate_only_reads", "eq", 1))
     return (
         words("http-request", "disable-l7-retry", "unless", *is_read),
-        # Calls that came from the dead relay are not repeated: a part of a batch is repeated with its batch, and a
-        # WebSocket's call has lost its client.
+        # If the relay crashes, HAProxy does not retry the calls that the relay itself had sent to it, because nobody
+        # waits for their responses. Such a call is either part of a client's batch, which HAProxy retries as a whole,
+        # or came from a WebSocket, which the crash has closed.
         words("http-request", "disable-l7-retry", "if", *cond("fe_name", "-m", "str", CALLS)),
     )
 
 
 def frontend(gateway: GatewaySpec) -> Frontend:
     """Build the frontend in which requests wait until the relay has restarted. It passes them on unchanged: their
-    original frontend validates, counts, bills and logs them."""
+    original frontend validates, rate limits, charges and logs them."""
     return Frontend(
         name=FRONTEND,
         lines=(

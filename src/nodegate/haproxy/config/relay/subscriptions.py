@@ -1,7 +1,7 @@
 """WebSockets, subscriptions and filters: HAProxy hands them to the relay (`nodegate.relay`), independent of any node.
 
-The relay sends each WebSocket call back as an HTTP request, through the frontend `calls`. It fetches blocks and logs
-through a separate frontend, where nothing is validated or counted.
+The relay sends each WebSocket call back as an HTTP request, through the frontend `calls`. For subscriptions, it fetches
+blocks and logs through a separate frontend, where nothing is validated or counted.
 """
 
 from __future__ import annotations
@@ -95,11 +95,11 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         words("timeout", "server", "30s"),
         # The relay pings each client every 30 s, so a live WebSocket never reaches this timeout.
         words("timeout", "tunnel", "10m"),
-        # Clients do not share connections to the relay: after an upgrade, the old and the new relay briefly run
-        # together, and a kept connection could lead to the one without the client's subscriptions and filters.
+        # Clients do not share connections to the relay: after an upgrade of nodegate, the old and the new relay briefly
+        # run together, and a kept connection could lead to the one without the client's subscriptions and filters.
         words("http-reuse", "never"),
-        # Not even one client's requests share a connection: if the relay dies on a reused one, HAProxy disconnects the
-        # client without a response.
+        # Close the connection to the relay after each request. If the relay died on a reused connection, HAProxy would
+        # disconnect the client without a response.
         words("option", "http-server-close"),
         *(
             words("http-request", f"sc-add-gpc(0,{tracked})", from_guard("cost"), "if", *called)
@@ -152,8 +152,8 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.DECISION, f"str({OWN_WRITE})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.NEXT_SERVER, f"req.hdr({SERVER})"),
-            # Pin a request that must not be retried to the server that the relay names. `txn.next_server` alone would
-            # be ignored in pools that do not route by block height.
+            # Pin a request that must not be retried to the server that the relay names. `txn.next_server` alone is only
+            # a preference, which later routing rules may overwrite.
             set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.BALANCED, f"req.hdr({BALANCED})"),
             set_var(Var.TRUST, f"req.hdr({TRUSTED_ONLY})"),

@@ -94,8 +94,8 @@ def _denied(*when: str) -> Words:
 
 
 def authentication_lines(services: Services, fabio: FabioSettings) -> tuple[Words, ...]:
-    """Return the rules that require basic authentication with the scheme that the route names. An unknown scheme denies
-    everyone."""
+    """Return the rules that require basic authentication for routes with the option `auth=NAME`. NAME selects a list of
+    users in the setting `fabio.auth`; if there is no such list, everyone is denied."""
     others = {
         scheme: ("!", *cond(f"lua.nodegate_apr1({scheme})", "-m", "bool"))
         for scheme, users in services.users

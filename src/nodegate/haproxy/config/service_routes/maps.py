@@ -1,9 +1,9 @@
 """The maps that hold service routes, in Fabio's order of precedence.
 
 A request that matches no route in the settings is looked up by host and path, then by glob hosts, then by path alone. A
-*treatment* is a route's set of actions (`RouteActions`): access rules, authentication, redirect and rewriting. Values
-look like those of the routes map: `POOL/TREATMENT[/KIND]`, with `0` for no treatment, or `~NAME` for a weighted route.
-All of this can change at run time.
+*treatment* is a route's set of actions (`RouteActions`): access rules, authentication, redirect and rewriting. A map's
+values are `POOL/TREATMENT[/KIND]`, with `0` for no treatment, or `~NAME` for a weighted route. All of this can change
+at run time.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ NETWORKS = "route_networks"
 ACCESS = "route_access"
 
 BUCKET_COUNT = 1000
-"""Random buckets per weighted route, so weights have a precision of 0.1 %."""
+"""The number of buckets that a weighted route divides among its targets. Each request draws one at random, so weights
+have a precision of 0.1 %."""
 
 CATCH_ALL = "*"
 """The key of the catch-all route in the routes map."""
@@ -185,9 +186,11 @@ class _MapBuilder:
         return [route for pattern in earlier for route in by_host[pattern]] + own
 
     def _add_prefixes(self, host: str, routes: list[PlacedRoute], prefix: str) -> None:
-        """Add a host's routes, given in order of precedence, to the map in which the longest path prefix wins. A route
-        is skipped if an earlier one of another host pattern covers its path: `/a/b` would otherwise beat the earlier
-        `/a`."""
+        """Add a host's routes, given in order of precedence, to the map in which the longest path prefix wins.
+
+        Fabio ranks routes by host before path, which that map cannot express. So a route for `/a/b` is left out if a
+        higher-ranking host pattern has a route for `/a`, which must get those requests.
+        """
         seen: list[tuple[str, str]] = []
         for route in routes:
             path = self._cased(route.path)
@@ -234,7 +237,8 @@ def treatment_of(key: str) -> str:
 
 
 def treatment_entries(treatment: RouteActions) -> Entries:
-    """Return the map entries for a route's actions, by the last part of their key, such as `strip` or `auth`."""
+    """Return a route's actions as map entries, such as `{"strip": "/api", "auth": "staff"}`. The caller prefixes each
+    key with the id of this set of actions."""
     access = ""
     if treatment.closed:
         access = "closed"
@@ -258,7 +262,7 @@ def treatment_entries(treatment: RouteActions) -> Entries:
 def location_entries(url: str) -> Entries:
     """Split a redirect URL into the map entries from which HAProxy builds the Location header.
 
-    The keys `a`, `b` and `c` have literal text, and `x` and `y` the placeholders between them. So
+    The keys `a`, `b` and `c` have literal strings, and `x` and `y` the placeholders between them. So
     `https://$host/v2$path` gives a=`https://`, x=`host`, b=`/v2` and y=`path`. The key `query` means that the request's
     query string is kept. `/$path` equals `$path`, which begins with a slash.
     """

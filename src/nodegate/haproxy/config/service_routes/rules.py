@@ -25,7 +25,8 @@ _PATH = f"var({Var.DECODED})"
 MAX_HEADERS = 1000
 """The most headers in a request, with service routes. HAProxy's default is 101, while Fabio accepts as many as fit."""
 REWRITE_BYTES = 4096
-"""Buffer space that request headers may not use: HAProxy's reserve, and the headers that are added."""
+"""Bytes of an HAProxy buffer that a client's headers cannot use, because they are reserved for rewriting and for the
+headers that the gateway adds."""
 
 
 def process_lines(services: Services, paths: Paths) -> tuple[Words, ...]:
@@ -48,8 +49,8 @@ def buffer_size(services: Services | None, settings: Settings) -> int:
 
 def path_lines() -> tuple[Words, ...]:
     """Normalise the path before any lookup. Otherwise `/open/../closed` would match one route and mean another to the
-    node. Paths that stay ambiguous are refused. If only slashes are doubled, `txn.raw_path` keeps the original path,
-    and `_restore_slashes` decides whether to forward it."""
+    node. Paths that stay ambiguous are refused. Doubled slashes are merged too, but the original path is saved: the
+    node still gets `/a//b` if that matches the same route as `/a/b`."""
     dotted = "(^|[/\\\\])\\.\\.?([/\\\\]|$)"
     doubled = cond("path", "-m", "sub", "//")
     dots = cond("path", "-m", "sub", "/.")
@@ -202,7 +203,12 @@ def _refused(*when: str) -> Words:
 
 
 def _forwarded_header(name: str, own: str, extended: str, trusted: tuple[str, ...]) -> tuple[Words, ...]:
-    """Set a header to `own`. If a trusted proxy sent it, set it to `extended` instead, or keep it if that is empty."""
+    """Return the rules that set a forwarding header, such as X-Forwarded-For.
+
+    - `own`: the value to set normally, which replaces anything that the client has sent.
+    - `extended`: the value to set if a trusted proxy has sent the header; empty to keep the proxy's value.
+    - `trusted`: the networks of the trusted proxies.
+    """
     if not trusted:
         return (words("http-request", "set-header", name, own),)
     given = (*if_found(Var.TRUSTED), *cond(f"req.fhdr({name.lower()})", "-m", "found"))
@@ -281,8 +287,9 @@ def _resolve(services: Services) -> list[Words]:
 
 
 def _new_path() -> list[Words]:
-    """Set `txn.new_path` to the path with the route's prefix replaced. HAProxy can strip only constant lengths, so the
-    prefix is removed in steps of powers of two."""
+    """Set `txn.new_path` to the path with the route's prefix replaced. The prefix's length comes from a map, but
+    HAProxy's `bytes` converter takes only constants. So there is one rule for each power of two: 5 bytes are removed as
+    4 and 1."""
     treated = if_found(Var.TREATMENT)
     cut = if_found(Var.STRIP)
     bits = [(bit, cond(f"var({Var.STRIP}),and({bit})", "eq", bit)) for bit in (64, 32, 16, 8, 4, 2, 1)]
@@ -304,8 +311,8 @@ def _new_path() -> list[Words]:
 
 
 def _redirected(services: Services, path: str) -> list[Words]:
-    """Compute the redirect's target. If it is the requested URL itself, look up again among the routes without
-    redirects."""
+    """Return the rules that compute the Location for a route that redirects. If it equals the requested URL, the
+    redirect would loop, so HAProxy looks the request up again among the routes without redirects."""
     code = if_found(Var.REDIRECT)
     loops = if_found(Var.LOOP)
     (a, b, c) = map(treatment_of, "abc")
