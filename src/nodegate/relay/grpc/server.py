@@ -46,7 +46,8 @@ MAX_MESSAGE_BYTES = 4_194_304
 Pairs = Iterable[tuple[bytes, bytes]]
 
 CALL_BYTES = 65_536
-"""Memory that each call is charged besides its messages: its objects, and one chunk in each direction."""
+"""Bytes of the relay's memory budget that each gRPC call reserves besides its messages: for its Python objects, and for
+one chunk of data in each direction."""
 
 MAX_BASE64_PADDING = 2000
 """The most padding characters in a base64 request. This bounds the work, because each padded part is decoded
@@ -80,8 +81,8 @@ _DROPPED_RESPONSE_HEADERS = frozenset(
 class Upstream:
     """One gRPC call that the relay sends to a node through HAProxy, as a context manager.
 
-    Response messages are buffered until they are complete, so that a status can follow whenever the node fails. A
-    message that is too large for that, or for the memory budget, is read in several parts.
+    Each response message is buffered until it is complete. If the node fails halfway through one, the client thus gets
+    an error status instead of half a message. Only a message that is too large to buffer is passed on in pieces.
 
     - `reservation`: the memory for the response.
     - `bill`: collects the call's charge to the client's API key."""
@@ -99,14 +100,14 @@ class Upstream:
         """Bytes of the current message that are still to come after the current piece."""
         self.headers: Pairs = ()
         self.account = b""
-        """The account that is charged; empty for exempt clients."""
+        """The client under which HAProxy counts this call for its limits; empty if the client is exempt from limits."""
         self.max_streams = 0
-        """The account's limit on concurrent streams."""
+        """The most gRPC streams that this call's client may have open at once."""
         self.trailers: Pairs = NODE_LOST
         """The call's gRPC status and other trailers. They are valid once the last message has been read."""
         self.kept_from: int | None = None
-        """The oldest checkpoint that the responding node is sure to keep, if it is pruned. None if no node of the pool
-        has more history."""
+        """The oldest Sui checkpoint that the responding node is sure not to have pruned. None if no other node of the
+        pool has a longer history."""
 
     def __enter__(self) -> Self:
         return self
@@ -187,8 +188,8 @@ class Upstream:
             self.headers += status
 
     def _read_trailers(self, trailers: Pairs) -> None:
-        # Of a third party's trailers, only the gRPC status is kept. HAProxy filters that node's headers but not its
-        # trailers, which reach the client as headers if the response has no messages.
+        # If the node is a third party's, drop all trailers but the gRPC status. HAProxy filters only its headers, so it
+        # could otherwise inject headers: the trailers of a response without messages reach the client as headers.
         is_screened = NO_SNIFFING in self.headers
         self.trailers = [pair for pair in trailers if not is_screened or pair[0] in _STATUS_TRAILERS]
 
@@ -219,7 +220,7 @@ OVER_BUDGET = (
 EXHAUSTED = ((b"grpc-status", b"8"), (b"grpc-message", b"the quota of this API key is exhausted"))
 STALLED = ((b"grpc-status", b"4"), (b"grpc-message", b"the request body did not arrive in time"))
 _SUCCESS = frozenset({None, b"0"})
-"""Values of `Upstream.status` for a call that did not fail."""
+"""The gRPC statuses of a call that has not failed: 0 (OK), or None if the node has begun to send messages."""
 
 _DROPPED_REQUEST_HEADERS = frozenset(
     {b"accept", b"accept-encoding", b"connection", b"content-length", b"content-type", b"expect", b"keep-alive", b"te",
@@ -269,7 +270,9 @@ class GrpcProxy:
     async def _call(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream | None:
         """Send a call, and repeat it at a node with more history if the first node lacks some of the data.
 
-        Returns None if no node with the data responds. Raises Malformed, OverBudget and TimeoutError."""
+        Return the call with the more complete response. Return None if the first node may have pruned the data and the
+        second cannot confirm that it does not exist; the client is then asked to retry. Raises Malformed, OverBudget
+        and TimeoutError."""
         suffix = request.content_type.partition("+")[2] or "proto"
         own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
         headers = [
@@ -347,8 +350,8 @@ def decode_base64(text: bytes) -> bytes:
 def count_not_found(message: bytes) -> int:
     """Count the objects or transactions that the node lacks in its response to a gRPC lookup of several items.
 
-    Such an item has the status NOT_FOUND or FAILED_PRECONDITION in protobuf field 2, or is empty. A pruned transaction
-    is empty if the call asks only for its checkpoint and time."""
+    An item is lacking if its status (protobuf field 2) is NOT_FOUND or FAILED_PRECONDITION. An empty item counts too: a
+    node returns that for a pruned transaction if the call asks only for the transaction's checkpoint and time."""
     try:
         parts = [fields(part) for part in repeated(message, 1) if isinstance(part, bytes)]
         statuses = (part.get(2) for part in parts)
@@ -382,11 +385,13 @@ async def _message(request: web.BaseRequest, reservation: Reservation) -> bytes:
 
 
 class _GrpcResponse(web.StreamResponse):
-    """A gRPC response. aiohttp cannot write trailers, so the last chunk is written here."""
+    """A gRPC response to a client. gRPC sends its status in HTTP trailers, which aiohttp cannot write, so this class
+    writes the final chunk with the trailers directly to the socket."""
 
     _has_ended = False
     count_message: Callable[[], bool] | None = None
-    """Bills one streamed message to the API key as a notification. Returns False if the key's quota is exhausted."""
+    """A callback that charges the client's API key for one streamed message, like for a subscription's notification. It
+    returns False if the key's quota is exhausted, which ends the stream."""
 
     def refuse(self, status: Pairs) -> web.StreamResponse:
         self._add(status)
@@ -394,13 +399,14 @@ class _GrpcResponse(web.StreamResponse):
         return self
 
     async def stream(self, request: web.BaseRequest, upstream: Upstream) -> web.StreamResponse:
-        """Stream the messages, then the status."""
+        """Pass the node's gRPC messages on to the client as they arrive, followed by the call's status."""
         self._add(upstream.headers)
         if upstream.status is not None:
             return self.refuse(upstream.trailers)
         if (transport := request.transport) is None:
             return self
-        # Backpressure after each chunk: the memory budget does not cover the transport's buffer.
+        # Make each write wait until the socket has taken the data. Otherwise a slow client would fill asyncio's write
+        # buffer, which the relay's memory budget does not cover.
         transport.set_write_buffer_limits(0)
         # A ConnectionError only means that the client has disconnected.
         with suppress(ConnectionError):
@@ -443,7 +449,8 @@ class _GrpcWebResponse(_GrpcResponse):
         await self.write(base64.b64encode(data) if self.content_type.startswith(TEXT) else data)
 
     async def _end(self, transport: asyncio.Transport, upstream: Upstream) -> None:
-        # In the middle of a message, no trailers can be sent: the client would read them as the message's rest.
+        # If only a part of a message was sent, close the connection without a status. gRPC-Web puts its trailers into
+        # the body, where the client would mistake them for the rest of the message.
         if upstream.remaining:
             transport.close()
         else:

@@ -1,5 +1,5 @@
-"""Dispatches the requests that HAProxy cannot send to a node as they are: reads the body, gets the guard's decision, parses
-the calls, and runs the handler of the decision's route."""
+"""The relay's entry point for HTTP requests that HAProxy cannot send to a node as they are. It reads the body, and runs
+the handler that the guard has chosen, such as batch splitting or a quorum read."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ Handler = Callable[[Sender, ParsedRequest], Awaitable[None]]
 RestHandler = Callable[[Sender, Decision, bytes], Awaitable[HttpResponse | None]]
 
 _PARSED_ROUTES = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY, Route.QUORUM})
-"""The routes whose handlers read the calls' arguments. The bodies of other routes are not parsed here."""
+"""The types of request whose JSON is parsed before their handler runs, because it needs the calls' arguments."""
 
 _MAX_REFUSED_VALUES = 100_000
 """The most JSON values in a refused batch that still gets one error for each call.
@@ -60,7 +60,7 @@ body and its parsed form."""
 
 
 class Dispatcher:
-    """Passes each request to the handler for the route that the guard has chosen.
+    """Passes each request to the handler that the guard has chosen for it, such as batch splitting or a quorum read.
 
     `gateway` is the HTTP client with which the handlers send their calls through HAProxy."""
 
@@ -192,8 +192,8 @@ async def _hold(sender: Sender, decision: Decision) -> None:
     body = b""
     while chunk := await sender.request.content.readany():
         body += chunk
-    # The decision is adapted so that HAProxy sends the request to a node, and does not count it twice. If the response
-    # is meant for the head cache, HAProxy has prepared the decision already.
+    # Rewrite the guard's decision so that HAProxy now sends the request to a node, and does not count it twice. If the
+    # request came to the relay to fill the head cache, HAProxy has already done that.
     if FILL not in sender.request.headers:
         decision = for_nodes(decision, sender, body).as_second_trip()
     await sender.forward(decision, body, cached=True)

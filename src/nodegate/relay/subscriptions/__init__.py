@@ -1,4 +1,5 @@
-"""WebSockets, subscriptions and filters. EVM's belong to the gateway, and so survive the failure of a node.
+"""WebSockets, subscriptions and filters. The relay implements EVM subscriptions and filters itself, so that they
+survive the failure of a node.
 
 The client's side:
 

@@ -24,10 +24,11 @@ CHECK_INTERVAL = 1.0
 """Seconds between checks for new bans, policy changes and reloads of HAProxy."""
 
 UNCONFIRMED_GRACE_SECONDS = 480.0
-"""Seconds after a reload for which a connection stays open although the new HAProxy worker has not admitted it, for
-example because its pool is gone."""
+"""Seconds for which a client's connection stays open after a reload, if the new HAProxy worker has neither allowed nor
+refused it, for example because its pool is gone."""
 UNCONFIRMED_SPREAD_SECONDS = 60.0
-"""Seconds over which connections are closed once their grace period has ended, to avoid a thundering herd."""
+"""Seconds over which the relay spreads the closing of connections that HAProxy has not allowed again after a reload, so
+that their clients do not all reconnect at once."""
 
 MAX_CONCURRENT_RECHECKS = 20
 
@@ -39,7 +40,7 @@ _PID = re.compile(r"^Pid: (\d+)$", re.MULTILINE)
 
 
 class Admitted(Protocol):
-    """A client's long-lived connection. `connection.Connection` describes the attributes."""
+    """A client's open WebSocket or event stream, with what is needed to ask HAProxy whether it is still allowed."""
 
     client_id: str
     pool: str
@@ -65,7 +66,8 @@ class AdmissionState(NamedTuple):
     version: str
     """The version of the connection's policy."""
     banned: bool
-    """Whether a ban matches the connection. HAProxy serves exempt clients even then."""
+    """Whether a ban matches the connection. That alone does not close it, because the client may be exempt from bans;
+    HAProxy decides."""
 
 
 class Bans(NamedTuple):
@@ -141,7 +143,8 @@ class Admission:
             return
         is_reloading = self._worker not in {"", worker[1]}
         self._worker = worker[1]
-        # Just after a reload, a recheck could still reach the old worker, so this round is skipped.
+        # HAProxy has just been reloaded. Wait one interval before asking it whether the open connections are still
+        # allowed, because the old worker could still respond.
         if is_reloading:
             return
         changed = await self._changed(connections, worker[1], Bans.parse(reply))
@@ -152,8 +155,8 @@ class Admission:
             )
 
     def _drop_unconfirmed(self, current: str) -> None:
-        """Gradually close the connections that only a replaced worker has admitted, once their grace period has
-        ended."""
+        """Gradually close the connections that the current HAProxy worker still has not allowed several minutes after a
+        reload, for example because their pool is gone. `current` is that worker's process id."""
         now = asyncio.get_running_loop().time()
         workers = {state.worker for state in self._admitted.values()} - {current}
         self._replaced_at = {worker: self._replaced_at.get(worker, now) for worker in workers}
@@ -183,20 +186,22 @@ class Admission:
     def _first_state(self, connection: Admitted, now: AdmissionState) -> AdmissionState:
         """Return the worker and policy version with which HAProxy admitted a newly opened connection.
 
-        If HAProxy has not named the version, that of the previous check is assumed. The current one is the last resort,
-        because the policy may have changed just after the connection was opened."""
+        An older release does not report the version. Then assume the version that the relay saw at its previous check,
+        if any, so that a policy change just after the connection was opened is still noticed."""
         version = connection.policy_version or self._versions.get(connection.policy, now.version)
         return AdmissionState(connection.worker, version, banned=False)
 
     async def _version(self, policy: str) -> str:
         async with self._exporter.get(f"http://haproxy/policy/{policy}") as response:
-            # HAProxy temporarily has no policy for a pool without nodes.
+            # HAProxy has no policy for a pool while that has no nodes. Keep the last known version, so that this does
+            # not count as a policy change.
             if response.status != 200:
                 return self._versions.get(policy, "")
             return await response.text()
 
     async def _readmit(self, connection: Admitted, state: AdmissionState) -> None:
-        """Drop the connection if HAProxy now refuses it. After an inconclusive response, the next check retries."""
+        """Ask HAProxy whether an open connection is still allowed, and close it if not. After a server error or a rate
+        limit, it stays open, and is checked again in the next interval."""
         if state.worker != self._admitted[connection].worker and not self._follow_pool(connection):
             return
         try:
@@ -206,15 +211,15 @@ class Admission:
         if status == HTTPStatus.NO_CONTENT:
             self._admitted[connection] = state
         elif status == HTTPStatus.TOO_MANY_REQUESTS:
-            # Status 429 may also come from a rate limit, which is no reason to close the connection.
+            # HAProxy returns 429 for both bans and rate limits. Only a ban is a reason to close an open connection.
             if state.banned:
                 connection.drop("this client is banned")
         elif status < HTTPStatus.INTERNAL_SERVER_ERROR:
             connection.drop("the policy has changed")
 
     def _follow_pool(self, connection: Admitted) -> bool:
-        """Switch the connection to its pool's policy after a reload. Return False if the pool is gone, or has another
-        kind."""
+        """After a reload, update which policy a connection uses, because its pool may have gained or lost a policy of
+        its own. Return False, changing nothing, if the pool is gone or now has another kind of node."""
         policy = self.policy_of(connection.pool)
         if not is_same_kind(policy, connection.policy):
             return False

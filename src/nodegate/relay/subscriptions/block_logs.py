@@ -28,8 +28,8 @@ HEDGE_DELAY = 2.0
 expensive."""
 
 MAX_INDEX_DELAY = 20.0
-"""Seconds that nodes get to index a block's logs. If the logs still look incomplete on every node after that time, the
-chain's blooms and receipts count as unreliable."""
+"""Seconds that nodes get to index a block's logs. If, after that time, no node returns all the logs that the block's
+bloom or receipts indicate, the relay stops verifying this pool's logs against them."""
 
 REVIEW_INTERVAL = 10.0
 """Seconds between rechecks of a block whose logs have stayed incomplete on every node."""
@@ -60,14 +60,13 @@ class IndexState(StrEnum):
 
 
 class BlockLogs:
-    """Fetches the logs of one pool's blocks, and checks them against the evidence: the block's receipts or bloom.
+    """Fetches the logs of one pool's blocks, and verifies with each block's receipts or bloom that none is missing.
 
-    Some chains have blooms or receipts for logs that eth_getLogs never returns. So while one block stays incomplete on
-    all nodes, the evidence is ignored. Methods take a node as a server name or a turn (a round-robin index).
+    Some chains have blooms or receipts for logs that eth_getLogs never returns. So verification is suspended while a
+    block's logs stay incomplete on all nodes. Methods take a node as a server name or a round-robin index.
 
-    - `on_gap`: called when the evidence begins to be ignored, and again when the missing logs arrive. In both cases,
-      subscribers may have missed logs.
-    - `guard_of`: returns the guard that has a pool's error table."""
+    - `on_gap`: called when verification is suspended or resumed, because subscribers may have missed logs.
+    - `guard_of`: returns a pool's guard, which classifies the nodes' errors."""
 
     def __init__(
         self, reads: Sources, on_gap: Callable[[], None], guard_of: Callable[[str], Guard | None]
@@ -111,7 +110,8 @@ class BlockLogs:
         else:
             indexed, (has_receipts, in_receipts) = await asyncio.gather(fetching, self._receipts(block, node))
         if in_receipts is not None:
-            # Some chains have logs that are in no receipt, so the result of eth_getLogs wins unless it is shorter.
+            # Use the longer of two lists: the result of eth_getLogs, or the logs in the receipts. eth_getLogs may lag
+            # behind the receipts, but on some chains it also returns logs that are in no receipt.
             return max(indexed or [], in_receipts, key=len)
         if indexed is None or not self.trusts_evidence:
             return indexed
@@ -131,7 +131,8 @@ class BlockLogs:
         fetch_span = partial(self._reads.request, "eth_getLogs", [span], node)
         response = b""
         if (block.bloom or self._has_receipts) and self._reads.is_distant(node):
-            # The receipts and the logs will both be needed, so a distant node is asked for them concurrently.
+            # This node has a long round trip, so request the block's receipts and logs concurrently. A nearby node is
+            # asked for the logs only if the receipts leave that necessary.
             (has_receipts, in_receipts), response = await asyncio.gather(
                 self._receipts(block, node), fetch_span()
             )
@@ -150,9 +151,9 @@ class BlockLogs:
             response = await self._reads.request("eth_getLogs", [{"blockHash": block.hash}], node)
             indexed = _logs_in(response)
         if indexed is None:
-            # The node has returned no list of logs. If it refuses eth_getLogs, it will refuse the client's call too, so
-            # no check is needed. After an internal error it might still serve the client incomplete logs, so it counts
-            # as slow.
+            # The node has returned no logs, so its index cannot be verified. If it refuses eth_getLogs, that is
+            # harmless: it will refuse the client's call too. After an internal error, it might still give the client
+            # incomplete logs, so it is treated like a node that has timed out.
             has_failed = self._outcome(response, "eth_getLogs") is CallOutcome.INTERNAL
             return IndexState.SLOW if has_failed else IndexState.UNKNOWN
         if in_receipts is not None:
@@ -210,8 +211,9 @@ class BlockLogs:
                 self._has_receipts = True
             return True, logs_in_receipts(block, result)
         if isinstance(node, int) and self._reads.needs_panel:
-            # The third parties have not agreed on the block's receipts, so the logs are checked without receipts. If
-            # only two owners offer them, one liar could otherwise keep the logs from being published.
+            # Only third parties serve the pool, and they have not agreed on the block's receipts. Fall back to the
+            # bloom. If receipts were required and only two owners offered them, one could block all log notifications
+            # by lying.
             return False, None
         outcome = self._outcome(response, "eth_getBlockReceipts")
         if outcome is CallOutcome.UNSUPPORTED:
@@ -223,7 +225,8 @@ class BlockLogs:
         return outcome in _NOT_YET or (has_failed and self._has_receipts), None
 
     def _record_check(self, block: Block, node: int | str, *, is_complete: bool) -> None:
-        """Remember the first block whose logs are found incomplete, until a node returns all of them."""
+        """Record whether a node has returned all logs of a block. One incomplete block at a time is remembered and
+        checked again later, to detect a chain whose logs never match its blooms or receipts."""
         if not self.trusts_evidence:
             return
         if (name := self._reads.third_party_at(node)) is not None and (
@@ -237,17 +240,17 @@ class BlockLogs:
             self._review_at = asyncio.get_running_loop().time() + MAX_INDEX_DELAY
 
     def _confirms_late(self, name: str, block: Block) -> bool:
-        """Record that a third party lacks some logs of a block, and return whether enough owners lack them too.
+        """Record that a third party's node lacks some logs of a block. Return whether other owners' nodes confirm that.
 
-        A block whose logs stay incomplete on all nodes turns off the verification of logs. One owner alone could
-        otherwise cause that, with a block whose logs are pruned everywhere."""
+        The relay stops verifying logs if a block's logs stay incomplete on all nodes. Without this confirmation, one
+        volunteer could trigger that with a block whose logs all nodes have pruned."""
         trust = self._reads.trust()
         self._late_at = {node: height for node, height in self._late_at.items() if node in trust.voters}
         self._late_at[name] = block.number
         return trust.confirms([node for node, height in self._late_at.items() if height == block.number])
 
     async def review(self) -> None:
-        """If a block's logs were found incomplete, ask the nodes for them again when that is due.
+        """Ask the nodes again for a block whose logs were incomplete, once they have had time to index it.
 
         If they are still incomplete everywhere, the chain's blooms and receipts count as unreliable, and logs are no
         longer verified. Verification resumes once a node returns them all."""
@@ -257,8 +260,8 @@ class BlockLogs:
         self._review_at = now + REVIEW_INTERVAL
         is_complete = await self._is_complete_anywhere(height)
         if is_complete is None and not self.trusts_evidence:
-            # Verification of logs stays off, because no node returns the logs that were incomplete: they have been
-            # pruned, or the nodes are down.
+            # Verification of logs was suspended because of this block, and now no node returns the block's logs at all:
+            # they are pruned, or the nodes are down. That proves nothing, so it stays suspended.
             return
         is_reliable = is_complete is not False
         self._incomplete_height = None if is_reliable else height
@@ -293,7 +296,8 @@ def _logs_in(response: bytes) -> list[Log] | None:
 
 
 def _result_of(response: bytes) -> Any:
-    """Return a response's result, or None after an error. Null becomes an empty list, which it means on some chains."""
+    """Return a response's result, or None after an error. A `null` result becomes `[]`, because some chains return it
+    for a block without logs or receipts."""
     document = json_object(response)
     if "result" not in document or document.get("error") is not None:
         return None

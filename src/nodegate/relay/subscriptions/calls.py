@@ -61,7 +61,7 @@ BUDGET_FRACTION = 0.4
 memory for calls."""
 
 TAKEOVER_SECONDS = 5.0
-"""Seconds within which a replaced relay has closed all its connections."""
+"""Seconds that a new relay process allows for its predecessor to close all client connections."""
 
 MAX_ID_CHARS = 64
 """Characters of a filter poll's JSON-RPC id that are stored, to recognise the poll if HAProxy repeats it."""
@@ -78,7 +78,7 @@ class Caller:
     """The client and the connection from which a subscription or filter call has come."""
 
     client_id: str
-    """The identity to which the client's limits apply."""
+    """The client as its limits count it: its API key, or else its address."""
     client: str
     """The identity to which the client's sticky sessions and monotonic reads apply."""
     pool: str
@@ -125,8 +125,10 @@ class SubscriptionCalls:
         }
 
     async def handle(self, call: Call, caller: Caller) -> Sequence[Buffer]:
-        """Serve a call, and return its response in chunks. Raises ConnectionError if this relay's successor has to
-        serve it."""
+        """Serve a subscription or filter call, and return its response in chunks.
+
+        Raises ConnectionError if a new relay process has taken over the filters. HAProxy then retries the call
+        there."""
         try:
             return result(call, await self._handler(call.method, caller.declared)(call, caller))
         except CallFailed as failure:
@@ -168,7 +170,7 @@ class SubscriptionCalls:
         await self._queries.close()
         await self._declared.close()
 
-    # EVM subscriptions
+    # The following methods serve eth_subscribe and eth_unsubscribe.
 
     async def _subscribe(self, call: Call, caller: Caller) -> str:
         connection = await _connection(caller)
@@ -219,13 +221,13 @@ class SubscriptionCalls:
         self._queries.unsubscribe_all(await _connection(caller))
         return {}
 
-    # Subscriptions of kind files
+    # The following method serves the subscriptions that an operator's custom node kind declares.
 
     async def _call_declared(self, call: Call, caller: Caller) -> object:
         connection = await _connection(caller)
         return await self._declared.call(connection, call, caller.declared, caller.max_subscriptions)
 
-    # EVM filters
+    # The following methods serve EVM's filter calls, such as eth_newFilter and eth_getFilterChanges.
 
     async def _new_filter(self, call: Call, caller: Caller) -> str:
         await self.filters.ready()
@@ -237,7 +239,8 @@ class SubscriptionCalls:
                 raise CallFailed(OVER_BUDGET)
             follower = await self._ready(caller)
             position = Position(await follower.position(kind))
-            # The client may have added other subscriptions or filters while this call waited.
+            # Check the client's limit on subscriptions and filters again, because it may have added others while this
+            # call waited.
             self._require_slot(caller)
             new = Filter(
                 pool=caller.pool,
@@ -255,11 +258,12 @@ class SubscriptionCalls:
     async def _changes(self, call: Call, caller: Caller) -> RawJson:
         await self.filters.ready()
         if caller.websocket and caller.connection is None:
-            # The poll came over a WebSocket of the replaced relay, which is about to close. It gets an empty result, so
-            # that the filter's changes are kept for the next poll.
+            # The relay has just been restarted, and this filter poll came over a WebSocket that the old process is
+            # about to close. The response may be lost, so return no changes, and keep them for the next poll.
             return RawJson([b"[]"])
-        # An HTTP poll is identified by its request id, so that it gets the same changes if HAProxy retries it. A
-        # WebSocket's polls are not: they all share one request id, and HAProxy never retries them.
+        # An HTTP poll is identified by its request id, so that it gets the same changes if HAProxy retries it. A poll
+        # over a WebSocket gets no such identity: all calls of a WebSocket share one request id, and HAProxy never
+        # retries them.
         is_repeatable = caller.request and not caller.websocket
         changes = await self.filters.poll(
             str(_first_param(call)),
@@ -285,8 +289,8 @@ class SubscriptionCalls:
     # Helpers for both subscriptions and filters
 
     async def _ready(self, caller: Caller) -> Follower:
-        """Wait until the pool's head is known, and return its follower. Raises CallFailed if the client has too many
-        subscriptions."""
+        """Wait until the pool's head is known, and return the object that tracks the pool's chain. Raises CallFailed if
+        the client has too many subscriptions."""
         follower = self._follower(caller.pool)
         await follower.ready()
         self._require_slot(caller)
@@ -317,14 +321,14 @@ class SubscriptionCalls:
     async def _add(
         self, caller: Caller, follower: Follower, new: Subscriber, undo: Callable[[], object]
     ) -> None:
-        """Add a subscription or filter to the pool's feed. If no node offers its topic, call `undo` and raise
-        CallFailed."""
+        """Start delivering notifications to a new subscription or filter. If no node supports its type, such as pending
+        transactions, call `undo` and raise CallFailed."""
         self._count[caller.client_id] += 1
         is_notified = caller.client in follower.feed.notified_clients
         follower.feed.add(new)
         if new.topic.shows_blocks and not is_notified:
-            # HAProxy is told to route the client's reads to nodes that have the current head. Notifications begin after
-            # that head, so a client that backfills up to `latest` at a lagging node would miss blocks.
+            # Have HAProxy route the client's reads to nodes that have the current head. Notifications begin after that
+            # head, so a client that backfills up to `latest` at a lagging node would miss blocks.
             await follower.announce_to(caller.client)
         if not await follower.offers(new.topic):
             undo()
@@ -337,7 +341,8 @@ async def _connection(caller: Caller) -> Connection:
     """Return the caller's WebSocket. Raises CallFailed if the caller has none in this process."""
     if caller.connection is not None:
         return caller.connection
-    # The caller's WebSocket may still be open in the relay that this one has just replaced.
+    # The call came over a WebSocket that this process does not have. After a restart, the old relay process may still
+    # hold it.
     if caller.websocket:
         # Wait until the old relay has closed the WebSocket: client libraries reconnect after a close, but give up if a
         # subscription is refused.

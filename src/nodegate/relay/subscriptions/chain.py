@@ -14,11 +14,12 @@ MAX_BLOCKS = 256
 """The number of recent blocks to remember. After a longer reorg or gap, tracking starts again from the new blocks."""
 
 MAX_HASHES = 800
-"""The most hashes (the block's and its transactions') that the relay announces to HAProxy for one block."""
+"""The most hashes of one new block (its own and its transactions') that the relay reports to HAProxy, so that lookups
+of them go to nodes that have the block."""
 
 MAX_HEADER_BYTES = 65_536
-"""The size limit for a block header as JSON; Ethereum's have 2 kB. A larger header loses the fields that exceed half of
-the limit."""
+"""The size limit for a block header as JSON; Ethereum's have 2 kB. If a header is larger, any field over 32 KiB is
+removed. If it is still too large, the block is rejected."""
 
 _BODY_FIELDS = frozenset({"transactions", "uncles", "withdrawals", "size", "totalDifficulty"})
 """Fields of a block that are not in its header."""
@@ -34,7 +35,8 @@ class Block:
     header: bytes
     """The header's JSON, as `newHeads` subscribers get it."""
     hashes: str = ""
-    """The concatenated prefixes (`hash_prefix`) of the block's hash and of its known transactions' hashes."""
+    """Short prefixes of the block's hash and of its transactions' hashes, concatenated. HAProxy uses them to recognise
+    lookups that need this block."""
     transactions: int | None = None
     """The number of transactions in the block; None if unknown."""
     bloom: int | None = None
@@ -94,10 +96,9 @@ def parse_block(document: object) -> Block:
 
 
 class Chain:
-    """A pool's recent blocks up to its head. They are linked by hash, because some chains skip heights.
+    """A pool's recent canonical blocks. They are linked by parent hash, because some chains skip heights.
 
-    Pass every head that nodes report to `offer`, in any order. Each addition and each removal of a block appears in
-    exactly one `Change`."""
+    It takes the heads that nodes report, in any order, and reports each added or removed block exactly once."""
 
     def __init__(self) -> None:
         # The canonical blocks by hash, oldest first.
@@ -127,8 +128,8 @@ class Chain:
     def is_jump(self, head: Block) -> bool:
         """Return whether a head cannot be linked to the known blocks: it is older than all of them, or too far ahead.
 
-        The caller must confirm such a head before it calls `offer`. While only a few blocks are known, even a healthy
-        node may lag behind all of them."""
+        Adopting such a head discards all known blocks, so the caller must first confirm it with other nodes. It may
+        just be from a lagging node, especially while few blocks are known."""
         if self.head is None:
             return False
         oldest = next(iter(self._blocks.values()))
@@ -142,18 +143,19 @@ class Chain:
         return next((block for block in self._blocks.values() if block.number >= number), None)
 
     def ancestor(self, block_hash: str) -> Block | None:
-        """Look up a block that was fetched to link a new head to the known blocks; None if it was not. These blocks are
-        forgotten when the chain changes."""
+        """Return a block that has been fetched as an ancestor of a new head, but is not part of the chain yet; None if
+        there is none with this hash."""
         return self._fetched.get(block_hash)
 
     def add_ancestor(self, block: Block) -> None:
-        """Store a fetched block, which `offer` needs to link a new head to the known blocks."""
+        """Keep a fetched ancestor of a new head until the head can be linked to the known blocks."""
         self._fetched[block.hash] = block
 
     def offer(self, head: Block) -> Change | str:
-        """Apply a node's head. Returns the change, or the hash of an ancestor that has to be fetched first.
+        """Apply a head that a node has reported, and return the added and removed blocks. If one of its ancestors is
+        missing, return that hash instead; the caller fetches the block, and calls again.
 
-        A competing head that is neither higher nor a jump is accepted only when offered twice in a row: nodes
+        A competing block at a height that the known blocks already cover must be reported twice in a row. Nodes often
         disagree briefly, and clients should not see the chain flap."""
         top = self.head
         if top is None:
@@ -168,7 +170,8 @@ class Chain:
         added = [head]
         while (parent := added[-1].parent) not in self._blocks:
             if len(added) == MAX_BLOCKS or added[-1].number <= next(iter(self._blocks.values())).number:
-                # The new head cannot be linked to the known blocks, so the change may have a gap.
+                # No known ancestor of the new head is within reach. Stop searching, and accept the head although blocks
+                # before it may be missing.
                 break
             if parent not in self._fetched:
                 return parent
@@ -183,7 +186,8 @@ class Chain:
         removed = []
         while self._blocks and next(reversed(self._blocks)) != added[0].parent:
             _, block = self._blocks.popitem()
-            # Blocks from before a gap are forgotten, but not reported as removed: they may still be canonical.
+            # If the new blocks could not be linked to the known ones, known blocks at lower heights may still be
+            # canonical. They are forgotten, but not reported to subscribers as removed.
             if not has_gap or block.number >= added[0].number:
                 removed.append(block)
         self._blocks.update({block.hash: block for block in added})

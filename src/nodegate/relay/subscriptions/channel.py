@@ -25,11 +25,12 @@ MAX_READ_AHEAD_BYTES = 2**20
 """An upper bound on the bytes that aiohttp reads beyond the message that is being handled."""
 
 MAX_BACKLOG_BYTES = 2**20
-"""Limit for queued notifications. A client beyond it is dropped as a slow consumer."""
+"""The most bytes of notifications that are queued for one WebSocket. Beyond that, its client is disconnected as a slow
+consumer."""
 
 MAX_BURST_BYTES = 32 * 2**20
-"""Limit for a client's queued notifications if it has CometBFT or kind-file subscriptions. It is high, because their
-node sends all events of a block at once."""
+"""The most bytes of queued notifications for a WebSocket with non-EVM subscriptions, such as CometBFT's. It is higher
+than the usual limit, because those nodes send all events of a block at once."""
 
 SEND_TIMEOUT = 60.0
 """Seconds for which a client's write buffer may stay full before the client is dropped."""
@@ -71,7 +72,8 @@ class Channel(asyncio.Protocol):
     def close(self) -> None:
         """Send nothing more, and release the buffers."""
         self._closed = True
-        # A reference cycle would keep aiohttp's buffers until the next garbage collection.
+        # Drop the callback, which refers back to the connection. That cycle would keep aiohttp's buffers in memory
+        # until the next garbage collection.
         self._drop = lambda *_: None
         self._backlog.clear()
         self._writable.set()
@@ -102,7 +104,8 @@ class Channel(asyncio.Protocol):
     def handled(self, size: int) -> None:
         """Release the memory of a received message of `size` bytes, which has left aiohttp's buffers.
 
-        The size of its frame headers is unknown, so the count of buffered bytes is an estimate, and is clamped."""
+        aiohttp does not report the size of the message's frame headers, so the number of bytes still buffered is an
+        estimate. It is capped at what aiohttp can buffer, so that errors do not accumulate."""
         self._unhandled = min(max(0, self._unhandled - size - MAX_FRAME_HEADER_BYTES), MAX_READ_AHEAD_BYTES)
         self._reserve_inbound()
 
@@ -144,7 +147,8 @@ class Channel(asyncio.Protocol):
             await self._writable.wait()
 
     def notify(self, frame: bytes, max_backlog: int = MAX_BACKLOG_BYTES) -> None:
-        """Send a frame now, or queue it."""
+        """Send a notification's frame, or queue it if the socket is busy. Disconnect the client if the queue exceeds
+        `max_backlog` bytes or the memory budget."""
         if not self._backlog and self._is_idle:
             self._write(frame)
         elif self._outbound.size > max_backlog:

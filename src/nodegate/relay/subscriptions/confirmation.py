@@ -64,8 +64,10 @@ def _standard(value: Any) -> Any:
 
 
 def elect(trust: Trust, ballots: Mapping[str, Ballot]) -> str | None:
-    """Return the result on which enough nodes agree, or None. It keeps non-standard fields only if they agree on those
-    too."""
+    """Return the JSON of the result that wins the nodes' vote under the pool's trust rules, or None.
+
+    The vote compares only the fields that all node software returns alike. Other fields are included in the result only
+    if the nodes agree on them too."""
     standard = trust.elect({node: each.standard for node, each in ballots.items()})
     whole = trust.elect({node: each.whole for node, each in ballots.items() if each.standard == standard})
     return whole or standard
@@ -82,9 +84,11 @@ class Tally:
         self._published: OrderedDict[bytes, int] = OrderedDict()
 
     def confirms(self, node: str, notification: str) -> bool:
-        """Record a node's notification, and return whether enough owners have now sent it for it to be published.
+        """Record a third party's notification. Return True if it should be published now, because other owners' nodes
+        have sent it too.
 
-        An identical notification is published again if enough owners send it again."""
+        Occurrences are counted, so a notification that the nodes all send twice, as after a reorg, is published
+        twice."""
         digest = blake2b(notification.encode(), digest_size=16).digest()
         _count(self._sent[node], digest)
         published = self._published.get(digest, 0)

@@ -32,8 +32,9 @@ MAX_CALLS_IN_FLIGHT = 100
 """The most concurrent calls of one WebSocket. Further calls wait in the client's socket."""
 
 MAX_IN_FLIGHT_BYTES = 8 * 2**20
-"""Bytes that one WebSocket's calls in flight may reserve before further calls wait. A large request needs memory again
-on its way through HAProxy, so one connection must not take its client's whole share of the budget."""
+"""Bytes that one WebSocket's calls in flight may reserve before further calls wait. HAProxy passes a large call back to
+the relay, which needs memory for it a second time. So this limit must leave a part of the client's memory budget
+free."""
 
 BYTES_PER_ID = 256
 """Bytes reserved for each JSON-RPC id in a message, to match the responses to their calls."""
@@ -54,8 +55,8 @@ IDLE_GRACE = 5.0
 EXHAUSTED = "the quota of this API key is exhausted"
 
 _CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
-"""Matches CometBFT's calls to subscribe and unsubscribe. They must finish before the next call starts, because
-CometBFT's clients send that without waiting for a response."""
+"""Matches CometBFT's calls to subscribe and unsubscribe. The relay completes such a call before it starts the
+WebSocket's next one, because CometBFT's clients send them back to back and rely on their order."""
 
 _POLL = b"eth_getFilterChanges"
 
@@ -69,7 +70,7 @@ class Connection:
     transport: asyncio.Transport
     budget: MemoryBudget
     client_id: str
-    """The identity to which the client's limits apply."""
+    """The client as its limits count it: its API key, or else its address."""
     pool: str
     policy: str
     worker: str
@@ -80,8 +81,8 @@ class Connection:
     """The headers sent to HAProxy with each call: the client's identity, and the headers of its upgrade request."""
     guard: Callable[[], Guard | None]
     policy_version: str = ""
-    """The version of the policy that admitted the connection; empty if HAProxy is of a release that does not report
-    it."""
+    """The version of the policy that admitted the connection; empty if HAProxy runs an older nodegate's configuration,
+    which does not report it."""
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
     """The connection's EVM subscriptions, by id."""
     queries: set[str] = field(default_factory=set)
@@ -90,8 +91,8 @@ class Connection:
     """The subscribe method of each open subscription whose type is declared in a kind file. The key is the JSON
     response that gave the client its subscription id."""
     held: dict[str, list[bytes]] = field(default_factory=dict)
-    """The notifications that wait until the client has the response to its subscribe call. Each key is text by which
-    that response is recognised, such as the subscription id."""
+    """The notifications that wait until the client has the response to its subscribe call. Each key is a string that
+    will occur in that response, such as the subscription id."""
     dropped: bool = False
     _drop_when_idle: Callable[[], None] | None = None
     _api_key: str = ""
@@ -114,7 +115,8 @@ class Connection:
         return limit_key_of(self.headers[CLIENT]).removesuffix("/64")
 
     def notify(self, subscription: str, frame: bytes) -> None:
-        """Send a notification, or hold it back if its subscription has not been confirmed to the client yet."""
+        """Send a notification to the client. If the response to its subscribe call has not been sent yet, queue it
+        until then."""
         if self.dropped or self._drop_when_idle:
             return
         if self.held and (waiting := self.held.get(subscription)) is not None:
@@ -139,7 +141,8 @@ class Connection:
         return count_notification(self._api_key, self.pool, method)
 
     def release_held(self, subscription: str) -> None:
-        """Send the notifications that were held back, and hold no further ones."""
+        """Send the notifications that have waited for the response to a subscribe call, now that the client has it.
+        Later ones are sent at once."""
         for frame in self.held.pop(subscription, ()):
             self._held_memory.release(len(frame))
             self.notify(subscription, frame)
@@ -156,9 +159,8 @@ class Connection:
         asyncio.get_running_loop().call_later(CLOSE_TIMEOUT, self.transport.abort)
 
     def drop_when_idle(self, reason: str, code: int) -> None:
-        """Close the connection once its calls in flight have their responses, or after `IDLE_GRACE`.
-
-        This is for a client that is not at fault. Its notifications end at once."""
+        """Close the connection gracefully: stop its notifications now, but give its calls in flight a few seconds to
+        get their responses. Use this if the client is not at fault."""
         if self._drop_when_idle is None:
             self._drop_when_idle = partial(self.drop, reason, code)
             asyncio.get_running_loop().call_later(IDLE_GRACE, self._drop_when_idle)
@@ -210,7 +212,8 @@ class Connection:
     async def _start(self, gateway: Client, body: bytes) -> None:
         """Start a task for a message's calls, or refuse them if the memory budget is exhausted.
 
-        For backpressure, this first waits for a free slot, and for the client to read earlier responses."""
+        For backpressure, this first waits until the connection is below its limits on calls in flight, and the client
+        has read earlier responses."""
         while len(self._calls) >= MAX_CALLS_IN_FLIGHT or sum(self._calls.values()) > MAX_IN_FLIGHT_BYTES:
             await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
         await self._channel.drain()
@@ -237,7 +240,8 @@ class Connection:
             self._drop_when_idle()
 
     async def _call(self, gateway: Client, body: bytes, ids: list[str], reservation: Reservation) -> None:
-        """Send a client's message to HAProxy as an HTTP request, bill it, and send the response to the client."""
+        """Send a client's message to HAProxy as an HTTP request, charge its API key, and send the response to the
+        client."""
         async with AsyncExitStack() as stack:
             bill = stack.enter_context(Bill(self.pool))
             try:
@@ -250,7 +254,8 @@ class Connection:
                 await stack.aclose()
                 response = failure(OVER_BUDGET)
             self._api_key = self._api_key or bill.key
-            # A connection buffers only one large response at a time. The others wait in their sockets.
+            # To bound memory, a WebSocket handles only one large, streamed response at a time. Others stay unread on
+            # their connections to HAProxy until then.
             if response.rest is not None:
                 await stack.enter_async_context(self._large_response)
             bill.check(response.status, response.headers)
@@ -275,8 +280,8 @@ class Connection:
             self.drop("a node failed in the middle of a large response", WSCloseCode.INTERNAL_ERROR)
         for subscription in confirmed:
             self.release_held(subscription)
-        # Once no notifications are held back, all memory reserved for them is released. Some may be left from
-        # subscriptions that ended before the client got their id.
+        # If no notification is waiting for a subscribe call's response any more, release all memory reserved for such
+        # notifications. Otherwise that of subscriptions which ended before their response would leak.
         if not self.held:
             self._held_memory.release()
 

@@ -1,8 +1,8 @@
 """Relays the subscriptions that a kind file declares. A subscribe call returns an id, which its notifications repeat.
 
-A node may send the current value first, or execute a transaction for the subscriber, so clients cannot share these
-subscriptions. Each client's connection gets one WebSocket to a node, which carries only its validated calls to
-subscribe and unsubscribe."""
+Clients cannot share these subscriptions, because subscribing may have an effect of its own: the node may send an
+initial value, or execute a transaction. Each client's connection gets one WebSocket to a node, which carries only its
+validated calls to subscribe and unsubscribe."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ from nodegate.relay.subscriptions.sources import Socket, Sources
 from nodegate.relay.tasks import BackgroundTasks
 
 CALL_TIMEOUT = 20.0
-"""Seconds to wait for a node's response to a subscribe or unsubscribe call. After a timeout, the client's subscriptions
-are unknown, so its connection is closed."""
+"""Seconds to wait for a node's response to a subscribe or unsubscribe call. After a timeout, the relay cannot know
+whether the call has taken effect, so it closes the client's connection."""
 
 _ABSENT = Raw(b"")
 
@@ -103,7 +103,7 @@ class _Upstream:
 
 
 class DeclaredSubscriptions:
-    """Relays the kind-file subscriptions of all clients to nodes.
+    """Passes subscriptions through to nodes, for the subscribe methods that a kind file declares.
 
     - `reads_socket`: HAProxy's socket for the relay's own calls to nodes.
     - `new_charge`: returns an empty memory reservation for a client."""
@@ -172,8 +172,8 @@ class DeclaredSubscriptions:
         return upstream.charge.try_resize(SOCKET_BYTES + SUBSCRIPTION_BYTES * total)
 
     async def _exchange(self, upstream: _Upstream, call: Call, declaration: Declaration | None) -> _Message:
-        """Send a call to the node, and wait for its response. The relay assigns the id, because a client may reuse its
-        ids."""
+        """Send a call to the node, and wait for its response. The call's JSON-RPC id is replaced with a unique one,
+        because a client may use the same id for concurrent calls."""
         number = next(upstream.numbers)
         pending = _PendingCall(call, declaration, asyncio.get_running_loop().create_future())
         upstream.pending[number] = pending

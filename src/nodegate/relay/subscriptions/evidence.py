@@ -29,11 +29,13 @@ def contradicts_bloom(block: Block, logs: Sequence[Log]) -> bool:
     """Return whether the block's bloom shows that some of its logs are missing from the list.
 
     A missing log whose address and topics all occur in other logs cannot be detected."""
-    # On zkSync Era, a block without transactions may have a bloom.
+    # Skip the check if the block has no bloom or no transactions. On zkSync Era, an empty block may have a non-zero
+    # bloom although it has no logs.
     if not block.bloom or block.transactions == 0:
         return False
     if lacks_logs(block.bloom, logs):
         return True
     found = bloom_of(entries_of(logs))
-    # Bits outside the header's bloom mean that the chain computes it differently, or leaves some logs out.
+    # Logs are missing if their bloom is a strict subset of the header's. If it has bits that the header's lacks, this
+    # chain computes blooms differently, and nothing can be concluded.
     return found != block.bloom and found & ~block.bloom == 0

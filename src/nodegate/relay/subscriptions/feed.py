@@ -50,13 +50,14 @@ class Subscription:
     """One client's eth_subscribe subscription."""
 
     id: str
-    """The subscription id. Equal subscriptions of different connections have the same id, so that they can share
-    frames."""
+    """The subscription id. Equal subscriptions of different connections have the same id, so that each notification has
+    to be encoded only once."""
     topic: Topic
     notify: Callable[[str, bytes], None]
     """Sends a notification to the client, given the subscription id and a frame. It must neither block nor raise."""
     client: str = ""
-    """The client's identity for monotonic reads, under which the relay tells HAProxy which blocks it has seen."""
+    """The client's identity for monotonic reads. The relay reports to HAProxy under it which blocks the client has been
+    notified of."""
     close: Callable[[str], None] = lambda _: None
     """Closes the client's connection, given a reason."""
     charge: Charge = field(default_factory=Charge)
@@ -68,10 +69,11 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     block: str = ""
     """The hash of the last block whose changes the client has received."""
     poll: str = ""
-    """The id of the last poll that returned changes, by which a repetition of that poll is recognised."""
+    """The id of the last poll that returned changes. A poll with the same id is a retry by HAProxy, and gets those
+    changes again."""
     before: str = ""
-    """The hash of the block that the client had reached before its last non-empty poll. A repeated poll starts
-    there."""
+    """The hash of the block that the client had reached before its last non-empty poll. If HAProxy retries that poll
+    because its response was lost, the filter goes back to this block."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -107,8 +109,10 @@ class Filter:
             self.take()
 
     def prepend(self, copy: Filter) -> None:
-        """Put missed changes, which were collected in a temporary copy of this filter, before this filter's own. Both
-        filters must share one memory reservation."""
+        """Insert the changes that this filter missed, as during a restart, before those that it has collected since.
+
+        `copy` is the temporary filter that has collected the missed changes. No memory is reserved for them here, so it
+        must share this filter's reservation."""
         self.lost |= copy.lost
         self.items[:0] = copy.items
         copy.items = []
@@ -129,7 +133,8 @@ class Feed:
 
     def __init__(self) -> None:
         self._subscribers: dict[Topic, set[Subscriber]] = {}
-        # The log topics by the addresses or event topics that they match, so that a log is not tested against all.
+        # The subscribers' log filters, indexed by contract address or event topic, so that each log is tested only
+        # against those that may match.
         self._logs: dict[IndexKey, set[Topic]] = {}
         # The number of subscriptions to heads and logs that each client has.
         self._clients: Counter[str] = Counter()
@@ -150,7 +155,8 @@ class Feed:
     @property
     def upstream_topics(self) -> frozenset[Topic]:
         """The subscribed topics that are passed on as a node sends them: pending transactions and the sync status."""
-        # This runs for each of thousands of notifications a second, so it must not iterate over all clients' topics.
+        # Check the few possible topics instead of iterating over all subscribed ones, because this runs for each of
+        # thousands of notifications a second.
         return frozenset(topic for topic in UPSTREAM_TOPICS if topic in self._subscribers)
 
     def has_topic(self, topic: Topic) -> bool:
@@ -190,12 +196,13 @@ class Feed:
                 self.publish(topic, encoded)
 
     def lose_logs(self) -> None:
-        """End the log subscriptions and filters, because they would silently miss logs."""
+        """End all log subscriptions and filters after some logs could not be delivered, so that their clients notice
+        the gap and can backfill it."""
         for topic in [topic for topic in self._subscribers if topic.logs]:
             self.lose(topic, "some logs could not be fetched: reconnect, and fetch them with eth_getLogs")
 
     def lose(self, topic: Topic, reason: str) -> None:
-        """End the topic's subscriptions and filters."""
+        """End a topic's subscriptions by closing their connections with this reason, and invalidate its filters."""
         for subscriber in list(self._subscribers.get(topic, ())):
             if isinstance(subscriber, Filter):
                 subscriber.lost = True

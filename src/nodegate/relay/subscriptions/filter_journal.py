@@ -1,8 +1,8 @@
 """The journal through which filters survive a restart of the relay: a JSON line for each creation, poll and removal.
 
-It stores how far each filter has been read, but none of its changes, which the next relay fetches again (`replay`). An
-outdated position would repeat logs, so the file is either current or absent. Writes do not wait for the disk, and a
-file from before a reboot is ignored."""
+It stores the last block that each filter's client has polled. The next relay fetches the changes since then from the
+nodes. An outdated file would make clients get logs twice, so it is deleted if a write fails. Writes are not synced to
+disk, so a file from before a reboot is ignored."""
 
 from __future__ import annotations
 
@@ -65,8 +65,8 @@ _DECODER = msgspec.json.Decoder(Record)
 
 
 def parse_journal(text: bytes, boot: bytes) -> list[Created]:
-    """Return the filters that exist at the end of a journal, or none if it has another boot id. Raises ValueError if it
-    is damaged."""
+    """Return the filters that exist at the end of a journal, or none if it was written before the machine's last
+    reboot. Raises ValueError if it is damaged."""
     # An unfinished last line is ignored: its relay died while writing it, and so never responded to the client.
     first, *lines = text.split(b"\n")[:-1]
     if first != boot:
@@ -97,7 +97,8 @@ class FilterJournal:
 
     @property
     def is_current(self) -> bool:
-        """Whether the file reflects all filters. It is False after a failed write, until a `rewrite` succeeds."""
+        """Whether the file reflects all filters. It is False after a failed write, until the file has been written
+        again from scratch."""
         return self._file is not None
 
     @property
@@ -107,7 +108,7 @@ class FilterJournal:
     async def open(self) -> list[Created]:
         """Wait until the previous relay has closed the journal, and return the filters in it.
 
-        Nothing is written before the first `rewrite`."""
+        The caller must then call `rewrite`; until it does, appended records are ignored."""
         try:
             await self._acquire()
             with self._path.open("rb") as file:
@@ -155,7 +156,8 @@ class FilterJournal:
     async def _acquire(self) -> None:
         """Lock the journal, waiting for the previous relay to release it. Raises OSError.
 
-        After a timeout, this takes the lock by force, and raises TimeoutError so that the old filters are not used."""
+        If that relay hangs, this takes the lock by force, but still raises TimeoutError. The caller then starts without
+        the old filters, which the hung relay might yet change."""
         path = self._path.with_suffix(".lock")
         self._lock = _create(path)
         for _ in range(round(HANDOVER_TIMEOUT / HANDOVER_CHECK_INTERVAL)):

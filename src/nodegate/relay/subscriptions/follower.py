@@ -4,8 +4,8 @@ Each second, the follower polls the next node for its head, so that a stalled no
 a WebSocket also pushes its heads at once. A reorg is followed only when most nodes have it. Nodes are addressed by
 *turn*: a round-robin index into the nodes in service (see `sources`).
 
-Where only providers serve, a block should cost two calls at most. So a poll waits until a block is due (`polling`), a
-pushed head is taken as it is, and a head that extends the chain is not compared with a second node's."""
+If only paid providers serve the pool, it saves calls: it polls only when the next block is expected, does not fetch the
+full block for a pushed head, and asks no second node about a head that simply extends the chain."""
 
 from __future__ import annotations
 
@@ -56,7 +56,8 @@ VOTE_TIMEOUT = 2.0
 """Seconds to wait for the slowest of the nodes that vote on a reorg."""
 
 SECOND_OPINION_TIMEOUT = 0.1
-"""Seconds for which a new head waits to see whether another node has a different block."""
+"""Seconds for which the relay delays publishing a new head while it asks a second node for its block at that height, to
+detect a fork."""
 
 BLOCK_RETRY_DELAYS = (0.02, 0.05, 0.1, 0.2)
 """Seconds between attempts to fetch a block that a node has announced."""
@@ -65,7 +66,8 @@ LOGS_RETRY_DELAYS = (0.05, 0.1, 0.2, 0.3, 0.5, *[1.0] * 5, *[2.0] * 12)
 """Seconds between attempts to fetch a block's logs: nodes may index them late, or all may be briefly down."""
 
 MAX_RETAINED_BYTES = 8 * 2**20
-"""Limit for the compressed logs that are kept per pool, to be sent again as removed after a reorg."""
+"""The most bytes of compressed recent logs that are kept per pool. After a reorg, subscribers get them again with
+`removed: true`."""
 
 
 class Follower:
@@ -91,19 +93,21 @@ class Follower:
         # The event loop's time until which new heads are published without asking a second node whether it has a
         # different block.
         self._second_opinion_at = 0.0
-        # The event loop's time of the next poll for the head. It applies only while only providers serve the pool.
+        # The event loop's time of the next poll for the head. It is used to save calls if only paid providers serve the
+        # pool; otherwise the relay polls every second.
         self._poll_due_at = 0.0
         self._offering = asyncio.Lock()
         self._first_poll = asyncio.Lock()
         # Blocks whose logs have yet to be published: (True if added and False if removed, block).
         self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * MAX_BLOCKS)
         self._logs_due = asyncio.Event()
-        # This lock is held while one block's logs are published, so that no poll sees only a part of them.
+        # This lock is held while one block's logs are published, so that no eth_getFilterChanges call sees only a part
+        # of them.
         self._publishing_logs = asyncio.Lock()
         # The hash of the last block that has been published, by topic name.
         self._positions: dict[str, str] = {}
-        # The compressed logs of recent blocks by hash, to be sent as removed after a reorg; None if they have to be
-        # fetched again.
+        # The compressed logs of recent blocks, by block hash. After a reorg, subscribers get them again with `removed:
+        # true`. None means that they are not in memory, and would have to be fetched from a node.
         self._retained: dict[str, bytes | None] = {}
         self._reservation = budget.reserve(f"pool {pool}")
         runs = (self._watch, self._socket.run, self._poller.run, self._publish_due_logs, self._review_logs)
@@ -111,14 +115,16 @@ class Follower:
 
     async def ready(self) -> None:
         """Fetch the head, so that all later blocks are published. Raises Unavailable if no node reports it."""
-        # The lock lets concurrent callers share one poll.
+        # The lock keeps clients that subscribe at the same time from each asking a node for the head.
         async with self._first_poll:
-            # While there are subscribers, the polling loop already keeps a known head current.
+            # Fetch the head only if it may be stale or is unknown. While there are subscribers, a background loop keeps
+            # it current.
             if not self.feed.has_subscribers or self.chain.head is None:
                 await self._poll()
 
     async def offers(self, topic: Topic) -> bool:
-        """Subscribe at a node to a topic that was just added to the feed. Returns whether any node offers it."""
+        """Make sure that a newly subscribed topic gets its notifications, by subscribing at a node or polling one if
+        necessary. Return False if no node supports the topic."""
         if topic.is_forwarded:
             return await self._forwarder.offers(topic)
         return (
@@ -130,22 +136,24 @@ class Follower:
     async def position(self, name: str) -> str:
         """Return the hash of the last block published for a topic; empty for topics other than heads and logs.
 
-        If a block's logs are just being published, this waits for the last of them. So filters hold only whole blocks
-        until the caller's next `await`."""
+        If a block's logs are just being published, this waits for the last of them. Until its next `await`, the caller
+        can thus be sure that no filter holds only a part of a block's logs."""
         if name != LOGS:
             return self._positions.get(name, "")
         async with self._publishing_logs:
             return self._positions.get(name, "")
 
     def expect_removals(self) -> None:
-        """Make a reorg report removed logs for all known blocks, even those whose logs this follower never published.
+        """Mark all known blocks so that a reorg sends their logs with `removed: true`.
 
-        Restored filters need this, because they got those logs from the previous relay or from a replay."""
+        Normally that happens only for logs that this process has published. But a filter that was restored after a
+        restart has also received logs from before then."""
         known = [*self.chain.hashes(), *(block.hash for _, block in self._due)]
         self._retained = dict.fromkeys(known) | self._retained
 
     async def announce_to(self, client: str) -> None:
-        """Tell HAProxy that a client has seen the newest published block, so that its later reads are no older."""
+        """Report to HAProxy that a client has seen the newest published block, so that its later reads go to nodes that
+        have that block."""
         if (head := self.chain.head) is not None:
             hashes = hash_prefix(head.hash)
             await announce_block(
@@ -166,7 +174,8 @@ class Follower:
                 with suppress(Unavailable):
                     await self._poll()
             elif not self._first_poll.locked() and not self._offering.locked():
-                # Without subscribers, the known blocks are dropped, so that the next poll need not fetch the gap.
+                # Without subscribers, polling stops. Forget the known blocks, so that the next subscriber does not
+                # cause all blocks since then to be fetched.
                 self.chain = Chain()
 
     async def _until_poll_is_due(self) -> None:
@@ -247,7 +256,8 @@ class Follower:
                 change = await self._trace_reorg(change, turn)
             heads = change.added
             if (top := self.chain.head) and head.hash == top.hash:
-                # HAProxy must learn of the block first, because a notified client may request it at once.
+                # Report the new block to HAProxy before notifying subscribers. A client may request it at once, and
+                # HAProxy must then choose a node that has it.
                 await announce_block(
                     self._path,
                     self.reads.pool,
@@ -269,9 +279,10 @@ class Follower:
             return bool(change.added)
 
     async def _trace_reorg(self, change: Change, turn: int) -> Change:
-        """Extend a reorg backwards along both branches to their common ancestor, as far as nodes return the blocks.
+        """Complete a reorg that began before the oldest known block: fetch both branches back to their common ancestor,
+        as far as nodes still have them.
 
-        A follower that has just started knows few blocks, so even a short reorg can begin before them."""
+        Just after startup the relay knows few blocks, so this can be necessary even for a short reorg."""
         removed = list(change.removed)
         added = list(reversed(change.added))
         lowest = removed[-1].number - MAX_TRACED_DEPTH
@@ -289,7 +300,8 @@ class Follower:
         except (Malformed, Unavailable):
             added += await self._ancestors_since(removed[-1].timestamp, added[-1], turn)
         has_gap = not added or removed[-1].parent != added[-1].parent
-        # Subscribers may have got the removed blocks' logs from eth_getLogs, so those logs are reported as removed too.
+        # Have the logs of all orphaned blocks sent with `removed: true`, even those that the relay never published.
+        # Subscribers may have fetched them with eth_getLogs.
         if not has_gap:
             self._retained |= {block.hash: None for block in removed if block.hash not in self._retained}
         return Change(removed=tuple(removed), added=tuple(reversed(added)), has_gap=has_gap)
@@ -297,8 +309,8 @@ class Follower:
     async def _ancestors_since(self, timestamp: int, block: Block, turn: int) -> list[Block]:
         """Return the ancestors of a block that are newer than a timestamp, newest first.
 
-        This finds a reorg's new blocks if the nodes have deleted the old branch, so that the common ancestor cannot be
-        traced. Any block that is newer than a removed block must come after the fork."""
+        It is the fallback for finding a reorg's new blocks if the nodes have deleted the old branch, which hides the
+        common ancestor. The timestamp is that of an orphaned block, so any newer block must come after the fork."""
         ancestors: list[Block] = []
         with suppress(Malformed, Unavailable):
             while 0 < timestamp < block.timestamp and len(ancestors) < MAX_TRACED_DEPTH:
@@ -330,8 +342,8 @@ class Follower:
         return block
 
     async def _is_lagging(self, head: Block) -> bool:
-        """Return whether an older head only comes from a lagging node, and not from a rewind: some node still has the
-        published head."""
+        """Whether a head below the last published block merely comes from a lagging node. That is so if some node still
+        has the published block; otherwise the chain itself may have been rolled back."""
         top = self.chain.head
         return top is not None and head.number < top.number and top.hash in await self._hashes_at(top.number)
 
@@ -363,7 +375,7 @@ class Follower:
     async def _is_contradicted(self, head: Block, turn: int) -> bool:
         """Ask a second node whether it has a different block at a new head's height.
 
-        If it does not, further heads go unchecked for one poll interval."""
+        If it has not, this check is skipped for the next second, to limit the calls on fast chains."""
         if (now := asyncio.get_running_loop().time()) < self._second_opinion_at:
             return False
         others = await self._hashes_at(head.number, nodes=1, timeout=SECOND_OPINION_TIMEOUT, without=turn)
@@ -406,8 +418,8 @@ class Follower:
             await self._prefetcher.clear()
 
     async def _added_logs(self, block: Block) -> list[dict[str, Any]] | None:
-        """Fetch a new block's logs, and keep them for a reorg. Return None if a reorg removes the block before any are
-        found."""
+        """Fetch a new block's logs, and keep a copy in case a reorg has to report them as removed. Return None if the
+        block is orphaned before any logs are found; the caller then skips it."""
         if not self.feed.has_log_subscribers:
             return []
         logs = self._retain(block, await self._logs_of(block))
@@ -427,7 +439,8 @@ class Follower:
         return [{**each, "removed": True} for each in logs]
 
     def _retain(self, block: Block, logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Retain a block's `logs` for a reorg, evicting the oldest ones, and return them."""
+        """Keep a compressed copy of a block's logs, in case a reorg has to report them as removed. The oldest blocks'
+        copies are evicted to stay within the size limit. Return `logs` unchanged."""
         self._retained[block.hash] = zlib.compress(to_bytes(logs), 1)
         while len(self._retained) > MAX_BLOCKS:
             del self._retained[next(iter(self._retained))]
@@ -436,8 +449,8 @@ class Follower:
             if retained and size > MAX_RETAINED_BYTES:
                 self._retained[block_hash] = None
                 size -= len(retained)
-        # A failure to reserve the memory is ignored. Otherwise a client that exhausts the budget could keep others from
-        # getting a reorg's removed logs.
+        # Count the kept logs against the memory budget, but keep them even if it is exhausted. Otherwise a client that
+        # exhausts it could keep others from getting a reorg's removed logs.
         self._reservation.try_resize(size)
         return logs
 
@@ -448,7 +461,10 @@ class Follower:
             await asyncio.sleep(0)
 
     async def _logs_of(self, block: Block) -> list[dict[str, Any]]:
-        """Fetch a block's logs; none if a reorg removes the block before any node returns them."""
+        """Fetch a block's logs, retrying while the nodes index it.
+
+        Return an empty list if the block is orphaned meanwhile, or if all retries fail. A failure also ends the pool's
+        log subscriptions and filters, which would otherwise have a silent gap."""
         for delay in LOGS_RETRY_DELAYS:
             if (False, block) in self._due or not self.feed.has_log_subscribers:
                 return []
@@ -463,7 +479,7 @@ class Follower:
 
 
 RESTART_DELAY = 1.0
-"""Seconds before a failed loop is restarted."""
+"""Seconds before a background loop, such as the polling for new blocks, is restarted after an exception."""
 
 
 async def keep_running(run: Callable[[], Awaitable[None]]) -> None:

@@ -38,7 +38,8 @@ _NOTIFICATION = msgspec.json.Decoder(_Notification)
 
 
 class Forwarder:
-    """Subscribes at nodes to the types that the gateway does not implement, and publishes their notifications."""
+    """Passes through the types of eth_subscribe that the gateway does not implement, such as `newFlashblocks`:
+    subscribes at a node, and publishes its notifications."""
 
     def __init__(self, reads: Sources, feed: Feed) -> None:
         self._reads = reads
@@ -47,7 +48,8 @@ class Forwarder:
         self._tasks = BackgroundTasks()
 
     async def offers(self, topic: Topic) -> bool:
-        """Subscribe at a node to a topic that was just added to the feed. Returns whether any node offers it."""
+        """Subscribe to a topic at a node, unless that has already been done for another client. Return False if no node
+        accepts the subscription."""
         if topic not in self._subscribed:
             self._subscribed[topic] = asyncio.get_running_loop().create_future()
             self._tasks.start(self._forward(topic, self._subscribed[topic]))
@@ -64,7 +66,8 @@ class Forwarder:
                 subscribed.set_result(True)
                 await self._receive(socket, topic)
         finally:
-            # The topic is removed before the next `await`, so that a new subscriber gets a new WebSocket.
+            # Forget this subscription before the next `await`, so that a new subscriber opens a new WebSocket to a node
+            # instead of joining the one that is closing.
             del self._subscribed[topic]
             if socket is None:
                 subscribed.set_result(False)
@@ -73,8 +76,8 @@ class Forwarder:
                 await socket.close()
 
     async def _find_node(self, topic: Topic) -> Socket | None:
-        """Try nodes in turn until one accepts the subscription, and return its WebSocket, or None. Only some may offer
-        the type."""
+        """Try one node after another until one accepts the subscription, because not every node supports types such as
+        `newFlashblocks`. Return the WebSocket to that node, or None if none accepts."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + SEARCH_SECONDS
         for turn in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):

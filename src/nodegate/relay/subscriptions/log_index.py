@@ -19,25 +19,28 @@ from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.tasks import cancel_all
 
 MAX_EMPTY_BLOCKS = 16
-"""How many blocks without logs, or skipped heights, are stepped back over to find a block that can be checked."""
+"""How many blocks the relay searches backwards for one that has logs. It needs such a block to test whether a node's
+eth_getLogs is up to date."""
 
 MAX_VERIFIED = 4096
-"""The most (server, block) pairs that are remembered as completely indexed."""
+"""The most (server, block) pairs for which the relay remembers that eth_getLogs has returned all of the block's
+logs."""
 
 MAX_LOOKUPS = 256
-"""The most concurrent checks of nodes' log indexes per pool. A node that cannot be checked for this reason counts as
-slow."""
+"""The most concurrent tests, per pool, of whether a node has indexed a block's logs. Beyond that, a node is not tested,
+and is treated as if it had timed out."""
 
 MAX_OWNER_LOOKUPS = 32
-"""The most concurrent checks of log indexes at one volunteer's nodes. By not responding, they could otherwise use up
-the whole pool's checks and connections."""
+"""The most concurrent tests, at one volunteer's nodes, of whether they have indexed a block's logs. By not responding,
+these nodes could otherwise use up the whole pool's limit and connections."""
 
 NODE_TIMEOUT = 1.5
-"""Seconds to wait for the check of a node's log index, after which the node counts as slow."""
+"""Seconds to wait for the test of whether a node has indexed a block's logs. After that, the client's eth_getLogs is
+routed without this node's result."""
 
 STRAGGLER_TIMEOUT = 0.1
-"""Seconds to wait for the other nodes' checks once a trusted node is found to have a block's logs. Unfinished checks
-continue, for later requests."""
+"""Seconds to keep waiting for the other nodes, once a trusted node is found to have indexed a block's logs. Slower
+nodes' tests continue in the background, so that later requests can use their results."""
 
 _USABLE = frozenset({IndexState.INDEXED, IndexState.UNKNOWN})
 
@@ -74,14 +77,16 @@ class LogIndex:
     async def states(self, name: str, servers: Sequence[str]) -> dict[str, NodeIndex]:
         """Return whether each server has indexed the logs of a block, which is given by number, tag or hash.
 
-        The result is empty if the chain's blooms and receipts have proved unreliable."""
+        This compares each server's eth_getLogs with the block's receipts or bloom. If those have proved unreliable on
+        this chain, nothing is tested, and the result is empty."""
         if not self._logs.trusts_evidence:
             return {}
         owners = {server: self._owner_at(server) for server in servers}
         lookups = self._start(name, owners)
         pending = set(lookups.values())
-        # Only a trusted node's result shortens the wait. Otherwise a third party could make honest nodes look slow with
-        # a quick claim, and get their clients.
+        # Once a trusted node is found to have the block's logs, the others get only a moment longer to respond. A third
+        # party does not have this effect: with a quick false claim, it could make honest nodes time out, and get their
+        # clients.
         trusted = {lookup for server, lookup in lookups.items() if owners[server] is None}
         has_result = False
         allowance = self._sources.members().allowance(*servers)
@@ -116,12 +121,13 @@ class LogIndex:
         try:
             return await self._index_at(server, name)
         except Unavailable:
-            # A node that fails to respond counts as slow, and not as lacking the block. It may have the block, and
-            # could give the client incomplete logs.
+            # The node has failed during the test of its logs. Report that like a timeout, and not as a missing block:
+            # the node may have the block with only some of its logs indexed, and would return those without an error.
             return _SLOW
 
     async def _index_at(self, server: str, name: str) -> NodeIndex:
-        # The header is always fetched, because a reorg may have replaced the block.
+        # Fetch the block even if this node's logs were verified at its height before, because a reorg may have replaced
+        # it.
         block = await self._logs.header(name, server) or await self._before_null_round(server, name)
         if block is None:
             return NodeIndex(IndexState.ABSENT)
@@ -138,7 +144,8 @@ class LogIndex:
         head = await self._logs.header("latest", server)
         if head is None or head.number < height:
             return None
-        # The search includes the height itself, because the node may have imported that block just now.
+        # Search backwards for the nearest block. Start at the height that seemed to be skipped, because the node may
+        # have imported a block there just now.
         for number in range(height, max(0, height - MAX_EMPTY_BLOCKS), -1):
             if (block := await self._logs.header(hex(number), server)) is not None:
                 return block

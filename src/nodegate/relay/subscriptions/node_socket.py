@@ -1,5 +1,5 @@
-"""Upstream subscriptions. A WebSocket to a node delivers new blocks at once, and events that cannot be fetched later.
-Pending transactions are polled over HTTP while no WebSocket delivers them."""
+"""The relay's own subscriptions at a pool's nodes. One WebSocket delivers new heads, pending transactions and the sync
+status. If no WebSocket delivers pending transactions, a filter at a node is polled for them."""
 
 from __future__ import annotations
 
@@ -26,14 +26,16 @@ log = logging.getLogger("nodegate.subscriptions")
 RECONNECT_DELAY = 1.0
 """Seconds before a lost WebSocket to a node is opened again."""
 REFUSED_RECONNECT_DELAY = 30.0
-"""Seconds to wait after nodes have refused `MAX_ATTEMPTS` WebSockets, before trying again."""
+"""Seconds to pause before trying again, after a whole series of attempts to open a WebSocket to a pool's nodes was
+refused."""
 
 PROVIDER_BACKOFF_FACTOR = 120
 """The factor by which the relay waits longer after refused WebSockets if only providers serve the pool. They may charge
 each refused attempt as a call."""
 
 MAX_ATTEMPTS = 20
-"""The number of nodes to try in turn for a WebSocket or a filter. In a smaller pool, nodes are tried repeatedly."""
+"""The most attempts to find a node that accepts a WebSocket, or a filter for pending transactions. Each goes to the
+next node, wrapping around in a pool with fewer nodes."""
 
 SUBSCRIBE_TIMEOUT = 3.0
 """Seconds for a node to confirm a subscription."""
@@ -46,10 +48,10 @@ MAX_MISSED_BLOCKS = 3
 that should have pushed them."""
 
 POLL_INTERVAL = 1.0
-"""Seconds between two polls of a node's filter."""
+"""Seconds between two polls of a node for pending transactions, with eth_getFilterChanges."""
 
 FILTER_RETRY_DELAY = 5.0
-"""Seconds before retrying a filter that no node would install."""
+"""Seconds before trying again to install a filter for pending transactions, after all nodes have refused it."""
 
 
 class NodeSocket:
@@ -67,7 +69,8 @@ class NodeSocket:
         # The topics that the node delivers, by its subscription ids.
         self._topics: dict[str, Topic] = {}
         self._state_changed = asyncio.Event()
-        # True if the node sends a topic that no longer has subscribers, so that the WebSocket has to be reopened.
+        # True if the node still sends notifications that no client wants any more. The WebSocket is then reopened
+        # without that subscription.
         self._unwanted = False
         # True during the wait after all tried nodes have refused a WebSocket.
         self._refused = False
@@ -76,7 +79,8 @@ class NodeSocket:
         return topic in self._topics.values()
 
     async def offers(self, topic: Topic) -> bool:
-        """Subscribe at the node to a topic that has a new subscriber. Returns whether it is available."""
+        """Have the node's WebSocket subscribe to a topic that has a new subscriber, and return whether the node has
+        accepted. For heads and logs, return True at once, because the relay can also fetch those over HTTP."""
         self._new_subscriber.set()
         if topic not in UPSTREAM_TOPICS:
             return True
@@ -88,7 +92,8 @@ class NodeSocket:
         return self.delivers(topic)
 
     async def run(self) -> None:
-        """Keep a WebSocket open whenever the feed has subscribers."""
+        """Keep a WebSocket to one of the pool's nodes open, reconnecting as needed, while any client has a subscription
+        or filter."""
         # The number of refused WebSockets is added to the round-robin index, so that each refusal moves on to
         # the next node.
         refused = 0
@@ -157,7 +162,8 @@ class NodeSocket:
         elif topic in self._feed.upstream_topics:
             self._feed.publish(topic, to_bytes(payload))
         else:
-            # A topic without subscribers ends the WebSocket, because it may bring thousands of messages a second.
+            # No client wants this topic any more, but it may bring thousands of messages a second. Have the WebSocket
+            # reopened without it.
             self._unwanted = topic is not None
 
 
@@ -171,7 +177,8 @@ class _NodeFilter(NamedTuple):
 
 
 class _Filters(NamedTuple):
-    """The filters at nodes that supply one topic: one at a trusted node, or one each at several third parties."""
+    """The filters that the relay polls for pending transactions: one at a trusted node or, if there is none, one each
+    at several third parties."""
 
     by_node: dict[str, _NodeFilter]
     installed: int
@@ -196,7 +203,8 @@ class PendingPoller:
         return topic in self._filters
 
     async def offers(self, topic: Topic) -> bool:
-        """Install a filter for the topic at a node, unless there is one. Returns whether there is one now."""
+        """Make sure that a node has a filter which the relay can poll for pending transactions. Return False if no node
+        accepts one, or if the topic is not pending transactions."""
         if topic.name != PENDING:
             return False
         clock = asyncio.get_running_loop().time
@@ -257,7 +265,8 @@ class PendingPoller:
 
     async def _poll_node(self, topic: Topic, filters: _Filters, installed: _NodeFilter) -> None:
         node, changes = await self._call("eth_getFilterChanges", [installed.id], installed.route)
-        # Another node's response or an error means that the filter is lost: its node is gone, or has restarted.
+        # Forget the filter if the poll has failed, or if HAProxy has sent it to another node. The node that had the
+        # filter is then gone, or has restarted.
         if node != installed.node or not isinstance(changes, list):
             del filters.by_node[installed.node]
             return

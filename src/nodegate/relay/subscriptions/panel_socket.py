@@ -1,5 +1,5 @@
-"""Combines WebSockets to several owners' nodes into one, which delivers only the messages that enough owners have
-sent."""
+"""Combines WebSockets to several third parties' nodes into one, for pools without a trusted node. A message is
+delivered only once independent owners have confirmed it by sending it too."""
 
 from __future__ import annotations
 
@@ -17,21 +17,23 @@ from nodegate.relay.subscriptions.confirmation import Tally, canonical
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_LOST = 1
-"""How many nodes' WebSockets may close before the combined socket closes. One is tolerated, so that a single owner
-cannot disconnect the subscribers. With more, a remaining owner could block every confirmation."""
+"""How many of the WebSockets to third parties, whose messages confirm each other, may be lost before all are closed.
+
+One loss is tolerated, so that a single owner cannot disconnect the subscribers. After more, so few may remain that one
+owner could block all notifications by staying silent."""
 
 MAX_SUBSCRIPTIONS = 16
-"""The most subscription ids that are remembered per node. The relay makes fewer subscriptions, so this only stops
-abuse."""
+"""The most subscription ids that are remembered per node. The relay never needs that many; the limit keeps a malicious
+node from filling memory with invented ids."""
 
 _CLOSED = WSMessage(WSMsgType.CLOSED, None, None)
 
 
 class PanelSocket:
-    """WebSockets to several third parties that act as one, and deliver only the messages on which enough owners agree.
+    """Acts as one WebSocket, but connects to several third parties, and delivers a message only once independent owners
+    have sent it.
 
-    - `trust`: returns the pool's current trust rules. The socket closes once its nodes are too few to confirm
-      anything."""
+    - `trust`: returns the pool's current rules on how many owners must agree. The socket closes if fewer remain."""
 
     def __init__(self, nodes: Collection[str], trust: Callable[[], Trust]) -> None:
         # The ids of the nodes that are connected or still connecting.
@@ -47,8 +49,8 @@ class PanelSocket:
         self._tasks = BackgroundTasks()
 
     async def open(self, connect: Callable[[str], Awaitable[ClientWebSocketResponse]]) -> None:
-        """Connect to all nodes, and return once enough are connected. If too many fail, raise the last connection
-        error."""
+        """Start connecting to all nodes, and return once as many owners are connected as must agree on a message. If
+        that becomes impossible, raise the last connection error."""
         for node in self._nodes:
             self._tasks.start(self._follow(node, connect))
         try:
@@ -73,7 +75,8 @@ class PanelSocket:
                 await socket.send_str(text)
 
     async def receive(self, timeout: float | None = None) -> WSMessage:
-        """Return the next message that enough owners have sent, or a close message. Raises TimeoutError."""
+        """Return the next message that the required number of node owners have sent, or a close message. Raises
+        TimeoutError."""
         async with asyncio.timeout(timeout):
             message = await self._messages.get()
         return message if self._trust().confirms(self._nodes) else _CLOSED

@@ -1,4 +1,5 @@
-"""When to poll for the head in a pool whose calls have a price: only once a block is due. Pure."""
+"""Schedules the polls for the head in a pool of paid providers, so that no call is wasted before the next block is
+expected. Pure."""
 
 from __future__ import annotations
 
@@ -9,17 +10,20 @@ RECENT_BLOCKS = 16
 """The number of recent blocks from which the block time is estimated."""
 
 MIN_BLOCKS = 4
-"""The fewest blocks needed to estimate the block time. With fewer, all of them may have been late."""
+"""The fewest blocks needed to estimate the block time. With fewer, a couple of delayed blocks could make the estimate
+too long."""
 
 MAX_BLOCK_TIME = 15.0
-"""The longest plausible block time, in seconds. A chain that seems slower probably makes its blocks on demand."""
+"""The longest plausible block time, in seconds. A longer estimate is discarded, because such a chain probably makes
+blocks on demand, at any moment."""
 
 PUSH_TOLERANCE = 2.0
 """Seconds of slack for a node's WebSocket to push the next head. The relay polls if none has arrived within two block
 times plus this."""
 
 STALLED_POLL_DELAY = 10.0
-"""Seconds until the next poll, after one has found no newer block than the node's WebSocket had pushed."""
+"""Seconds between polls for the head while the chain seems stalled: a provider's WebSocket has pushed no new block, and
+the last poll has found none either."""
 
 
 def block_time(timestamps: Sequence[int]) -> float:

@@ -60,8 +60,8 @@ class _Subscription:
     """The response to the client's `subscribe` call. Events are held back until it has been sent."""
     charge: Charge
     event_memory: Reservation
-    """The memory for the latest event. It is reserved separately, because an event may exceed the subscriptions' share
-    of the budget."""
+    """The memory that is reserved for the last event sent to this subscriber. It counts against the relay's general
+    budget, because one event may exceed the smaller budget for subscriptions."""
 
 
 @dataclass(eq=False, slots=True)
@@ -84,8 +84,8 @@ _Key = tuple[str, str, str]
 def _key(connection: Connection, query: str) -> _Key:
     """Return the key under which clients share one subscription at a node.
 
-    It includes the HAProxy worker, because clients of a new worker must not depend on an old one, which may stop
-    first."""
+    It consists of the HAProxy worker, the pool and the query. After a reload, new clients thus do not join a WebSocket
+    that runs through the old worker, and would end with it."""
     return connection.worker, connection.pool, query
 
 
@@ -153,11 +153,12 @@ class QuerySubscriptions:
         return upstream
 
     def _withdraw(self, connection: Connection, upstream: _Upstream) -> None:
-        """Remove a subscription whose confirmation will never be sent."""
+        """Remove a client's subscription after its `subscribe` call has failed, or the node's WebSocket has ended."""
         if subscription := upstream.subscriptions.get(connection):
             self._remove(connection, upstream.query)
-            # Events that were waiting for the response to `subscribe` are sent and not dropped. They may belong to
-            # another of the client's subscriptions that has the same call id.
+            # Stop holding events back for this `subscribe` call's response, which may never be sent. They are delivered
+            # and not discarded, because they may belong to another subscription that the client made with the same
+            # JSON-RPC id.
             connection.release_held(subscription.confirmation)
 
     def _remove(self, connection: Connection, query: str) -> None:
@@ -191,7 +192,8 @@ class QuerySubscriptions:
             self._withdraw(connection, upstream)
 
     async def _follow(self, pool: str, upstream: _Upstream) -> None:
-        """Try nodes in turn, since each limits its subscribers, and publish the events of the first that accepts."""
+        """Subscribe to a CometBFT query at a node, and publish its events. If a node refuses, as when it has reached
+        its limit on subscribers, try the next."""
         nodes = Sources(pool, self._reads_socket)
         if nodes.needs_panel:
             self._limits.sockets += PANEL_OWNERS - upstream.sockets
@@ -222,7 +224,8 @@ async def _receive(nodes: Sources, turn: int, upstream: _Upstream) -> None:
 
 
 def _handle(message: bytes, upstream: _Upstream) -> bool:
-    """Handle a message from the node. Returns whether the subscription is alive."""
+    """Handle a CometBFT node's message: the confirmation of a subscription, an event, or an error. Return False for an
+    error, after which the caller closes the WebSocket."""
     result = result_of(message, "1")
     if result is None:
         if not upstream.answered.is_set():
@@ -239,8 +242,8 @@ def _handle(message: bytes, upstream: _Upstream) -> bool:
 def _publish(event: memoryview, upstream: _Upstream) -> None:
     """Send an event to all subscribers of a query.
 
-    Subscriptions with the same call id share a frame. The first of them is charged for its memory until the next
-    event."""
+    An event repeats the id of the client's `subscribe` call, so it is encoded once per distinct id. Each encoded copy
+    counts against the memory budget of the first client that needs it, until the next event."""
     frames: dict[str, bytes] = {}
     for connection, subscription in upstream.subscriptions.items():
         size = 0 if frames else len(event)

@@ -20,8 +20,8 @@ MAX_SOCKETS = 500
 1,000 connections that HAProxy allows for the relay's own calls."""
 
 MAX_EVENT_BYTES = 30 * 2**20
-"""The size limit for a node's notification; a larger one ends its subscriptions. Two copies of this size fit into one
-client's share of the memory budget."""
+"""The size limit for a node's notification; a larger one ends its subscriptions. The relay holds it twice, as received
+and as sent, and both copies must fit into one client's memory budget."""
 
 SUBSCRIPTION_BYTES = 2048
 """Bytes of the memory budget reserved for each subscription, including its arguments."""
@@ -30,7 +30,7 @@ SOCKET_BYTES = 32_768
 """Bytes of the memory budget reserved for each WebSocket to a node, not counting its latest notification."""
 
 SUBSCRIBE_TIMEOUT = 4.0
-"""Seconds for one node to accept a WebSocket, or to confirm a query."""
+"""Seconds for one node to accept a WebSocket, or to confirm a CometBFT subscription."""
 
 INTERRUPTED = "events may have been missed: reconnect, and search for them"
 
@@ -63,8 +63,8 @@ class Limits:
 
 
 def reserve_event(connection: Connection, memory: Reservation, size: int) -> bool:
-    """Reserve memory for a notification until the next one. If the budget is exhausted, close the connection and return
-    False."""
+    """Reserve memory for a subscription's newest notification, in place of the previous one's. If the budget is
+    exhausted, close the client's connection and return False."""
     if memory.try_resize(size):
         return True
     connection.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)

@@ -28,7 +28,8 @@ MAX_MISSED_BLOCKS = 1024
 discarded."""
 
 MAX_KNOWN_BLOCKS = 2 * MAX_MISSED_BLOCKS
-"""The most fetched blocks that are cached for other filters that have to catch up."""
+"""The most block headers that are cached while filters catch up after a restart, so that filters which have missed the
+same blocks need not fetch them again."""
 
 CONCURRENT_BLOCKS = 16
 """The number of missed blocks that are fetched concurrently. One at a time, a filter might never catch up with a fast
@@ -37,15 +38,15 @@ CONCURRENT_LOGS = 4
 """The number of missed blocks whose logs are fetched concurrently."""
 
 MAX_ROUNDS = 4
-"""The most groups of filters that catch up concurrently. With only one, a filter with a long gap would delay all later
-ones."""
+"""The most concurrent tasks that fetch missed blocks, each for a group of filters. With only one, a filter that has
+missed many blocks would delay all filters that are polled after it."""
 
 RETRY_DELAY = 0.5
 """Seconds between attempts to fetch the changes that a filter has missed."""
 
 BLOCK_TIMEOUT = 2.0
-"""Seconds of retries before a filter is discarded because no node has a missed block or its removed logs, as after a
-rewind."""
+"""Seconds to keep retrying if no node has a block that a filter needs in order to catch up, or the logs of an orphaned
+one. After that, the filter is discarded."""
 LOGS_TIMEOUT = 30.0
 """Seconds of retries before a filter is discarded because no node has a new block's logs, which may be indexed late."""
 
@@ -73,7 +74,7 @@ class Replay:
         """Start fetching a filter's missed changes. Return an event that is set once the filter has caught up or is
         discarded.
 
-        The filter must already be in the follower's feed."""
+        The filter must already be subscribed to new blocks, so that it misses none in the meantime."""
         if filter_ not in self._waiting:
             if not self._queued and self._rounds < MAX_ROUNDS:
                 self._rounds += 1
@@ -102,7 +103,8 @@ class Replay:
             self._blocks.clear()
 
     def _finish(self, filter_: Filter) -> bool:
-        """Wake a filter's waiting polls and return True, unless the filter needs another attempt to catch up."""
+        """If a filter has caught up on its missed changes, or has been discarded, wake the polls that wait for it and
+        return True. Return False if it needs another attempt."""
         if filter_.is_behind and not filter_.lost:
             return False
         self._failing_since.pop(filter_, None)
@@ -110,14 +112,15 @@ class Replay:
         return True
 
     async def _attempt(self, filters: Collection[Filter]) -> None:
-        # An outage of all nodes must not discard any filter. The caller tries again.
+        # If no node returns the head, the filters stay as they are, and the caller retries. An outage of all nodes must
+        # not discard them.
         with suppress(Malformed, Unavailable):
             await self._follower.ready()
             await self._catch_up([each for each in filters if not each.lost])
 
     async def _catch_up(self, filters: Collection[Filter]) -> None:
-        """Fetch the filters' changes up to the last published block, and put them in front of later ones. Raises
-        Malformed and Unavailable."""
+        """Fetch the changes that each filter has missed, from its client's last poll up to the last published block.
+        Insert them before any changes that arrive meanwhile. Raises Malformed and Unavailable."""
         target = await self._follower.position(self._name)
         if self._name == LOGS:
             self._follower.expect_removals()
@@ -137,8 +140,8 @@ class Replay:
                 for each in group:
                     each.lost = True
             elif change.added or not change.removed:
-                # Filters whose client has already read beyond the relay's head are left for a retry. That looks like a
-                # reorg without new blocks, but means that the relay got its first head from a lagging node.
+                # These filters can catch up now. Those with only removed blocks are skipped and retried later: there
+                # was no reorg, but the relay got its head from a lagging node, and is still behind their client.
                 groups.append((change, group))
         await self._fill(groups)
 
@@ -165,9 +168,10 @@ class Replay:
         return Change(removed=tuple(removed), added=tuple(reversed(added)))
 
     async def _fill(self, groups: Collection[tuple[Change, list[Filter]]]) -> None:
-        """Give each group of filters the heads or logs of its missed blocks, either all of them or none.
+        """Give each group of filters the heads or logs of the blocks that it has missed.
 
-        They are first collected in a copy of each filter, which shares the filter's memory charge."""
+        They are first collected in a temporary copy of each filter, so that a failure halfway leaves the filter
+        unchanged."""
         copies = {each: replace(each, items=[]) for _, group in groups for each in group}
         # All filters catch up to the same block. So the longest run of blocks is replayed once, and each filter joins
         # at its first missed block.
@@ -243,9 +247,10 @@ class Replay:
         return block
 
     async def _prefetch(self, highest: int, lowest: int) -> int:
-        """Fetch the highest blocks of a range concurrently, and return the lowest height that was tried.
+        """Fetch up to 16 blocks concurrently, from `highest` down towards `lowest`, and cache them. Return the lowest
+        height that was requested.
 
-        Failures are ignored: the caller fetches a block by its hash if it is missing or on another branch."""
+        This only speeds up the caller's walk along parent hashes, so failures are ignored."""
         numbers = range(highest, lowest - 1, -1)[:CONCURRENT_BLOCKS]
         fetches = (self._fetch("eth_getBlockByNumber", hex(number)) for number in numbers)
         await asyncio.gather(*fetches, return_exceptions=True)
@@ -262,7 +267,8 @@ class Replay:
     async def _fail(self, filters: Collection[Filter], timeout: float) -> None:
         """Record a failed attempt to catch up, and discard the filters that have been failing for `timeout` seconds.
 
-        Failures do not count while no node reports its head."""
+        If no node even returns its head, the whole pool is down. The timers are then reset, so that the filters survive
+        the outage."""
         try:
             await self._fetch("eth_getBlockByNumber", "latest")
         except (Malformed, Unavailable):

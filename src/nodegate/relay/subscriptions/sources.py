@@ -23,7 +23,8 @@ from nodegate.relay.subscriptions.confirmation import Ballot, ballot_of, elect
 from nodegate.relay.subscriptions.panel_socket import PanelSocket
 
 PANEL_OWNERS = 5
-"""The most owners whose nodes are asked together while no trusted node serves."""
+"""The most third parties, each from another owner, whose results are compared to get subscriptions' data while the pool
+has no trusted node."""
 
 HEADER_TIMEOUT = 1.0
 """Seconds to wait for third parties to agree on a block header."""
@@ -31,8 +32,8 @@ VOTE_TIMEOUT = 4.0
 """Seconds to wait for third parties to agree on any other result than a header, such as a block's logs."""
 
 MAX_UNMATCHED_BYTES = 2**19
-"""The size up to which a third party's response is always parsed. A larger one is parsed only once another owner has
-sent a response of at least half its size."""
+"""The size up to which a third party's response is always parsed. Parsing megabytes blocks the relay, so a larger one
+is parsed only once another owner's response of at least half its size makes it plausible."""
 
 Socket = ClientWebSocketResponse | PanelSocket
 
@@ -42,7 +43,8 @@ _BY_NUMBER = "eth_getBlockByNumber"
 class Sources(NodeClient):
     """A client for a pool's nodes that returns only results from a trusted node, or on which several owners agree.
 
-    The exception is a call to a server by name: its caller has to check whether that server is trusted."""
+    That holds if the caller lets it choose the node. A call that names a server returns that server's result
+    unconfirmed."""
 
     def trust(self) -> Trust:
         return self.members().trust
@@ -53,10 +55,10 @@ class Sources(NodeClient):
         return self.members().spares_calls
 
     def third_party_at(self, node: int | str) -> str | None:
-        """Return the node id if a server name belongs to a third party, and None if its results can be trusted.
+        """Return the node's id if `node` names a third party's server, or "" if that server is no longer in service.
 
-        An untrusted server that is not in service gives "". A round-robin index always gives None, because it selects a
-        trusted node, or several owners that have to agree."""
+        Return None if its results can be trusted. That is always so if `node` is a round-robin index, because such
+        calls go to a trusted node, or to several owners that have to agree."""
         if isinstance(node, int):
             return None
         members = self.members()
@@ -118,11 +120,12 @@ class Sources(NodeClient):
     async def survey(
         self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
     ) -> list[Any]:
-        """Return several nodes' results for one call. Without a trusted node, return only the result of the owners'
-        majority."""
+        """Return several nodes' results for one call. If only third parties serve the pool, the list has just the one
+        result on which their owners agree, or is empty."""
         if not self.needs_panel:
             return await super().survey(method, params, nodes=nodes, timeout=timeout, without=without)
-        # The caller wants a second node's opinion, which is needless for a result that several owners have confirmed.
+        # A caller that excludes a node wants a second opinion on that node's result. Skip the call: while only third
+        # parties serve, every result has already been confirmed by several owners.
         if without is not None:
             return []
         ballots = {
@@ -145,7 +148,8 @@ class Sources(NodeClient):
         return Response() if result is None else Response(body=result_response("1", result.encode()))
 
     async def _vote(self, body: bytes, turn: int, timeout: float) -> str | None:
-        """Send a call to several owners' nodes, and return the first result that enough of them confirm, or None.
+        """Send a call to several owners' nodes, and return a result as soon as the required number of owners agree on
+        it, or else None.
 
         The rest are not awaited, so that no single owner can delay the result."""
         ballots = {}
@@ -157,9 +161,11 @@ class Sources(NodeClient):
         return None
 
     async def _head(self, turn: int) -> str | None:
-        """Return the highest block on which enough owners agree, as JSON, or None.
+        """Ask several third parties for their heads, and return the highest block that other owners confirm, as JSON,
+        or None.
 
-        The first head to be confirmed would not do, because a liar could side with a node that lags."""
+        This waits for all responses, up to a timeout. If the first agreement counted, a malicious node could hold
+        subscribers back by echoing a lagging node's head."""
         by_height: dict[int, dict[str, Ballot]] = {}
         async for node, ballot in self._ballots(
             encode_call(_BY_NUMBER, ["latest", False]), turn, HEADER_TIMEOUT

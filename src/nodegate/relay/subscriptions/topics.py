@@ -21,8 +21,8 @@ MAX_ARGUMENT_CHARS = 65_536
 """The longest arguments, in characters of JSON, for a subscription type that the relay only forwards to a node."""
 
 NODE_SOCKET_BYTES = 256 * 1024
-"""Bytes charged for a subscription that is forwarded to a node with arguments, and so may need its own WebSocket. The
-memory budget thereby limits the number of these WebSockets, for each client and in total."""
+"""Bytes of the memory budget for a subscription whose type the relay only passes through, if it has arguments. Each
+distinct set of arguments needs its own WebSocket to a node, and this high charge limits their number."""
 
 MAX_INDEX_KEYS = 1000
 """The most addresses or topics under which one log filter is indexed. With more, testing the filter against every log
@@ -36,15 +36,16 @@ INDEX_KEY_BYTES = 350
 """Bytes of the memory budget charged for each entry in the index of log filters."""
 
 IndexKey = tuple[int, str]
-"""A key in the index of log filters: (position of a topic, its value), or (`ADDRESS`, the contract's address)."""
+"""A key in the index of log filters: (position of a topic, its value), or (-1, the contract's address)."""
 
 ADDRESS = -1
 ANY: IndexKey = (ADDRESS, "")
 """The index key that every log has. It is for filters that cannot be indexed by an address or a topic."""
 
 RAREST_FIRST = (3, 2, 1, ADDRESS, 0)
-"""The positions by which a log filter can be indexed, the most selective first. Later topics are mostly accounts and
-numbers. Topic 0 is the event type, which thousands of logs in a block may share."""
+"""The order of preference among a log filter's criteria (topic positions and the contract address) for indexing the
+filter, most selective first. Topics 1 to 3 are mostly accounts and numbers. Topic 0 is the event type, which thousands
+of logs in a block may share."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +78,8 @@ class LogFilter:
 
     @property
     def index_keys(self) -> frozenset[IndexKey]:
-        """The filter's index keys: every matching log has one of them, and few other logs do."""
+        """The keys under which this filter is indexed: the allowed values of its most selective topic, or its
+        addresses. Only logs that have one of these keys are tested against the filter."""
         wanted = {ADDRESS: self.addresses, **dict(enumerate(self.topics))}
         for position in RAREST_FIRST:
             values = wanted.get(position, frozenset())
@@ -116,9 +118,9 @@ def parse_filter(document: object) -> LogFilter:
 
 
 def _block_range(document: Mapping[str, Any]) -> tuple[int, int | None]:
-    """Parse a filter's first and last block. Raises Malformed.
+    """Parse a filter's `fromBlock` and `toBlock` as heights; the end is None for "latest". Raises Malformed.
 
-    As in geth, a range goes from a block to another block or to "latest", or from "latest" to "latest"."""
+    Like geth, this refuses "pending", a reversed range, and a range from "latest" to a block number."""
     first = document.get("fromBlock")
     last = document.get("toBlock")
     if "pending" in (first, last):
@@ -162,8 +164,8 @@ class Topic:
     full: bool = False
     """Whether a subscription to pending transactions gets whole transactions instead of hashes."""
     arguments: str = "[]"
-    """For a type that is only forwarded to a node, eth_subscribe's parameters after the type's name, as a JSON
-    array."""
+    """For a subscription type that the relay only passes through, such as `newFlashblocks`: eth_subscribe's parameters
+    after the type's name, as a JSON array."""
 
     @property
     def is_forwarded(self) -> bool:
@@ -208,7 +210,7 @@ def parse_topic(params: object) -> Topic:
 def memory_of(params: object) -> int:
     """Return an upper bound on the bytes that a subscription with these parameters needs.
 
-    The values are counted but not parsed, so that refusing a huge filter is cheap."""
+    A log filter's addresses and topics are counted but not parsed, so that refusing a huge filter is cheap."""
     if not isinstance(params, list) or len(params) <= 1:
         return BASE_BYTES
     if params[0] not in ALL:
@@ -225,7 +227,8 @@ def memory_of(params: object) -> int:
 
 
 def subscription_id(pool: str, topic: Topic, number: int) -> str:
-    """Derive a subscription's id from its topic, so that different connections get the same id and can share frames.
+    """Derive a subscription's id from its topic, so that all its subscribers get the same id, and each notification has
+    to be encoded only once.
 
     - `number`: distinguishes one connection's subscriptions to the same topic, counting from 0."""
     logs = topic.logs or LogFilter()

@@ -27,7 +27,8 @@ def _hex(size: int) -> msgspec.Meta:
     return msgspec.Meta(pattern=rf"^0x[0-9a-fA-F]{{{2 * size}}}\Z")
 
 
-# The specification has decimal strings. Some nodes also accept numbers, so clients may rely on that.
+# An integer in the beacon API. The specification requires a decimal string, but JSON numbers are accepted too, because
+# some nodes accept them and clients may rely on that.
 _Uint64 = Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,20}\Z")] | Annotated[int, msgspec.Meta(ge=0)]
 _Address = Annotated[str, _hex(20)]
 _Root = Annotated[str, _hex(32)]
@@ -106,7 +107,7 @@ class Topic:
     name: str
     """The type's identifier. It is part of the stored formats, and so must not change."""
     label: str
-    """The type's name in messages for people."""
+    """The name of this type of registration in error messages, such as "fee recipients"."""
     path: str
     schema: type[msgspec.Struct]
     key: Callable[[Any], str]
@@ -151,7 +152,8 @@ SYNC_SUBSCRIPTIONS = Topic(
     schema=_SyncSubscription,
     key="{until_epoch}/{validator_index}".format_map,
     last_slot=lambda item: int(item["until_epoch"]) * SLOTS_PER_EPOCH - 1,
-    # This covers two sync committee periods, because a client may subscribe only once, and one period ahead.
+    # Keep a subscription for two sync committee periods (about 27 hours each), because a validator client may send it
+    # only once, a whole period in advance.
     lifetime=56 * HOUR,
     capacity=10_000,
     repeated=True,
@@ -163,7 +165,7 @@ COMMITTEE_SUBSCRIPTIONS = Topic(
     schema=_CommitteeSubscription,
     key="{slot}/{committee_index}/{validator_index}".format_map,
     last_slot=lambda item: int(item["slot"]),
-    # The capacity covers the validators' duties of up to three epochs.
+    # This is enough for 100,000 validators with one committee subscription in each of three epochs.
     capacity=300_000,
     repeated=True,
 )
@@ -206,7 +208,7 @@ def parse(topic: Topic, body: bytes, content_type: str, now: float) -> list[Regi
 
 
 def batches(registrations: Iterable[Registration]) -> Iterator[bytes]:
-    """Group registrations into JSON request bodies, the most urgent first.
+    """Group registrations into JSON request bodies, ordered by the slot at which they expire.
 
     All items of a body expire at the same slot, because a node rejects a whole request if one item has just expired."""
     by_slot: dict[int, list[str]] = {}
@@ -222,7 +224,7 @@ def json_body(items: Iterable[str]) -> bytes:
 
 
 def error_message(status: int, body: bytes | bytearray) -> str:
-    """A node's error response in a few words."""
+    """Summarise a beacon node's error response as "status 400: MESSAGE", with the message shortened and sanitised."""
     try:
         message = str(msgspec.json.decode(body)["message"])
     except (ValueError, KeyError, TypeError, RecursionError):

@@ -41,8 +41,8 @@ _UPSERT = """
         revision = iif(item = excluded.item, revision, excluded.revision), item = excluded.item,
 """
 _FROM_CLIENT = _UPSERT + "received = max(excluded.received, received + 0.001)"
-"""The SQL that stores a client's registration. It always replaces the stored one, even one from a gateway whose clock
-is ahead."""
+"""The SQL that stores a client's registration. It always replaces the stored one, and gets a later timestamp, even if
+the stored one came from another gateway whose clock is ahead."""
 _FROM_PEER = (
     _UPSERT + "received = excluded.received WHERE (excluded.received, excluded.item) > (received, item)"
 )
@@ -82,7 +82,8 @@ class RegistrationStore:
         await self._db.close()
 
     async def revisions(self) -> dict[tuple[str, str], int]:
-        """Return the current revision for each (pool, type of registration), without creating the database."""
+        """Return a counter for each (pool, type of registration), which grows whenever a registration is added or
+        changed. The result is empty if the database does not exist yet."""
         if not self._path.exists():
             return {}
         query = "SELECT pool, topic, revision FROM revisions"

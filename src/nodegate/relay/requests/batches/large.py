@@ -1,8 +1,8 @@
-"""Large batches go to a node whole, and are split only if that node does not take them.
+"""Sends a large JSON-RPC batch to one node, and splits it only if that node refuses it.
 
-geth takes 1,000 calls, Erigon and Bor 100, and operators change these limits. So the relay tries, and remembers a refusal.
-On the usual path it handles no call by itself: it compares the ids of request and response, and passes the bytes on.
-"""
+A node's limit is not known in advance: geth accepts 1,000 calls, Erigon and Bor 100, and operators change these limits.
+If the node serves the batch, the relay only checks that the response has all of the request's ids, and forwards it
+unchanged."""
 
 from __future__ import annotations
 
@@ -43,7 +43,8 @@ MAX_TIMEOUT_MS = 3_600_000
 class LargeBatches:
     """Handles batches that the guard allows as a whole, but that may exceed a node's limit.
 
-    The relay does not know a request's node in advance. Sessions are sticky, so it remembers refusals by client."""
+    After a node has refused a batch, the same client's next batches are split at once. This is remembered per client,
+    because the relay cannot know which node HAProxy will choose, but sticky sessions usually make it the same one."""
 
     def __init__(self, validator: Validator, batches: Batches) -> None:
         self._validator = validator
@@ -78,8 +79,9 @@ class LargeBatches:
             except OverBudget:
                 response = failure(OVER_BUDGET)
             is_refused = _is_refusal(response, count)
-            # A batch that reads pending nonces is split if HAProxy has refused it because the node is behind. The
-            # remedy is to compare two nodes' nonces (`routing.nonces`), which works only for short batches.
+            # If the batch reads pending nonces, and HAProxy has refused it because the client's sticky node is behind,
+            # it is split. For short batches, the relay can ask a second node too, and return the higher of each two
+            # nonces.
             reads_pending = decision.allowed.newest_block == PENDING_BLOCK
             needs_parts = reads_pending and response.headers.get(RULE) == NO_BLOCK
             is_served = not is_refused and not needs_parts and _is_complete(response, body)
@@ -112,7 +114,8 @@ class LargeBatches:
 def _is_complete(response: HttpResponse, request: bytes) -> bool:
     """Whether the response is an array with exactly the request's ids, in order.
 
-    An id that the node spells differently fails this test, which only means that the calls are matched one by one."""
+    If so, it can be forwarded unchanged. Ids are compared as bytes, so one that the node has reformatted does not
+    match. That is harmless: the caller falls back to matching each response to its call."""
     body = response.body
     return (
         response.rest is None
@@ -140,7 +143,8 @@ def _is_size_limit(sender: Sender, response: bytes) -> bool:
 def _is_refusal(response: HttpResponse, count: int) -> bool:
     """Whether a node has refused a batch of `count` calls for its length.
 
-    Nodes word that differently: they leave calls out without failing, or return only errors that mention the batch."""
+    There is no standard error for that, so two signs count: the node returns fewer responses than calls with a status
+    below 500, or it returns no result and mentions the word "batch"."""
     if response.rest is not None or RULE in response.headers:
         return False
     is_short = response.status < HTTPStatus.INTERNAL_SERVER_ERROR and response.body.count(b'"id"') < count

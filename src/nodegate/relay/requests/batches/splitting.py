@@ -1,8 +1,8 @@
-"""Split batches: each part is served like a request of its own.
+"""Splits a JSON-RPC batch into parts, and serves each part like a request of its own.
 
-A batch is split when a call is refused, counted or rate limited separately, when it is too large for a node (`large`), or to
-spare a paid provider the cached calls. Responses keep the order of the calls, which some libraries rely on. A part
-that writes runs alone, so that a later read in the batch sees the write."""
+A batch is split if one of its calls has to be refused, counted or rate limited separately, if it is too large for a
+node, or so that a paid provider does not get calls that the cache can serve. Responses keep the order of the calls,
+which some libraries rely on. A part that writes runs alone, so that a later read in the batch sees the write."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ MAX_CONCURRENT_PARTS = 3
 """The most parts of one batch that are in flight at a time. Only read-only parts overlap."""
 
 _BYTES_PER_TEXT = 64
-"""Bytes reserved for each call while a huge batch is sliced. They cover a memory view, because the call's JSON
-is not copied."""
+"""Bytes of memory that are reserved per call while a huge batch is cut into smaller batches. Each call needs only a
+reference into the request's body, not a copy of its JSON."""
 
 _IN_PLACE = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY})
 """The kinds of call that the relay handles directly when they occur in a split batch: cacheable calls, block ranges,
@@ -62,8 +62,8 @@ class Paid(Enum):
 def group_by_cache(calls: Iterable[BatchCall], hits: str) -> tuple[BatchCall, ...]:
     """Regroup a batch's calls into hits of the head cache, cacheable misses, and all others.
 
-    `hits` has one character per call, "1" for a hit. Misses are cached only if no uncacheable call is sent with
-    them."""
+    `hits` has one character per call, "1" for a hit. Each group is sent as a batch of its own. Cacheable misses need
+    their own, because the head cache stores nothing from a batch that has an uncacheable call."""
     return tuple(
         replace(call, group=_cache_group(call, mark)) for call, mark in zip(calls, hits, strict=True)
     )
@@ -108,16 +108,19 @@ class Batches:
     async def serve(
         self, sender: Sender, calls: Sequence[BatchCall], writer: BatchWriter, *, paid: Paid = Paid.NOTHING
     ) -> None:
-        """Write one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
-        if a node fails during a response that was too large to buffer; only then is the body cut off."""
+        """Send a batch's calls in parts, and write their responses to the client in the calls' order. If a part fails,
+        each of its calls gets a JSON-RPC error.
+
+        Raises OSError, leaving the client's response truncated, if the client has disconnected, or if a node fails
+        during a response that was too large to buffer."""
         groups: dict[int, list[BatchCall]] = {}
         for call in calls:
             groups.setdefault(call.group, []).append(call)
         waiting = list(groups.values())
         positions = {group: index for index, group in enumerate(groups)}
-        # The parts that have started but are not yet forwarded, by their index in `waiting`.
+        # The parts of the batch that have been sent, but whose responses the client does not have yet, by part number.
         parts: dict[int, asyncio.Task[Part]] = {}
-        # Each part that has started keeps its memory and its connection in one of these stacks.
+        # For each part of the batch that has been sent, an ExitStack that releases its memory and its connection.
         resources: list[ExitStack] = []
         with ExitStack() as stack:
             try:
@@ -168,11 +171,12 @@ class Batches:
     async def _decide(
         self, sender: Sender, calls: Sequence[BatchCall], text: bytes, paid: Paid
     ) -> Decision | None:
-        """Validate a part of a batch in the relay if necessary, and return the guard's decision. Return None to leave
+        """Return the guard's decision on a part of a batch, if the relay has to validate it: because the relay serves
+        it itself, the client has already paid for it, or it exceeds HAProxy's buffer. Otherwise return None to leave
         the validation to HAProxy.
 
-        HAProxy is preferred, because it also knows which transactions a client has sent, and which
-        blocks it has seen."""
+        HAProxy is preferred, because it also knows which transactions a client has sent, and which blocks it has
+        seen."""
         # The relay has to validate the part itself if the client must not be charged again, or if the part is too large
         # for HAProxy's buffer. HAProxy would only pass such a body back to the relay.
         needs_decision = paid is not Paid.NOTHING or len(text) > MAX_BUFFERED_BODY_BYTES

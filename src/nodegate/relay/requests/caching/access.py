@@ -45,17 +45,18 @@ class CacheAccess(Struct):
     """The request's URL path if results depend on it, in which case it is part of the cache keys; otherwise empty."""
 
     def as_cacheable(self, call: Call) -> CacheableCall | None:
-        # Logs cannot be cached per URL path, because the keys of log segments have no path.
+        # If the pool's results depend on the URL path, eth_getLogs is not cached: cache keys for logs do not include
+        # the path.
         if self.path and call.method == logs.METHOD:
             return None
         state = self.cache.state
         return as_cacheable(call, state.methods, self.finalized, state.rules.get(call.method), self.path)
 
     def can_hit(self, call: Call) -> bool:
-        """Whether a cached result can be served for this call.
+        """Whether the relay can build this call's response from a cached result.
 
-        With JSON-RPC 1.0, the relay must first have learnt which fields a node puts around the result of such a
-        call."""
+        With JSON-RPC 2.0 it always can. With 1.0, the fields beside `result` vary, so the relay must first have seen a
+        node's response whose format it can copy."""
         return (
             not self.cache.state.jsonrpc_1 or self.envelopes.result_start(self.cache.name, call) is not None
         )
@@ -70,9 +71,10 @@ class CacheAccess(Struct):
         return b"".join((self.hit_start(call), result, b"}"))
 
     def learn_envelope(self, node: str, call: Call, response: Buffer) -> None:
-        """Remember which fields a JSON-RPC 1.0 node puts around its result, so that hits look the same.
+        """Remember which fields a JSON-RPC 1.0 node puts beside `result`, so that responses from the cache look the
+        same.
 
-        Other clients' hits get this envelope, so it is not learnt from a third party."""
+        A third party's response is ignored, because it could otherwise inject fields into other clients' responses."""
         state = self.cache.state
         if state.jsonrpc_1 and (node in state.sources or not state.has_third_parties):
             self.envelopes.learn(self.cache.name, call, response)
@@ -89,7 +91,7 @@ class CacheAccess(Struct):
         """Look an entry up, and reserve memory for its decompressed value. Return None on a miss, or if memory is
         short.
 
-        A result that still awaits a second node's confirmation is confirmed first."""
+        If the result is stored but may not be served until a second node has confirmed it, that node is asked now."""
         entry = await self.cache.get_one(key)
         if entry is None and await self.admission.confirm(self.cache, [key]):
             entry = await self.cache.get_one(key)
@@ -109,7 +111,8 @@ class CacheAccess(Struct):
         return value
 
     def hits(self, calls: Sequence[CacheableCall], entries: Sequence[Compressed]) -> bytes | None:
-        """The comma-separated responses from these calls' entries. None if one is damaged."""
+        """Build the calls' JSON-RPC responses from their cache entries, joined by commas. Return None if an entry is
+        damaged."""
         values = [value for entry in entries if (value := entry.decompress()) is not None]
         if len(values) < len(entries):
             return None
@@ -174,12 +177,13 @@ def for_nodes(decision: Decision, sender: Sender, body: bytes) -> Decision:
 def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[str, str]:
     """Return the headers that mark a response as a cache miss.
 
-    `unfinalized` maps hashes to their heights, if known. HAProxy bypasses the cache for them until they are
-    finalized."""
+    `unfinalized` has the requested block or transaction hashes that are not finalized yet, each with its block's height
+    if known. A header lists them, so that HAProxy sends calls about them straight to nodes until then."""
     headers = {"x-cache": "miss"}
     if unfinalized:
-        # HAProxy bypasses the cache for each hash until its height is finalized. An unknown hash gets the next block's
-        # height. That is also the maximum, so that a node's false height cannot keep a hash out of the cache for long.
+        # HAProxy bypasses the cache for each listed hash until the height given with it is finalized. If the height is
+        # unknown, use head + 1. Cap known heights there too, so that a node cannot keep a hash out of the cache for
+        # long by claiming a false height.
         future = (heights_of(sender.request).head or 0) + 1
         pairs = [f"{block}={min(height or future, future)}" for block, height in unfinalized.items()]
         headers[UNFINALIZED] = " ".join(pairs[:MAX_REPORTED_HASHES])

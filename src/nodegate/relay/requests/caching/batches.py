@@ -36,7 +36,8 @@ class CachedBatch:
         self.headers = dict(RESPONSE_HEADERS)
         """The response headers for the client. They are complete after `open`."""
         self.failure: HttpResponse | None = None
-        """The node's response, if it has an error status and the batch has no hits."""
+        """The node's response to the batch, if it has an HTTP error status and the cache had none of the calls. It can
+        then be passed to the client as it is."""
         self._sender = sender
         self._request = request
         self._access = access
@@ -46,13 +47,14 @@ class CachedBatch:
         """The calls that the cache serves, by id and in the batch's order."""
         self._entries: Mapping[str, Compressed | None] = {}
         self._logs: dict[str, list[Buffer]] = {}
-        """The results that were assembled from cached log segments, by call id."""
+        """The eth_getLogs results that were assembled from cached block ranges, by call id."""
         self._hit_decision: Decision | None = None
         self._misses: NodePart | None = None
         self._next = 0
 
     async def open(self, resources: ExitStack, *, is_part: bool) -> None:
-        """Look the calls up, charge the hits, and send the misses. Raises OSError and OverBudget.
+        """Look the batch's calls up in the cache, have the client charged for the hits, and send the misses to a node.
+        Raises OSError and OverBudget.
 
         Set `is_part` if the calls are only a part of the client's batch."""
         cacheable = [call for call in self._calls if isinstance(call, CacheableCall)]
@@ -83,7 +85,8 @@ class CachedBatch:
             await self._misses.finish()
 
     async def _look_up(self, calls: Sequence[CacheableCall]) -> list[CacheableCall]:
-        """Return the calls that the cache can serve, including those whose results a second node confirms now."""
+        """Return the calls that the cache can serve. If a stored result may not be served until a second node has
+        confirmed it, that node is asked now."""
         cache = self._access.cache
         if cache.state.jsonrpc_1:
             calls = [call for call in calls if self._access.can_hit(call)]
@@ -106,8 +109,9 @@ class CachedBatch:
         return [call for call in calls if call.key in self._entries or call.id in self._logs]
 
     async def _load(self, keys: Sequence[str]) -> None:
-        """Read the cache entries for these keys into memory, and free those that were read before. If one read cannot
-        return all values, the others have to be loaded later."""
+        """Read the cache entries for these keys into memory, and free those that were read before. The cache limits the
+        size of one read, so some entries may come back as None. They are read again when it is their turn to be
+        sent."""
         reservation = self._sender.reservation
         reservation.release(_size(self._entries))
         self._entries = {}
@@ -118,14 +122,14 @@ class CachedBatch:
             if reservation.try_resize(reservation.size - reserved + size):
                 self._entries = entries
                 return
-            # The entries do not fit into the memory budget. They are freed while this waits for memory, and
-            # then read again.
+            # The cache entries just read exceed the memory budget. Free them, wait for enough memory, and read them
+            # again.
             del entries
             await reservation.grow(size - reserved)
             reserved = size
 
     async def _subset(self, calls: Sequence[Call]) -> tuple[bytes, Decision]:
-        """The batch of these calls alone, and the guard's decision on it."""
+        """Return the body of a batch that has only the given calls, and the guard's decision on that batch."""
         if len(calls) == len(self._calls):
             return self._request.body, self._request.decision
         body = join_batch(call.text for call in calls)
@@ -134,8 +138,8 @@ class CachedBatch:
     async def _send(self, calls: Sequence[Call], resources: ExitStack) -> None:
         sender = self._sender
         body, decision = await self._subset(calls)
-        # If a changed policy now refuses these calls, they are sent without a decision, so that HAProxy
-        # validates them itself.
+        # The guard has allowed the client's batch, but may refuse its cache misses if the policy has changed since.
+        # They are then sent without the guard's decision, so that HAProxy validates them itself.
         sending = sender.send(body, for_nodes(decision, sender, body) if decision.allowed else None)
         response = resources.enter_context(await sending)
         await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)
@@ -183,7 +187,8 @@ class CachedBatch:
             await self._write_hit(call, writer)
 
     async def _write_hits_together(self, calls: Sequence[CacheableCall], writer: BatchWriter) -> bool:
-        """Write these hits at once. Return False without writing unless all are loaded, intact and small enough."""
+        """Send the cached responses to several calls in a single write. If an entry is not loaded or is damaged, or
+        their total is too large, write nothing and return False; the caller then sends them one by one."""
         entries = [entry for call in calls if (entry := self._entries.get(call.key)) is not None]
         if len(entries) < len(calls):
             return False
@@ -199,7 +204,8 @@ class CachedBatch:
         return True
 
     async def _write_hit(self, call: CacheableCall, writer: BatchWriter) -> None:
-        """Write one hit under a memory reservation of its own. Load its entry first if necessary."""
+        """Send one call's cached response to the client. If its cache entry turns out to be unusable, ask a node
+        instead."""
         sender = self._sender
         with sender.reservation.budget.reserve(sender.reservation.client) as reservation:
             parts = self._logs.pop(call.id, None)

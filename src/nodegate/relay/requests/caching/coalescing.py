@@ -70,8 +70,9 @@ class Coalescer:
         """Wait for an identical call in flight, so that its result can be read from the cache. If there is none,
         register this call as the one for which later calls wait.
 
-        A much heavier client's call is not awaited, because fair queuing delays it. The caller releases the returned
-        object once its own result is in the cache, or has been offered to it."""
+        It does not wait for a client with much higher recent usage, whose calls HAProxy's fair queuing delays. Once the
+        caller has offered its result to the cache, it must release the returned object, which wakes the waiting
+        calls."""
         name = cache.name, key
         flight = Flight(self._leaders, name, request)
         leader = self._leaders.get(name)
@@ -97,6 +98,6 @@ def _is_worth_waiting_for(leader: Flight, request: Request) -> bool:
 
 
 def _units_of(request: Request) -> int:
-    """The cost units that the request's client has used recently."""
+    """The compute units that the request's client has used recently."""
     units = request.headers.get(UNITS, "")
     return int(units) if units.isdecimal() else 0

@@ -46,7 +46,8 @@ from nodegate.relay.requests.sending.validation import Validator
 _BYPASS_HEADERS = ("authorization", "range", "if-none-match", "if-modified-since")
 """The request headers that bypass the persistent cache, because the response may depend on them.
 
-An API key does not bypass it: HAProxy has moved that from `authorization` to another header."""
+A request with an API key in `authorization` still uses the cache, because HAProxy moves the key to another header
+first."""
 
 
 class FinalizedRequests:
@@ -70,7 +71,8 @@ class FinalizedRequests:
             await part.close()
 
     async def confirm_backlog(self) -> None:
-        """Have second nodes confirm the results that are stored without confirmation, until this task is cancelled."""
+        """Run the background loop that confirms cached results which only one node has returned, by asking a second
+        node."""
         await backlog.confirm_forever(self._store, self._admission, self._markers)
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
@@ -95,7 +97,7 @@ class FinalizedRequests:
         path = cache.state.path_of(sender.request.raw_path)
         return CacheAccess(cache, finalized, self._admission, self._rechecks, self._envelopes, path)
 
-    # Single calls
+    # The following methods serve a single JSON-RPC call.
 
     async def respond(self, sender: Sender, decision: Decision, call: Call, *, is_part: bool) -> HttpResponse:
         """Serve one call from the cache, or else from a node. Set `is_part` if the call belongs to a split batch."""
@@ -126,10 +128,11 @@ class FinalizedRequests:
             return self._ranges.respond(RangeSender(sender, encoded=encoded), decision, call)
         return sender.send(call.text, decision, encoded=encoded)
 
-    # Batches
+    # The following methods serve a JSON-RPC batch, or a part of one.
 
     async def open_part(self, sender: Sender, request: ParsedRequest, resources: ExitStack) -> Part:
-        """Begin to serve some calls of a split batch."""
+        """Start serving a part of a split batch: look its calls up in the persistent cache, and send the misses to a
+        node. Return the object from which the responses are forwarded."""
         if (batch := self._cached_batch(sender, request)) is not None:
             await batch.open(resources, is_part=True)
             return batch
@@ -159,7 +162,7 @@ class FinalizedRequests:
             return None
         return CachedBatch(sender, request, access, self._validator)
 
-    # REST
+    # The following methods serve a REST request.
 
     async def _handle_document(self, sender: Sender, decision: Decision) -> None:
         request = sender.request
@@ -254,7 +257,8 @@ def _path_block(path: str, method: str, access: CacheAccess) -> int | str | None
 
 
 def _is_final(response: HttpResponse, block: int | str) -> bool:
-    """Whether a REST response is complete, and may be stored."""
+    """Whether a REST response may be cached: it is complete and uncompressed, has status 200, and its data is
+    finalized."""
     if response.rest is not None or response.status != HTTPStatus.OK:
         return False
     if "content-encoding" in response.headers:

@@ -20,7 +20,8 @@ from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
 async def charge_hits(sender: Sender, decision: Decision, *, is_part: bool) -> dict[str, str] | None:
     """Have HAProxy charge cache hits, and return the headers for their response.
 
-    Return None if HAProxy does not admit them. The calls then have to be sent like misses, and get its refusal.
+    Return None if HAProxy refuses the calls, for example for a rate limit. The caller then sends them to HAProxy like
+    cache misses, so that the client gets HAProxy's usual error.
 
     - `decision`: the guard's decision on the calls that have hit.
     - `is_part`: the calls belong to a split batch."""

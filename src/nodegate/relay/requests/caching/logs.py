@@ -1,5 +1,7 @@
-"""Log ranges from the persistent cache. An entry answers only the call for which it was stored, unless
-`cache.combine_log_ranges` is set: then stored segments are combined with the gaps between them, which nodes supply."""
+"""Serves eth_getLogs calls for block ranges from the persistent cache.
+
+By default, only a call for exactly the stored range is a hit. With `cache.combine_log_ranges`, stored ranges
+("segments") are combined: if blocks 1-10 and 21-30 are cached, a call for 1-30 fetches only 11-20 from a node."""
 
 from __future__ import annotations
 
@@ -23,18 +25,20 @@ from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.sending.sender import Sender
 
 MAX_SEGMENTS = 12_000
-"""The most cached log segments for one range: enough for the shipped policy's longest range, stored block by block."""
+"""The most cache entries that are combined into one eth_getLogs result. It is enough for the longest block range that
+the default policy allows, even if each block has an entry of its own."""
 
 MAX_GAPS = 4
-"""The most uncached gaps of one range that are fetched separately. With more, one call covers the first to the last."""
+"""The most calls to nodes for the gaps in a partly cached range of logs. If there are more gaps, a single call fetches
+everything from the start of the first gap to the end of the last."""
 
 
 async def read_segments(
     access: CacheAccess, call: CacheableCall, reservation: Reservation
 ) -> list[Buffer] | None:
-    """Assemble the logs of a call's range from cached segments, as the chunks of a JSON array.
+    """Assemble an eth_getLogs result from cached block ranges, and return it as the chunks of a JSON array.
 
-    Return None unless the call asks for a log range that the segments cover completely."""
+    Return None if the call is not for a range of logs, or if any of its blocks is not cached."""
     query = logs.parse_query(call)
     if query is None:
         return None
@@ -58,7 +62,8 @@ async def _read(
     steps: Sequence[logs.Step],
     reservation: Reservation,
 ) -> dict[logs.Span, Buffer] | None:
-    """Read the cached parts of a log range, by span. Return None if a segment is unusable, or if memory is short."""
+    """Read the cached parts of an eth_getLogs result, keyed by their block ranges. Return None if a cache entry is gone
+    or damaged, or if memory is short."""
     wanted = [(step.span, query.key(step.segment)) for step in steps if step.segment]
     entries: Mapping[str, Compressed | None] = {}
     found: dict[logs.Span, Buffer] = {}
@@ -86,7 +91,8 @@ def _as_array(items: Iterable[Buffer]) -> list[Buffer]:
 class CachingRangeSender(RangeSender):
     """Sends only the uncached parts of a log range to nodes, and offers their results to the cache.
 
-    - `flight`: is released after the first response, which wakes the identical calls that wait for this one."""
+    - `flight`: the object on which identical concurrent calls wait. They are woken once the first response has
+      arrived."""
 
     def __init__(self, sender: Sender, access: CacheAccess, flight: Flight) -> None:
         super().__init__(sender)
@@ -106,8 +112,8 @@ class CachingRangeSender(RangeSender):
         cache = self._access.cache
         if cache.settings.combine_log_ranges:
             return await self._combine(call, decision)
-        # Only the first call for a log range is charged to the client. That call bypasses the cache here, because it
-        # has to reach HAProxy to be charged and logged.
+        # When a log range is fetched in several calls, only the first has a cost. It is never served from the cache
+        # here, because it has to pass through HAProxy for the client's request to be charged and logged.
         if decision.call.cost:
             return None
         await self._access.admission.wait_for(cache, [call.key])

@@ -26,7 +26,8 @@ from nodegate.relay.requests.sending.own_reads import read_record
 from nodegate.relay.requests.sending.sender import Sender
 
 _DIGEST_BYTES: Final = 7
-"""The length of a block hash's digest. With eight bytes, it would not fit into Lua's signed integers."""
+"""The bytes to which a block hash is shortened, so that HAProxy can handle it as a number. Eight bytes could overflow
+Lua's signed integers."""
 
 
 class _Tagged(NamedTuple):
@@ -77,8 +78,8 @@ class FinalityTags:
         """Have the guard remember the highest block that the client has received for `safe` or `finalized`. Return that
         block: the given one, or a higher one from an earlier call.
 
-        If `replaces` is set, the given block overwrites even a higher one. If HAProxy cannot store it, as in an earlier
-        release, the given block is returned."""
+        Set `replaces` after a reorg, to overwrite even a higher block. If HAProxy cannot be reached or runs an older
+        release of nodegate, nothing is stored and the given block is returned."""
         tagged = _Tagged.of(block)
         query = RecordQuery(
             pool=sender.pool,

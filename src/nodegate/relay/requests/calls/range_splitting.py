@@ -37,7 +37,8 @@ from nodegate.relay.requests.sending.client_blocks import fetch_block
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender, heights_of
 
 MAX_PARTS = 200
-"""The most parts into which a range is split. If it needs more, the client gets the node's error, with its limit."""
+"""The most calls into which a block range is split. If more would be needed, the client gets the error with which the
+node has refused the range."""
 
 MAX_CONCURRENT_PARTS = 3
 
@@ -46,10 +47,12 @@ LIMIT_TTL = 600.0
 without first being tried whole."""
 
 MAX_REORG_BLOCKS = 128
-"""Blocks below the head that a reorg may replace, unless they are final."""
+"""The depth, in blocks, of the deepest expected reorg. When a range of older blocks is fetched in parts, the relay does
+not check for a reorg between the parts."""
 
 MAX_FETCHES = 2
-"""Attempts to fetch all parts of a range without a reorg in between."""
+"""The most attempts to fetch a block range in parts. An attempt is discarded if a reorg happens during it, because its
+parts could be from different branches."""
 
 _REORGANISED = error_object(INTERNAL_ERROR, "the chain was reorganised while the range was read, try again")
 
@@ -70,9 +73,10 @@ class _Limit(NamedTuple):
 
 
 class RangeSender:
-    """Sends the calls for a block range and for its parts.
+    """Sends a call for a block range, or for a part of one, to a node. A subclass adds caching.
 
-    Set `encoded` if the client gets the response to the whole range unchanged, so that it may be compressed."""
+    `encoded` allows a compressed response to the unsplit call. Set it only if that response goes to the client
+    unchanged."""
 
     def __init__(self, sender: Sender, *, encoded: bool = False) -> None:
         self.sender = sender
@@ -108,8 +112,9 @@ class BlockRanges:
         key = sender.pool, decision.call.method
         blocks, until = self._limits.get(key, (0, 0.0))
         refusal = None
-        # The range is first tried whole, unless it exceeds a block limit that a node has recently stated. A range that
-        # would need too many parts is tried whole too, because only a node may refuse it.
+        # The range is first tried whole, unless it exceeds a block limit that a node has recently stated. If splitting
+        # by that limit would take too many calls, it is tried whole nevertheless, so that the client gets a node's own
+        # result or error.
         if requested is None or until < time.monotonic() or not blocks < len(requested) <= blocks * MAX_PARTS:
             with ExitStack() as stack:
                 try:
@@ -120,7 +125,8 @@ class BlockRanges:
                 error = None if refusal is None else _classify(sender, response)
                 if requested is None or error is None or (limit := block_limit(error)) is None:
                     response = await as_response_to(call.id, response, sender.reservation)
-                    # The response stays open, and the caller closes it.
+                    # Keep the node's response open beyond this `with` block, because the caller still has to read and
+                    # close it.
                     stack.pop_all()
                     return response
             blocks = limit
@@ -171,7 +177,8 @@ async def _fetch_parts(
 
 
 async def _last_block(sender: Sender, decision: Decision, requested: Range) -> BlockRef | None:
-    """The last block of a range. None for `pending`, or if a node has no block at that height."""
+    """Fetch the height and hash of a range's last block. Return None if the range ends at `pending`, or if the node
+    does not have that block."""
     if requested.end == PENDING:
         return None
     return await fetch_block(sender, decision, requested.end)
@@ -217,7 +224,8 @@ class _RangeFetcher:
         finally:
             for task in tasks:
                 task.cancel()
-            # A failure's traceback refers to this frame, and would keep the tasks' results alive.
+            # Drop the references to the fetched parts. An exception's traceback would otherwise keep them in memory
+            # through this stack frame.
             tasks.clear()
 
     async def _fetch_part(self, part: Range) -> list[memoryview]:

@@ -1,5 +1,5 @@
-"""Serves a call in a URL, such as `GET /block?height=5`: it returns to HAProxy as a JSON-RPC call, and is validated,
-charged, cached and retried like one."""
+"""Serves a call in a URL, such as `GET /block?height=5`. The relay converts it to JSON-RPC and sends it back to
+HAProxy, where it is validated, charged, cached and retried like any other call."""
 
 from __future__ import annotations
 

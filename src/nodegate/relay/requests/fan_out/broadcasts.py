@@ -46,8 +46,9 @@ class Broadcasts:
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
         """Send a transaction to as many nodes as the policy says.
 
-        One copy is load balanced as the client's own call. The client gets the first success of that copy, of a trusted
-        node, or of enough third parties. Without a success, it gets the load-balanced copy's response."""
+        One copy is load balanced and charged like an ordinary call, and the others go to nodes that the relay chooses.
+        The client gets the first success, but a chosen third party's counts only once other nodes confirm it. If no
+        copy succeeds, the client gets the error of the load-balanced copy."""
         decision = admitted(request.decision, sender.request)
         body = request.body
         if (reads := self._reads.get(sender.pool)) is None:
@@ -84,8 +85,8 @@ class Broadcasts:
         is_doubtful = "" in reached and _is_known(sender, response)
         if is_doubtful and (transaction := sender.guard.transaction(decision.call.method, body)):
             response = await _send_as_client(sender, decision.without_cost(), body, {RESENT: transaction})
-        # The API key pays once for an accepted transaction, even if the charged call has failed and only another copy
-        # has succeeded.
+        # Charge the API key once if any node has accepted the transaction. Normally the load-balanced copy carries the
+        # charge, but that copy may have failed while a free one has succeeded.
         if _is_accepted(response, decision.id):
             sender.bill.replace(decision)
         if decision.id == NO_ID:
@@ -140,8 +141,10 @@ async def _send_copies(
 ) -> None:
     """Send copies of a transaction to the servers in order, until `nodes` of them have responded.
 
-    - `accepted`: is set to the first success from a trusted node or from enough third parties, or else to b"".
-    - `reached`: collects the nodes that have responded, and "" if it is unknown whether some copy has arrived."""
+    - `accepted`: receives the first successful response that is from a trusted node, or that other nodes confirm. It
+      receives b"" if there is none.
+    - `reached`: collects the ids of the nodes that have responded. An empty string is added if a copy's fate is
+      unknown, because it got no response or only an unconfirmed success."""
     senders: dict[bytes, list[str]] = {}
     try:
         async with fan_out(send, servers, needed=lambda: nodes - len(reached - {""})) as responses:

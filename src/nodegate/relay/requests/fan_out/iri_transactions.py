@@ -29,7 +29,7 @@ TRANSACTION_TRYTES = 2673
 
 MAX_REFETCHES = 5
 """The most nodes that are asked for missing transactions. Nodes do not report which ones they have, so they are tried
-at random, which may include the first node again."""
+at random, which may include the node that has just lacked them."""
 
 REFETCH_TIMEOUT = 15.0
 """Seconds for fetching all of a call's missing transactions. Anything still missing then stays missing."""
@@ -42,16 +42,17 @@ Fetched = tuple[str, bytes | bytearray]
 """A node's id, and its response."""
 
 Fetch = Callable[[bytes, str], Awaitable[Fetched | None]]
-"""Sends a request body to one node, which the second argument selects (as the header `PICK`). Returns
-None if that fails."""
+"""A function that sends a request body to one node, and returns the node's id and response, or None on failure. Its
+second argument is the header value that makes HAProxy choose that node."""
 
 
 async def handle_get_trytes(
     lanes: Lanes, members: MembersFile, sender: Sender, request: ParsedRequest
 ) -> None:
-    """Serve a call of getTrytes, and add the transactions that its node lacks. Raises OverBudget and OSError.
+    """Serve IRI's getTrytes call from one node, and fetch the transactions that it lacks from others. Raises OverBudget
+    and OSError.
 
-    If the memory budget is short, the client gets the first node's response as it is."""
+    If memory is short, the client gets the first node's response as it is."""
     decision = admitted(request.decision, sender.request)
     refetch = decision.without_cost().in_lane(HISTORY_LANE)
 
@@ -107,7 +108,8 @@ async def _fill(
     call: dict[str, Any], found: dict[str, str], picks: Sequence[str], fetch: Fetch, trust: Trust
 ) -> None:
     """Replace the missing transactions in `found` with those from other nodes."""
-    # The nodes that have returned each pair of hash and transaction.
+    # For each (hash, transaction), the nodes that have returned it. A third party's transaction is used only once other
+    # nodes have returned the same.
     claims: dict[tuple[str, str], set[str]] = {}
     for pick in picks:
         missing = [name for name, each in found.items() if each == _MISSING]

@@ -34,14 +34,15 @@ from nodegate.relay.requests.sending.client_blocks import block_in_response, fet
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
 
 HEDGE_DELAY = 1.0
-"""Seconds without a response after which a further node gets the call."""
+"""Seconds that a quorum read waits for slow nodes before it sends the call to one more node."""
 
 MAX_REPEATS = 3
-"""The most further rounds of voting on a call, while the nodes disagree and have different heads."""
+"""The most times that a quorum read is repeated when its nodes disagree, in case they were only at different blocks."""
 
 REPEAT_DELAY = 0.5
 """Seconds to wait before a quorum read is repeated after a disagreement, because a node may have been importing a
-block. There is no wait if the nodes are known to be at different heights."""
+block. If the nodes are known to be at different heights, it is repeated at once instead, for a block that they
+share."""
 
 HEAD_TIMEOUT = 2.0
 """Seconds for a voter to return its head."""
@@ -50,17 +51,19 @@ SPARE_NODES = 2
 """The number of extra nodes that are chosen for a quorum read, as substitutes for nodes that fail."""
 
 MAX_NAMED_PICKS = 32
-"""The most nodes that are tried for a quorum in a pool with third parties. Only a few may serve the call's lane."""
+"""The most nodes that are tried for a quorum in a pool with third parties. It is far more than a quorum needs, because
+they are chosen from the whole pool, and many may not be in the call's lane."""
 
 OUTVOTED, FAILED = "outvoted", "failed"
-"""The outcomes of a quorum read that the relay tells HAProxy in a response header: a minority has disagreed, or there
-was no quorum. In the header, an explanation for the operator follows."""
+"""The outcomes of a quorum read that the relay reports to HAProxy in a response header: a minority has disagreed, or
+there was no quorum. In the header, an explanation for the operator follows."""
 
 _CLIENT_LIMITS = ("key-quota-", "budget-", "address-")
 """The prefixes of the rule names with which HAProxy refuses a call for a client's quota or rate limit."""
 
 _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
-"""The HTTP statuses of responses that count as votes. Bitcoin nodes return 500 for a client's mistake."""
+"""The HTTP statuses with which a node's response counts as a vote in a quorum read. 500 is included, because Bitcoin
+nodes use it for ordinary errors, such as an invalid parameter."""
 
 _EVM_METHODS = ("eth_", "debug_", "trace_")
 
@@ -83,7 +86,7 @@ class _Round:
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
     """One response for each distinct vote."""
     picks: dict[str, str] = field(default_factory=dict)
-    """The value of the header `PICK` that reaches each voter, by node id."""
+    """For each node that has voted, by id, the request header's value that makes HAProxy send a call to that node."""
     refusal: HttpResponse | None = None
     """HAProxy's response, if it has refused one of the calls for a rate limit or quota."""
 
@@ -106,8 +109,8 @@ class _Round:
 
     @property
     def winner(self) -> HttpResponse | None:
-        """The response on which enough nodes agree, or None. It must also win under the pool's trust rules, so that a
-        third party cannot form a quorum just by running many nodes."""
+        """The response on which a quorum of nodes agrees, or None. In a pool with third parties, the nodes' owners and
+        trust count too, so that a volunteer cannot form a quorum just by running many nodes."""
         vote = self.members.trust.elect({node: vote for vote, nodes in self.groups.items() for node in nodes})
         if vote is None or len(self.groups[vote]) < self.needed:
             return None
@@ -181,7 +184,8 @@ async def _decide(
 ) -> tuple[_Round, BlockRef | None]:
     """Have nodes vote on a call, repeatedly if they disagree. Raises OverBudget.
 
-    Return the last round, and the newest block that the winning response may reveal to the client."""
+    Return the last round of votes, and the block that the agreed result is from, if known. For monotonic reads, the
+    client then counts as having seen that block."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
     at_latest = is_evm and reads_latest(call)
     cosmetic = differences_of("evm").cosmetic if is_evm else frozenset()
@@ -191,8 +195,8 @@ async def _decide(
     query = sender.results and sender.results.query(decision.call.method, call.params)
     new_round = partial(_Round, needed, members, cosmetic, query)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
-    # If the result may depend on old data, the nodes that keep it are added to the voters. The random choice may have
-    # missed them.
+    # The nodes for a quorum read are chosen at random, so all may be pruned. If the call may need old data, add nodes
+    # that are known to keep it.
     if query:
         having = nodes_that_have(STATE_INDEX if query.rules.state_index else query.need, query.holdings)
         picks += [pick for pick in map(named_pick, having) if pick not in picks][: needed + SPARE_NODES]
@@ -206,9 +210,10 @@ async def _decide(
         heads = await _heads(sender, decision, voters) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
             await asyncio.sleep(REPEAT_DELAY)
-        # The first repeat asks for the newest block that a quorum of nodes has. If they still disagree, one may be on a
-        # fork, so later repeats use an older block that more nodes have. That is not done in a pool with third parties,
-        # one of which could force the call to an old block by reporting a low head.
+        # When nodes disagree about `latest`, the call is repeated for a fixed height: at first, the newest block that a
+        # quorum of nodes has. If they still disagree, one may be on a fork, so later repeats use an older block that
+        # more nodes have. That is not done in a pool with third parties, one of which could force the call to an old
+        # block by reporting a low head.
         wanted = needed
         if repeat and not members.trust.owners:
             wanted = max(needed, sum(head.height >= floor for head in heads.values()))
@@ -228,8 +233,8 @@ async def _decide(
 
 
 def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> tuple[Call, list[str]] | None:
-    """Pin a call to the newest block that `needed` nodes have. Return it with those nodes, or None if that is
-    impossible."""
+    """Replace `latest` in a call with the highest block number that `needed` nodes have reached. Return the new call
+    and those nodes, or None if too few heads are known or the call does not name `latest`."""
     common = newest_common(heads.values(), needed)
     if common is None or (pinned := at_block(call, common.height)) is call:
         return None
@@ -275,7 +280,8 @@ async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> 
 async def _vote(
     sender: Sender, charge: OneCharge, body: bytes, votes: _Round, picks: Sequence[str]
 ) -> _Round:
-    """Call `votes.needed` of the nodes in `picks`, and more while they fail, are slow or disagree. Raises OverBudget."""
+    """Run one round of a quorum read: send the call to as many nodes as must agree, and to further ones while some
+    fail, are slow or disagree. `picks` selects the nodes, in order. Raises OverBudget."""
 
     async def call(pick: str) -> HttpResponse | None:
         try:
@@ -301,8 +307,8 @@ async def _vote(
                 continue
             if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
                 votes.refusal = response
-                # The client is over its rate limit or quota, so the vote ends. Only one copy of the call is charged,
-                # and the free copies must not serve the client instead.
+                # HAProxy has refused the call for the client's rate limit or quota, so the quorum read ends. Only one
+                # node's copy of the call is charged, so continuing with the others would bypass the limit.
                 break
             await _count(votes, pick, response, sender, partial(further_call, pick))
     return votes

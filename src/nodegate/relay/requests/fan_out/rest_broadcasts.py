@@ -29,28 +29,32 @@ class RestBroadcasts:
         await self._tasks.close()
 
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
-        """Send the request to the policy's number of nodes at once. Returns the first response with status 200, or else the
-        one with the lowest status; None if the request has to go to a single node."""
+        """Send a REST request to as many nodes at once as the policy says. Return the first response with status 200,
+        or else the one with the lowest status.
+
+        Return None if fewer than two nodes are up or memory is short. The caller then has the request load balanced as
+        usual."""
         assert decision.allowed is not None
         nodes = decision.allowed.nodes
         request = sender.request
         headers = {"content-type": request.headers.get("content-type", "application/json")}
         lane = Lane(self._lanes, sender, decision)
         try:
-            # Twice as many nodes are listed, so that each has a substitute if it fails.
+            # Choose twice as many nodes as the broadcast has to reach, so that there are substitutes for those that
+            # fail.
             picks = (await lane.picks(backups=False))[: 2 * nodes]
             if len(picks) == 1:
                 return None
             lane = await lane.detached(len(body), nodes)
         except (RelayRefusal, OverBudget):
-            # No node is listed, or memory is short, so the request is load balanced to a single node instead. That may
-            # still succeed, because the list of nodes may be a second old.
+            # No node seems to be up, or memory is short. Skip the broadcast, and let HAProxy load balance the request.
+            # It may still find a node, because the relay's list of nodes can be a second old.
             return None
 
         async def send_copy(pick: str) -> HttpResponse:
             try:
                 return await lane.send(pick, request.method, request.raw_path, body, headers)
-            # A lack of memory fails only this copy, and the others go on.
+            # If memory is short, only the request to this node fails. The broadcast to the other nodes continues.
             except OverBudget:
                 return error_response(HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
 
@@ -68,10 +72,11 @@ async def _send_copies(
     nodes: int,
     accepted: asyncio.Future[HttpResponse],
 ) -> HttpResponse:
-    """Send copies until `nodes` nodes have responded without a server error. Return the response with the lowest
-    status.
+    """Broadcast a request until `nodes` nodes have responded with a status below 500. Return the response with the
+    lowest status.
 
-    `accepted` is set to the first response with status 200. Until then, a node that has failed gets one more copy."""
+    `accepted` receives the first response with status 200, so that the client need not wait for the others. As long as
+    there is none, each node that fails may be retried once."""
     responses: list[HttpResponse] = []
     async with fan_out(
         send,

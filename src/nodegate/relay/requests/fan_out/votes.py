@@ -16,7 +16,8 @@ from nodegate.relay.jsonrpc import Call
 def vote_of(body: bytes | bytearray, cosmetic: Set[str] = frozenset()) -> bytes | None:
     """A digest that is equal for responses with the same meaning; None unless `body` is a JSON-RPC response.
 
-    Formatting, the order of fields, and null or `cosmetic` fields do not matter. Nor does an error's wording, if it has data."""
+    Formatting, the order of fields, and null or `cosmetic` fields do not matter. An error is compared by its `data`,
+    such as a revert reason, or by its message if it has no data."""
     try:
         response = json.loads(body, object_pairs_hook=partial(_comparable_fields, cosmetic))
         if not isinstance(response, dict) or not response.keys() & {"jsonrpc", "id"}:
@@ -31,14 +32,16 @@ def vote_of(body: bytes | bytearray, cosmetic: Set[str] = frozenset()) -> bytes 
 
 
 def _comparable_fields(cosmetic: Set[str], pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    # Duplicate keys are refused, because the client's parser may keep another of their values than this one does.
+    # A response with duplicate JSON keys gets no vote. Python keeps the last value, but the client's parser may keep
+    # the first, which the quorum would not have checked.
     if len(fields := dict(pairs)) != len(pairs):
         raise ValueError("duplicate field")
     return {name: value for name, value in fields.items() if value is not None and name not in cosmetic}
 
 
 def reads_latest(call: Call) -> bool:
-    """True if a call names `latest`, or has no parameter that could be another block or a hash."""
+    """Whether a call's result may depend on the node's head: it names `latest`, or it names no specific block or
+    hash."""
     if not isinstance(call.params, list):
         return True
     blocks = set()
@@ -51,7 +54,8 @@ def reads_latest(call: Call) -> bool:
 
 
 def newest_common(heads: Iterable[BlockRef], needed: int) -> BlockRef | None:
-    """The newest of these heads that `needed` of them have reached; None if there are too few."""
+    """Given the heads of several nodes, return the newest block that at least `needed` nodes have reached; None if
+    there are fewer heads than that."""
     ordered = sorted(heads, key=lambda head: head.height, reverse=True)
     if len(ordered) < needed:
         return None

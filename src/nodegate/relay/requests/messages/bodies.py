@@ -24,7 +24,8 @@ from nodegate.relay.memory.budget import Reservation
 CHUNK_BYTES = 65_536
 """The bytes of a body that are read, scanned or written at a time.
 
-If a node's response breaks off within the first chunk, it counts as no response at all."""
+The relay normally waits for this much of a response before passing any on. So a response that breaks off earlier can be
+handled as if the node had not responded at all."""
 
 REQUEST_BYTES = 32_768
 """The memory that is reserved for each request in flight: its task, its connection, and a small response."""
@@ -37,15 +38,16 @@ STREAM_BYTES = 6 * CHUNK_BYTES
 """The memory that is reserved for the socket buffers of a streamed response."""
 
 MAX_HELD_BYTES = 4 * 2**20
-"""How much of a response is buffered before the client gets any, so that another node's can still replace it."""
+"""The most bytes of a response that the relay buffers before it starts sending them to the client. Until then, it can
+still discard the response and retry at another node."""
 
 GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 
 MAX_INFLATION = 100
 """The highest compression ratio that is accepted, against decompression bombs. A node's JSON reaches about 10."""
 FREELY_INFLATED_BYTES = 16 * 2**20
-"""The bytes to which any body may decompress, however high its compression ratio. They are added to what the limit on
-that ratio allows."""
+"""The bytes to which any body may decompress, however high its compression ratio. Only output beyond this size counts
+against the ratio limit that guards against decompression bombs."""
 
 _FRAMING = frozenset({"content-encoding", "content-length"})
 
@@ -65,7 +67,7 @@ class HttpResponse(Struct, kw_only=True):
     """The stream with the unread part of the body; None if `body` is complete."""
     reservation: Reservation | None = None
     reserved: int = 0
-    """The bytes of `reservation` that this response holds until it is closed."""
+    """The bytes of the relay's memory budget that this response holds until it is closed."""
 
     @property
     def is_from_node(self) -> bool:
@@ -78,7 +80,8 @@ class HttpResponse(Struct, kw_only=True):
         return parse_responder(self.headers.get(ANSWERED, "")).server
 
     def plain_body(self) -> bytes:
-        """Return the body that has been read so far, decompressed up to `MAX_HELD_BYTES`."""
+        """Return the body that has been read so far. If it is compressed, return at most 4 MiB of the decompressed
+        data."""
         return inflated(self.body, MAX_HELD_BYTES) if "content-encoding" in self.headers else bytes(self.body)
 
     def __enter__(self) -> Self:
@@ -104,12 +107,12 @@ def inflated(body: bytes | bytearray, max_bytes: int) -> bytes:
 
 
 def failure(error: object) -> HttpResponse:
-    """A stand-in for an HTTP response that never arrived."""
+    """Build a 502 response with this JSON-RPC error, to stand in for a node's response that never arrived."""
     return HttpResponse(status=HTTPStatus.BAD_GATEWAY, headers={}, body=error_responses(["null"], error))
 
 
 class Read(Enum):
-    """How much of a response `receive` waits for."""
+    """How much of an HTTP response to wait for before handling it: only the headers, the body's first chunk, or all."""
 
     HEAD = auto()
     FIRST_CHUNK = auto()
@@ -147,9 +150,10 @@ async def receive(reply: Reply, reservation: Reservation, read: Read = Read.FIRS
 
 
 async def hold_back(response: HttpResponse, reservation: Reservation) -> None:
-    """Buffer more of a response, as far as `MAX_HELD_BYTES` and spare memory allow, so that it can still be replaced.
+    """Buffer up to 4 MiB of a response, if memory allows, so that the request can still be retried if the node fails
+    halfway.
 
-    Event streams and gRPC are not buffered. Raises OSError, and then closes the response."""
+    Event streams and gRPC are not buffered. If reading fails, close the response and raise OSError."""
     content = response.rest
     if content is None or response.headers.get("content-type", "").startswith(_STREAM_TYPES):
         return
@@ -173,7 +177,8 @@ async def hold_back(response: HttpResponse, reservation: Reservation) -> None:
 
 
 async def read_ahead(response: HttpResponse, reservation: Reservation, limit: int) -> None:
-    """Move the rest of a response to its body, as far as `limit` bytes and the memory budget allow. Raises OSError."""
+    """Read more of a streamed response into memory, until it is complete, exceeds `limit` bytes, or exhausts the memory
+    budget. Raises OSError."""
     while response.rest is not None and len(response.body) <= limit:
         if not reservation.try_grow(CHUNK_BYTES):
             return
@@ -190,13 +195,16 @@ def _turns(_: asyncio.AbstractEventLoop) -> asyncio.Lock:
 
 
 async def take_turn() -> None:
-    """Let other tasks run. However many large bodies there are, one chunk is handled in each iteration of the event loop."""
+    """Yield to the event loop between two chunks of a large body.
+
+    All callers share one lock, so only one of them continues per iteration of the loop. Many large bodies thus delay
+    small requests no more than one does."""
     async with _turns(asyncio.get_running_loop()):
         await asyncio.sleep(0)
 
 
 async def chunks_of(text: Buffer) -> AsyncIterator[bytes]:
-    """The text in chunks, with a turn of the event loop between them."""
+    """Yield a buffer in chunks, and let other tasks run between them."""
     for offset in range(0, len(text), CHUNK_BYTES):
         if offset:
             await take_turn()

@@ -18,8 +18,8 @@ class Range:
     first: int
     last: int
     end: str
-    """The value to send as `toBlock`. If the client gave a tag such as "latest", the tag is kept, although the head may
-    by now be beyond `last`."""
+    """The value to send as `toBlock`. It is a block number in hex, or the client's tag, such as "latest". The tag is
+    kept so that the result includes blocks that have arrived since the range was parsed."""
 
     def __len__(self) -> int:
         return self.last - self.first + 1
@@ -32,7 +32,8 @@ class Range:
 
 
 def parse_range(call: Call, head: int | None) -> Range:
-    """Parse the range of a call like eth_getLogs. Raises Malformed unless its ends are numbers or the newest block."""
+    """Parse `fromBlock` and `toBlock` of a call like eth_getLogs. A `toBlock` of `latest` or `pending` counts as the
+    height `head`. Raises Malformed if the height of either end is unknown, or the range is empty."""
     criteria = call.params[0] if isinstance(call.params, list) and call.params else None
     if not isinstance(criteria, dict):
         raise Malformed("the call has no filter")
@@ -50,7 +51,7 @@ def with_range(call: Call, part: Range) -> Call:
 
 
 def ending_at(call: Call, head: int) -> bytes | None:
-    """Return the body of a call whose range ends at `latest`, with the height `head` instead; None for other calls."""
+    """Return the call's body with `toBlock: "latest"` replaced by the height `head`; None if it has no such range."""
     try:
         requested = parse_range(call, head)
     except Malformed:

@@ -16,7 +16,8 @@ class ParsedRequest(Struct):
     decision: Decision
     body: bytes
     calls: list[Call]
-    """The JSON-RPC calls in the body. The list is empty unless the route's handler reads their arguments."""
+    """The JSON-RPC calls in the body. They are only parsed if their arguments are needed, as for caching or quorum
+    reads; otherwise the list is empty."""
 
 
 def admitted(decision: Decision, request: Request) -> Decision:

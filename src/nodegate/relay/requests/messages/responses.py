@@ -1,5 +1,6 @@
-"""Turns whatever comes back for a request into exactly one response for each of its calls. Large ones are handled in
-chunks, between which other clients are served."""
+"""Turns a node's HTTP response into exactly one JSON-RPC response per call, even if it is incomplete or out of order.
+
+A large body is handled in chunks, between which other clients are served."""
 
 from __future__ import annotations
 
@@ -33,8 +34,8 @@ MAX_BUFFERED_BYTES = 16 * 2**20
 """How much of one call's response is buffered, so that an error can replace it if its node fails halfway."""
 
 MAX_CALLS = 10_000
-"""The most JSON-RPC ids, or errors without an id, that are collected from one body. This only bounds memory: no policy
-with WebSockets allows so long a batch."""
+"""The most JSON-RPC ids, or errors without an id, that are collected from one body. It bounds the memory for a
+malformed or hostile body."""
 
 MISSING_RESPONSE = error_object(INTERNAL_ERROR, "no response to this call")
 
@@ -66,9 +67,10 @@ def _key(call_id: str | None) -> object:
 
 
 async def as_response_to(call_id: str, http: HttpResponse, reservation: Reservation) -> HttpResponse:
-    """Change an HTTP response so that it holds exactly the JSON-RPC response to one call, or else an error for it.
+    """Make an HTTP response's body a valid JSON-RPC response with the given id. If it has none, as with an HTML error
+    page, replace it with a JSON-RPC error.
 
-    A streamed or compressed response stays as it is."""
+    A streamed or compressed response is returned unchecked."""
     if http.rest is not None or "content-encoding" in http.headers:
         return http
     if not http.body.startswith(b"{") or parse_responses(http.body, [call_id]) is None:
@@ -101,15 +103,18 @@ class Responses:
         self._anonymous: list[bytes] = []
 
     async def for_call(self, call_id: str) -> AsyncIterator[bytes]:
-        """Yield the response to one call, in chunks. Raises BrokenResponse if one that is too large to buffer breaks
-        off."""
+        """Yield the response to one call, in chunks.
+
+        If the node fails halfway, a JSON-RPC error is yielded instead. But a response that is too large to buffer has
+        been partly yielded by then, so BrokenResponse is raised."""
         key = _key(call_id)
         text = bytearray()
         while not self._received[key] and (piece := await self._next()):
             text += piece.data
             if len(text) > MAX_BUFFERED_BYTES or not self._reserve(len(piece.data)):
-                # Some nodes write the id last. Nearly all keep the order of the calls, so a response without an id so
-                # far is taken to be this call's.
+                # This response is too large to buffer, so it is streamed if it belongs to the call whose turn it is. If
+                # its id has not appeared yet, assume that it does: some nodes write the id last, but nearly all keep a
+                # batch's order.
                 if _key(piece.id) == key or (piece.id is None and not piece.is_last):
                     async for chunk in self._stream(text, piece, key):
                         yield chunk
@@ -130,8 +135,8 @@ class Responses:
             yield error_responses([call_id], self._error or MISSING_RESPONSE)
 
     async def finish(self) -> list[bytes]:
-        """Read the rest of the body, so that HAProxy logs no client abort. Return the errors without an id (invalid
-        calls)."""
+        """Read the rest of the body, so that HAProxy logs no client abort. Return the JSON-RPC errors in it that have
+        no id, which is how invalid calls are refused."""
         text = bytearray()
         while piece := await self._next():
             if len(text) <= SMALL_RESPONSE_BYTES:
@@ -156,7 +161,8 @@ class Responses:
             yield piece.data
 
     async def _skip(self, piece: Piece | None) -> bytearray:
-        """Drop a response that is out of order and cannot be held until its turn. Returns the error that replaces it."""
+        """Discard a call's response that has arrived ahead of its place in the batch, and is too large to buffer.
+        Return the JSON-RPC error that the client gets for that call instead."""
         call_id = piece and piece.id
         while piece and not piece.is_last:
             piece = await self._next()
@@ -166,7 +172,8 @@ class Responses:
         if call_id is not None and self._expected[key := _key(call_id)] > 0:
             self._expected[key] -= 1
             self._received[key].append(text)
-            # An error with the id null may be meant for all calls of the request.
+            # An error with the id null may be the node's refusal of the whole batch. Keep it for the calls that get no
+            # response of their own.
             if key is None:
                 self._error = self._error or _error_in(text)
         else:

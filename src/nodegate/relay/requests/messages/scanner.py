@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 MAX_ID_BYTES = 8192
-"""The longest JSON-RPC id that the scanner recognises. The guard allows 1,024 bytes, and a node may escape each."""
+"""The longest JSON-RPC id that the scanner recognises. The guard limits a request's id to 1,024 bytes, but a node may
+echo each byte as a six-byte Unicode escape."""
 
 _IN_STRING = rb'[^"\\]*+(?:\\.[^"\\]*+)*'
 _STRING = rb'"%b"' % _IN_STRING
@@ -41,7 +42,8 @@ class Scanner:
 
     def __init__(self) -> None:
         self._depth = 0
-        """The number of open braces. Brackets do not matter."""
+        """The number of JSON objects that are open at the current position. Arrays are not counted, so 1 is the top
+        level of a call or response, even within a batch."""
         self._in_string = False
         self._id: str | None = None
         self._undecided = b""
@@ -106,8 +108,9 @@ def _end_of(pattern: re.Pattern[bytes], text: bytes | bytearray, start: int) -> 
 def response_spans(text: bytes, *, is_last: bool) -> Iterator[tuple[int, int]]:
     """Yield the start and end offsets of what look like single responses, in any excerpt of a batch's response.
 
-    This needs no scan of the text before the excerpt. But the caller has to parse each span, because objects in an
-    array within a result may look alike."""
+    It only searches for `[` or `,` followed by an object that starts with a JSON-RPC field. An object nested in a
+    result can match too, so the caller must parse each span. `is_last` means that the excerpt includes the body's
+    end."""
     start = None
     for match in _RESPONSE_START.finditer(text):
         if start is not None:

@@ -1,12 +1,11 @@
-"""Finds out whether a pruned node's result only looks incomplete, so that recent data needs no archive node.
+"""Checks whether an empty part of a pruned node's result is really empty, which saves a retry at an archive node.
 
 There are two cases:
 
-- An IOTA transaction has no events. A node returns the same empty list for a transaction that it has pruned, so it is
-  asked whether it has the transaction.
-- An IOTA object has no display (metadata that belongs to its type). Its type may have none, or the display may be older
-  than the node's index. An archive node is asked once for each type. The question concerns only the past, so that node
-  may be behind."""
+- An IOTA transaction's list of events is empty. A node returns the same for a transaction that it has pruned, so the
+  relay asks it whether it still has the transaction.
+- An IOTA object has no display (metadata that belongs to its type). Either the type has none, or it was defined before
+  the node's index begins. The relay asks an archive node, and remembers the result for that type."""
 
 from __future__ import annotations
 
@@ -45,7 +44,7 @@ class Doubts:
         """Check with further calls whether a pruned node's response only looks incomplete, such as an empty list of
         events. If so, return `gaps` without the suspicion of pruning; otherwise return it unchanged.
 
-        - `node`: sends a call that is routed like the original one.
+        - `node`: sends a call to the same lane as the client's call.
         - `archive`: sends a call to a node whose index reaches back furthest."""
         if gaps.node_has_data or gaps.pruned or gaps.undated or is_error(response):
             return gaps
@@ -58,8 +57,10 @@ class Doubts:
         return Gaps(unfound=gaps.unfound) if is_right else gaps
 
     async def _are_plain(self, query: Query, response: bytes, node: Fetch, archive: Fetch | None) -> bool:
-        """Whether the objects with empty metadata (IOTA's display) in a response are all of types that really have
-        none. Otherwise the node may have pruned it. An archive node is asked about unknown types."""
+        """Whether every object that lacks its type's metadata (IOTA's display) in this response is of a type that has
+        none. If so, the node has not merely pruned the metadata.
+
+        For a type that was not checked recently, this asks an archive node."""
         entries = query.rules.type_entries
         if entries is None or not (types := types_without_entry(entries, response)):
             return False

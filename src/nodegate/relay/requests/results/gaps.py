@@ -1,7 +1,8 @@
 """Finds out whether a pruned or lagging node's response lacks data, so that another node should be asked. Pure.
 
-Most missing data shows in the response, as text that the policy lists for the method. But a list that is cut off where
-the node's history begins looks complete. Such a result is *in doubt*, unless the node is known to keep the old data."""
+Most missing data shows in the response, as an error or as a string that the method's policy names. But a list that is
+cut off where the node's history begins looks complete. Such a result is *in doubt*, unless the node is known to keep
+the old data."""
 
 from __future__ import annotations
 
@@ -59,8 +60,8 @@ class Gaps(NamedTuple):
     pruned: int = 0
     """The number of parts of the result that the response shows to be pruned."""
     undated: int = 0
-    """The number of the result's items, such as transactions, that lack a block height. Either the node has pruned it,
-    or they are not in a block yet."""
+    """The number of the result's items, such as transactions, that lack a block height. Either the node has pruned the
+    data on which block they are in, or they are not in a block yet."""
     is_in_doubt: bool = False
     """Whether the result may be incomplete without any sign of it, like a list that is cut off where
     the node's history begins."""
@@ -159,8 +160,8 @@ class Query(NamedTuple):
 
     @property
     def listing_need(self) -> Need:
-        """The data that a node needs in order to list all items of the result. Without it, items are silently
-        absent."""
+        """The kinds of old data, usually indexes, that a node must keep in order to find all items for this call's
+        list. A node without them returns a shorter list, and no error."""
         if not self.rules.history or self.rules.cursor_is_height:
             return self.need
         return self.need._replace(data=(Data.INDEXES,))
@@ -176,7 +177,8 @@ class Query(NamedTuple):
     def begins_early(self) -> bool:
         """Whether the call asks for a page, oldest items first, whose beginning some node may have pruned.
 
-        That is not so if the page's cursor is an item's id: a node that knows the id has everything after it."""
+        That applies to a first page, and to a cursor that is an old block height. A cursor that is an item's id is
+        safe, because a node that knows that item also has all later ones."""
         if not self.rules.cursor or self.is_descending:
             return False
         if self.rules.cursor_is_height:
@@ -193,10 +195,10 @@ class Query(NamedTuple):
         return not self.rules.last_page or bool(_matches((self.rules.last_page,), text))
 
     def is_unproven(self, earlier: Gaps, server: str, text: bytes) -> bool:
-        """Whether a third party may have made up the items that it returns after another node has not found them.
+        """Whether a third party's result looks fabricated: another node has not found the requested items, although the
+        result places all of them in recent blocks that no node has pruned.
 
-        That is suspected if all of them are too recent for any node to have pruned, so that the first node should have
-        had them too."""
+        `earlier` describes the other node's response, and `text` is the response from `server`."""
         is_trusted = self.holdings.get(server, Holdings()).claim is Claim.TRUSTED
         is_lookup = self.rules.is_dated and not self.rules.cursor and earlier.reason is RetryReason.BEHIND
         if is_trusted or not is_lookup or not (items := result_items(text)):
@@ -212,14 +214,14 @@ class Query(NamedTuple):
 
         def covers(own: Gaps, other: Gaps) -> bool:
             if len(counting) > 1 and (own.kind, own.missing) <= (other.kind, other.missing):
-                # Nodes with the needed history have responded more than once, for example after catching up. So it is
-                # enough that this response lacks no more items than the other one.
+                # Nodes that keep the needed history have responded at least twice. To bound the retries, their response
+                # is now accepted if it lacks no more items than the other response, even if they are different items.
                 return True
             if own.kind is not ResponseKind.NOT_FOUND:
                 return set(own.unfound) <= set(other.unfound)
-            # The node with the needed history has responded "not found". For a list, the search goes on, because the
-            # error does not say which item is missing. A single item can only be too new for that node, so the search
-            # ends, unless the other node has returned a page or a partly pruned result.
+            # A node that keeps the needed history has responded "not found". If the call asks for several items, keep
+            # retrying, because the error does not say which is missing. For a single item, stop, unless another node
+            # has returned a page or a partly pruned result, which a further attempt may complete.
             return not is_list and (
                 other.kind is ResponseKind.NOT_FOUND or not (other.pruned or self.rules.cursor)
             )
@@ -241,7 +243,8 @@ class Query(NamedTuple):
     def _is_kept_by_all(self, height: Any) -> bool:
         """Whether every node still has the block at this height.
 
-        An unusual spelling of a number counts as not kept, because a node may read it as an old height."""
+        `height` is a client's argument. Anything but plain decimal digits gives False, to be safe: a node may parse it
+        as an old height."""
         return _HEIGHT.fullmatch(str(height)) is not None and int(height) >= kept_by_all(self.heights)
 
     def _gaps_of_result(self, text: bytes, *, is_whole: bool) -> Gaps:
@@ -264,8 +267,8 @@ class Query(NamedTuple):
 
     def _count_undated(self, text: bytes) -> int:
         are_dated = [self.rules.height_field in item for item in result_items(text)]
-        # Items without a block height at the newest end of a page are not counted. They are not pruned, but too new to
-        # be in a block.
+        # An item without a block height normally counts as partly pruned. Skip such items at the newest end of a page,
+        # because those are just not in a block yet.
         if self.rules.cursor and any(are_dated):
             newest_first = are_dated if self.is_descending else are_dated[::-1]
             are_dated = newest_first[newest_first.index(True) :]
@@ -273,8 +276,8 @@ class Query(NamedTuple):
 
     def _is_page_in_doubt(self, text: bytes) -> bool:
         rules = self.rules
-        # Only a paginated listing can be cut off silently. If the call names a block or transaction, a node that has
-        # pruned it returns an error instead.
+        # Only a paginated list can be cut short by pruning without an error. Even that cannot happen if the call is
+        # about a specific block or transaction: a node that has pruned it returns an error.
         if not rules.cursor or self.since:
             return False
         is_last = self.is_last_page(text)
@@ -287,8 +290,8 @@ class Query(NamedTuple):
         return is_last and (self.begins_early or self._ends_early(text))
 
     def _ends_early(self, text: bytes) -> bool:
-        """Whether an ascending page of blocks ends far before the pool's head. For a last page, that reveals missing
-        blocks even if the probes have not noticed the node's pruning."""
+        """Whether an ascending page of blocks ends far before the pool's head. If the node has marked that page as the
+        last one, it must lack blocks, even if the probes have not noticed."""
         end = int(self._cursor) + len(_matches((f'"{self.rules.height_field}":',), text))
         return bool(self.rules.height_field) and end + MAX_LAG_BLOCKS < (self.heights.head or 0)
 
@@ -296,11 +299,12 @@ class Query(NamedTuple):
 def kept_by_all(heights: Heights) -> int:
     """Return the lowest height that every node of the pool can be assumed to have.
 
-    Nodes go on pruning between two probes, so only the newer half of the blocks that they all had is safe."""
+    Nodes keep pruning between probes, so this leaves a margin of half the range. If all had blocks 1,000 to 2,000 when
+    they were probed, it returns 1,500."""
     if heights.head is None:
         return ALL_BLOCKS
-    # This is the oldest block that all nodes had when they were probed. A 0 may mean "unknown", so the head is
-    # used instead.
+    # Start from the oldest block that all nodes had when they were probed. If that is 0, which may mean "unknown",
+    # assume only that they have the head.
     common = heights.blocks.old or heights.head
     return common + max(0, heights.head - common) // 2
 
@@ -323,7 +327,7 @@ def _matches(texts: Sequence[str], response: bytes) -> tuple[bytes, ...]:
 
 @lru_cache(maxsize=256)
 def _pattern(text: str) -> re.Pattern[bytes]:
-    """Compile a policy's search text, in which `*` stands for any part of a JSON string.
+    """Compile a string that the policy searches for in responses. `*` in it matches any characters except a quote.
 
-    Spaces may follow colons and commas, because a proxy in front of a node may reformat its responses."""
+    The pattern allows spaces after colons and commas, because a proxy in front of a node may reformat the JSON."""
     return re.compile(b"".join(_SPELLINGS.get(char) or re.escape(char.encode()) for char in text))

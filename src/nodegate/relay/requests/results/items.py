@@ -10,7 +10,7 @@ from nodegate.haproxy.contract.result_rules import TypeEntries
 Item = dict[str, Raw]
 
 _WRAPPER = "data"
-"""The field of a page that holds its items, and of an item that holds its content."""
+"""The JSON field in which a result may wrap its payload, twice for a paginated one: `{"data": [{"data": {...}}]}`."""
 
 _OBJECTS = msgspec.json.Decoder(Item | list[Item])
 

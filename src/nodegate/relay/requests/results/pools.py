@@ -17,8 +17,8 @@ from nodegate.relay.requests.results.gaps import Query
 
 
 class Pools(Guards):
-    """The guard for each pool's policy, together with each pool's list of nodes and its checker of
-    results that look incomplete."""
+    """What the relay keeps for each pool: the guard with its policy, its nodes, and what has been learnt about which
+    empty results are not due to pruning."""
 
     def __init__(self, paths: Paths) -> None:
         super().__init__(paths.map_file(GUARD))

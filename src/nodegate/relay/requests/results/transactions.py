@@ -1,7 +1,8 @@
-"""Completes the result of a submitted transaction, as the key `fill` of its method's policy describes.
+"""Completes a node's result for a submitted transaction, as the policy's key `fill` configures.
 
-An IOTA node that already knew the transaction omits some fields, such as the balance changes. A node that cannot derive
-those fields yet returns an error instead, although the transaction has been executed."""
+An IOTA node that already knew the transaction omits some fields, such as the balance changes, so the relay looks them
+up. A node that cannot compute them yet returns an error, although the transaction was executed. The relay then submits
+it again."""
 
 from __future__ import annotations
 
@@ -34,10 +35,11 @@ could not return yet."""
 
 
 async def resend_executed(rule: FillRule, call: Call, fetch: Fetch) -> bytes | None:
-    """Send an executed transaction again until a node returns its result. Return that response, or None.
+    """Submit a transaction again after it was executed but the node returned an error instead of its result. Return the
+    first response with a result, or None.
 
-    The same transaction takes effect only once. The last attempt asks for none of the derived fields, so that even a
-    node that stays behind can serve it."""
+    That is safe, because a transaction takes effect only once. The last attempt turns off optional fields such as
+    balance changes, which a lagging node cannot compute."""
     params = copy.deepcopy(call.params)
     if isinstance(options := argument(params, rule.options), dict):
         options |= dict.fromkeys(rule.fields, False)
@@ -49,9 +51,10 @@ async def resend_executed(rule: FillRule, call: Call, fetch: Fetch) -> bytes | N
 
 
 async def with_missing_fields(rule: FillRule, params: Any, response: bytes, fetch: Fetch) -> bytes | None:
-    """Look up the fields that the call's options ask for but its result lacks, and return the response with them.
+    """Add the fields that a submitted transaction's result lacks although the client has requested them, such as
+    balance changes, by looking the transaction up.
 
-    Return None if no field is missing, or none can be added."""
+    Return the completed response, or None if nothing was added."""
     options = argument(params, rule.options)
     envelope = fields_of(response)
     result = fields_of(envelope.get("result", b""))
@@ -72,9 +75,8 @@ async def with_missing_fields(rule: FillRule, params: Any, response: bytes, fetc
 
 
 async def _look_up(call: bytes, fetch: Fetch) -> dict[str, Raw]:
-    """Repeat the lookup of a transaction until it has a result, and return the result's fields; none after a timeout.
-
-    The network has accepted the transaction, but no node may have executed it yet."""
+    """Poll for a just submitted transaction until a node has executed it, and return the fields of the result. Return
+    an empty dict after a timeout or a failed call."""
     with suppress(TimeoutError):
         async with asyncio.timeout(FILL_TIMEOUT):
             while (response := await fetch(call)) is not None:

@@ -1,4 +1,4 @@
-"""The executor's decisions: whether an attempt is accepted, and whether another one may follow. Pure."""
+"""Decides for the relay's retry loop whether a node's response is accepted, and whether a retry is allowed. Pure."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
 MAX_SENDS = 6
 """The most attempts that the relay makes for one request. The pool's setting `retries` usually ends them sooner.
 
-Retries for which `relay.routing` has chosen a specific node do not count, because it applies its own limits to them."""
+A retry that the routing code directs to one specific node, such as one that has caught up, does not count. That code
+has its own limits."""
 
 STALL_SECONDS = 1.0
-"""An attempt has stalled if it takes at least this long, and then loses its connection."""
+"""Seconds after which an attempt that ends in a lost connection counts as a stall: the request may have frozen or
+crashed the node. Fewer retries are allowed after stalls than after quick failures."""
 MAX_STALLS = 2
-"""The stalled attempts after which a request is given up, because it may be what freezes or crashes the nodes."""
+"""The number of attempts that may hang and then lose their connection before the relay stops retrying. The request
+itself may be what freezes or crashes the nodes."""
 
 UNAVAILABLE_STATUSES = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
 
@@ -31,11 +34,13 @@ _DOUBTFUL = frozenset(
 )
 """The failures after which the node may nevertheless have accepted a transaction.
 
-The reason `ELSEWHERE` is among them, because in a pool with third parties it also covers a node's status 503."""
+`ELSEWHERE`, an HTTP status that the method's policy retries, is included. In a pool with third parties it also covers a
+node's 503, which does not prove that the node has dropped the transaction."""
 
 
 class Rejection(Struct, frozen=True):
-    """The finding that an attempt's response should be discarded, with what the next attempt needs to know."""
+    """The decision to discard a node's response and retry: which nodes have failed so far, and where to send the
+    retry."""
 
     attempts: tuple[Attempt, ...] = ()
     """The server and the reason of each failed attempt so far, including this one. Empty if it is unknown which server
@@ -52,10 +57,12 @@ class Rejection(Struct, frozen=True):
 def rejection_of(
     status: int, headers: Mapping[str, str], found: RetryReason | None, *, is_unbuffered: bool
 ) -> Rejection | None:
-    """Return the rejection of a response, or None if it is accepted. HAProxy has already checked its beginning.
+    """Decide whether a response calls for a retry. Return the failed attempts and the hints for the next one, or None
+    if the response is accepted. HAProxy reports in a header if it has found a fault in the response's beginning.
 
-    - `found`: the fault that the executor has found in the whole response, if any.
-    - `is_unbuffered`: the request exceeds HAProxy's buffer, so HAProxy could not retry it by itself."""
+    - `found`: the fault that the relay has found in the whole response, if any.
+    - `is_unbuffered`: the request exceeds HAProxy's buffer. HAProxy cannot retry it, so status 502 or 503 counts
+      too."""
     if tried := headers.get(TRIED):
         return Rejection(parse_attempts(tried), parse_advice(tried))
     if is_unbuffered and status in UNAVAILABLE_STATUSES and headers.get(RULE) not in _POOL_WIDE_RULES:
@@ -72,7 +79,8 @@ def rejection_of(
 
 
 class Spent(Struct, frozen=True):
-    """How much a request has used of its limits on attempts, stalls and time."""
+    """What a request's failed attempts have used so far, for its retry limits: their number, how many of them hung
+    before losing the connection, and the elapsed time."""
 
     sends: int = 0
     stalls: int = 0

@@ -22,8 +22,8 @@ MAX_PARSED_BYTES = 4 * 2**20
 class BatchWriter:
     """Writes the JSON array of a batch's responses to the client.
 
-    Libraries retry after status 429, which is safe only if no call was executed. So the status is not sent until a call
-    has been allowed, or the batch ends."""
+    The HTTP status is 429 only if every call was rate limited, because client libraries then resend the whole batch. So
+    rate limit errors are held back until another response arrives or the batch ends."""
 
     def __init__(self, request: Request) -> None:
         self.body = BodyWriter(request, RESPONSE_HEADERS)
@@ -38,7 +38,8 @@ class BatchWriter:
         self._retry_after = max(self._retry_after, seconds)
 
     async def add(self, text: Buffer) -> None:
-        """Add a response, the beginning of one, or several with commas between them."""
+        """Append to the batch's JSON array: one call's response, its first chunk, or several comma-separated
+        responses."""
         before = self._rate_limited
         self._rate_limited = []
         for each in (*before, text):
@@ -71,8 +72,8 @@ class NodePart:
     """A part of a batch whose responses come from one HTTP response of a node.
 
     - `ids`: the ids of the part's calls, in order.
-    - `on_streamed`: gets the index and a copy of each streamed response that fits into the cache and the memory
-      budget."""
+    - `on_streamed`: a callback for caching, used if the HTTP response is streamed. It gets each call's index and
+      response, unless that response is too large for the cache or for the memory budget."""
 
     def __init__(
         self,
@@ -82,7 +83,8 @@ class NodePart:
         on_streamed: Callable[[int, bytearray], Awaitable[None]] | None = None,
     ) -> None:
         self.parsed: list[Response] | None = None
-        """The calls' responses, if all are present and in memory. Otherwise it is None, and they are streamed."""
+        """The parsed response to each call. None if the node's response is too large, is still arriving or lacks a
+        call; it is then scanned chunk by chunk instead."""
         if http.rest is None and len(http.body) <= MAX_PARSED_BYTES:
             self.parsed = parse_responses(http.body, ids)
         self._stream = Responses(http, ids, reservation) if self.parsed is None else None

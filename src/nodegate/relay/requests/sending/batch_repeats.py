@@ -1,4 +1,4 @@
-"""Gives each call of a batch the outcome that it would have alone.
+"""Retries the individual calls of a batch that have failed, so that they fail over like single calls.
 
 HAProxy checks only the beginning of a response, and retries a batch as a whole. So the relay sends the calls again
 whose responses still lack something, and puts the new responses in their places.
@@ -43,13 +43,14 @@ MAX_LACKING_BYTES = 16_384
 because errors and empty results are short."""
 
 MAX_WAITING_BYTES = 4 * CHUNK_BYTES
-"""How much of a batch's response is buffered after a failed call, so that further ones can be repeated with it."""
+"""The bytes of a batch's response that the relay reads past a failed call before retrying it. Other failed calls found
+in them can then share one retry request."""
 
 MAX_TOGETHER = 50
 """The most calls that are repeated in one batch. It is small enough for HAProxy to check all their responses."""
 
 MAX_CONCURRENT = 8
-"""The most requests in flight that repeat calls of one batch."""
+"""The most concurrent requests with which the relay retries the failed calls of one batch."""
 
 _MARGIN_BYTES = 1024
 """HAProxy searches only the beginning of a response for errors. The relay checks this many bytes at the end of that
@@ -77,23 +78,25 @@ def has_retried_calls(attempts: Sequence[Attempt]) -> bool:
 
 
 def checked_bytes(body: bytes, allowed: AllowedCall, attempts: Sequence[Attempt]) -> int:
-    """Return how many leading bytes of a batch's response HAProxy has checked, so that their calls need no repeat."""
+    """Return the number of leading bytes of a batch's response that the relay need not search for failed calls, because
+    HAProxy has already done so."""
     has_seen_request = len(body) <= MAX_BUFFERED_BODY_BYTES and allowed.batch_size <= MAX_PART_CALLS
-    # The relay checks the whole response if HAProxy could not retry the batch, because it is too large or reads pending
-    # state. It also does after a retry for a failed call, because the last node may lack other results.
+    # Normally the relay skips the beginning of a batch's response, which HAProxy has checked. It checks everything if
+    # HAProxy could not retry the batch, because it is too large or reads pending state. It also does if the batch has
+    # moved to another node for one failed call, because other calls may have failed there.
     if not has_seen_request or allowed.newest_block == PENDING_BLOCK or has_retried_calls(attempts):
         return 0
     return INSPECTED_BYTES - _MARGIN_BYTES
 
 
 def decision_for_part(decision: Decision, count: int) -> Decision:
-    """Derive the decision for repeating `count` calls from that of their batch. They are free, and may go to any
-    node."""
+    """Adapt the guard's decision on a batch for a retry of `count` of its calls. The retry costs nothing, bypasses the
+    head cache, and may leave the client's sticky node even if it reads pending state."""
     allowed = decision.allowed
     assert allowed is not None
     newest = ANY_BLOCK if allowed.newest_block == PENDING_BLOCK else allowed.newest_block
-    # The size is at least 2 even if one call is repeated. With 1, HAProxy would assume that the call has the method
-    # named in the original batch's decision, which may be another.
+    # Declare a batch of at least 2, even if only one call is retried. The guard's decision names just one method for
+    # the whole batch, and with a size of 1, HAProxy would assume that the retried call has that method.
     allowed = replace(allowed, batch_size=max(2, count), newest_block=newest)
     return replace(decision, allowed=allowed).uncached().without_cost().as_second_trip()
 
@@ -137,7 +140,8 @@ class BatchCalls:
         self._resources = ExitStack()
 
     async def completed(self, response: HttpResponse) -> HttpResponse:
-        """Return the response with its failed calls repeated. A changed response is not compressed. Raises OSError."""
+        """Retry the calls that have failed in a batch's response, and return it with their new responses in place. If
+        it has to be rewritten, it is returned uncompressed. Raises OSError."""
         is_whole = response.rest is None
         try:
             if not await self._needs_repeats(response):
@@ -161,9 +165,11 @@ class BatchCalls:
         return result
 
     async def _needs_repeats(self, response: HttpResponse) -> bool:
-        """Whether any call in the response may have failed. That includes a response whose rest is still arriving."""
+        """Whether any call in the response may have failed. If the response is still arriving, that cannot be ruled
+        out, so the result is True."""
         is_plain = response.rest is None and "content-encoding" not in response.headers
-        # Most batches are so small that HAProxy has checked their whole response.
+        # HAProxy has already searched the beginning of the response for failed calls. For most batches, that is all of
+        # it.
         if is_plain and len(response.body) <= self._checked_bytes:
             return False
         start = HttpResponse(status=response.status, headers=response.headers, body=response.body)
@@ -177,11 +183,13 @@ class BatchCalls:
         return False
 
     async def _parts(self, response: HttpResponse) -> AsyncIterator[list[bytes | _Lacking]]:
-        """Yield the response chunk by chunk, split into text that stays and calls that have failed. Raises OSError."""
+        """For each chunk of a batch's response, yield its contents in order: bytes to pass on unchanged, and an object
+        in place of each failed call that should be retried. Raises OSError."""
         text = b""
-        # `offset` is the position of `text` in the whole response.
+        # The position, within the batch's whole response, of the first byte that is still buffered.
         offset = 0
-        # Each id is repeated only once, so that a node cannot cause more repeats by responding twice.
+        # The ids of the calls already marked for a retry. A node cannot cause extra retries by sending duplicate
+        # responses.
         repeated: set[str] = set()
         async for chunk in plain_chunks(response, with_end=True):
             text += chunk
@@ -194,7 +202,8 @@ class BatchCalls:
                     repeated.add(lacking.id)
                     parts += [text[done:start], lacking]
                     done = end
-            # The end of the text is kept, because a failed call's response may continue in the next chunk.
+            # Hold the last bytes back until the next chunk arrives, because they may be the start of a failed call's
+            # response.
             passed = max(done, len(text) - MAX_LACKING_BYTES) if chunk else len(text)
             yield [*parts, text[done:passed]]
             offset += passed
@@ -216,14 +225,15 @@ class BatchCalls:
         is_fault = reading.outcome.is_fault and not reading.is_throttling
         if not is_fault and not self._guard.is_miss(method, text):
             return None
-        # After an error, the repeat avoids this node. After a `null` it does not, because only `relay.routing` knows
-        # whether the node should have had the data.
+        # If the call has returned an error, its retry excludes this node. If it has returned `null`, which may be
+        # correct, the retry is routed like a new call, and the usual failover decides whether to ask another node.
         is_error = is_fault and reading.error_class is not None
         return _Lacking(own_id, call, text, RetryReason(reading.outcome) if is_error else None)
 
     @cached_property
     def _calls(self) -> dict[object, tuple[str, bytes]]:
-        """The id and the text of each call, by normalised id. Calls that share an id are left out."""
+        """The batch's calls as (id, JSON), by normalised id. Calls that share an id are left out and never retried
+        singly, because their responses cannot be distinguished."""
         ids = [str(each, "utf-8") for each in batch_ids(self._body) or ()]
         counts = Counter(map(id_key, ids))
         calls = zip(ids, call_texts(self._body), strict=False)
@@ -237,7 +247,8 @@ class BatchCalls:
             size += sum(len(each.text if isinstance(each, _Lacking) else each) for each in parts)
             has_lacking = any(isinstance(each, _Lacking) for each in waiting)
             if has_lacking:
-                # The results now come from several nodes, so the persistent cache must not credit one node with them.
+                # Remove the header that names the responding node, because retried calls may be served by others. The
+                # persistent cache would otherwise record the wrong source for their results.
                 headers.popall(SOURCE, None)
             if not has_lacking or size >= MAX_WAITING_BYTES:
                 async for chunk in self._with_repeats(waiting):
@@ -292,9 +303,10 @@ class BatchCalls:
 
 
 def _is_outcome(response: HttpResponse) -> bool:
-    """Whether a repeat's response should replace the call's old one. It does not if the repeat failed or was refused.
+    """Whether the response to a retry of a batch's calls should replace their original responses.
 
-    The refusal that no node has the needed block does replace it: the call would get that error alone, too."""
+    A node's JSON response does. An error from HAProxy does not, except "no node has the needed block", which the call
+    would also get outside a batch."""
     if rule := response.headers.get(RULE):
         return rule == "block-unavailable"
     return response.status not in _NO_RESPONSE_STATUSES and response.body.lstrip().startswith((b"{", b"["))

@@ -1,6 +1,6 @@
 """Supports handlers that choose nodes themselves: lists a lane's nodes, and charges the client for only one call.
 
-A *pick* is a value of the header `PICK`, with which the relay has HAProxy send a call to one given node."""
+A *pick* is the value of a request header with which the relay makes HAProxy send a call to one given node."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ class Lanes:
     async def picks(
         self, sender: Sender, decision: Decision, seed: int, *, backups: bool = True
     ) -> list[str]:
-        """Return a value of the header `PICK` for each node in the decision's lane, best node first. Raises OverBudget.
+        """List the nodes of a call's lane, in order of preference. Each is given as the header value that makes HAProxy
+        send a request to that node. Raises OverBudget.
 
         - `seed`: orders equally good nodes.
         - `backups`: if false, backup nodes are left out while there are other nodes."""
@@ -55,10 +56,10 @@ class Lanes:
 
 
 async def _picks_of_old_worker(sender: Sender, decision: Decision, seed: int, *, backups: bool) -> list[str]:
-    """List a lane's nodes through an HAProxy of an earlier release, which may still run during an upgrade.
+    """List a lane's nodes if HAProxy still runs an older nodegate's configuration, as during an upgrade.
 
-    Release 0.6.0 names them only when it refuses a call for a position beyond the last node. Release 0.5.0 only counts
-    them, so they are chosen by position."""
+    That has no query for the list, so this sends a request for the lane's millionth node. In its refusal, release 0.6.0
+    names the nodes. Release 0.5.0 only gives their number, so they are then addressed by position."""
 
     def by_position(position: int) -> str:
         return f"{seed} {position}" if backups else f"{seed} {position} primary"
@@ -83,15 +84,15 @@ class OneCharge:
         self._lacks_receipt = False
 
     async def send(self, call: Callable[[Decision], Awaitable[HttpResponse]]) -> HttpResponse:
-        """Send one copy of the request by running `call` with the guard's decision. The decision has a cost only if no
-        other copy has been charged."""
+        """Send the client's request to one of several nodes, by running `call` with the guard's decision. The
+        decision's cost is set to zero unless this is the first request, so that the client pays once."""
         if not self._is_due:
             return await call(self.free)
         self._is_due = False
         try:
             response = await call(self._decision)
-        # The API key's charge arrives in a response header. If the call fails, or is cancelled because another node was
-        # faster, `settle` has to add the charge instead.
+        # HAProxy reports what to charge the API key in a response header. This call has failed or was cancelled, so
+        # there is no such header. Remember to charge the key when the client's request ends.
         except BaseException:
             self._lacks_receipt = True
             raise

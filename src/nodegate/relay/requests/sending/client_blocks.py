@@ -25,7 +25,8 @@ async def fetch_block(
 ) -> BlockRef | None:
     """Fetch the height and hash of the block with this number or tag; None without a result. Raises OverBudget.
 
-    The call is free of charge, and uses the decision's lane. `node` has the headers that choose a node, if any."""
+    The call is free of charge, and goes to the same lane as the client's request. `node` has the headers that choose a
+    node, if any."""
     body = encode_call("eth_getBlockByNumber", [name, False])
     try:
         response = await sender.fetch(body, decision.without_cost(), node)
@@ -35,14 +36,16 @@ async def fetch_block(
 
 
 async def block_in_response(sender: Sender, response: HttpResponse) -> BlockRef | None:
-    """Return the block that a response's result is or belongs to, if any. Raises OverBudget."""
+    """Return the height and hash of the block in a response, or of the block that contains its transaction, receipt or
+    logs. Return None for any other result. Raises OverBudget."""
     with sender.reservation.budget.reserve(sender.reservation.client) as parsed:
         await parsed.grow(parsed_size(response.body))
         return block_in(await offload(len(response.body), json_field, response.body, "result"))
 
 
 def block_in(result: object) -> BlockRef | None:
-    """The block that a result is, or belongs to; for a list of logs or receipts, that of the last one."""
+    """Return the height and hash of a block, or of the block that contains a transaction, receipt or log. For a list,
+    use its last item. Return None if the result names no block."""
     if isinstance(result, list) and result:
         result = result[-1]
     if not isinstance(result, dict):

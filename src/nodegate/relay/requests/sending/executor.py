@@ -1,9 +1,9 @@
 """The executor, which is the relay's retry loop: sends a request through HAProxy until a response is acceptable. All
 attempts share one deadline, and the client is charged once.
 
-For each attempt, HAProxy has `relay.routing` select the node, and checks the beginning of the response. The executor
-has the whole request and sees the whole response. It alone repeats an attempt whose response is rejected; HAProxy only
-retries lost connections, and hedges. See docs/decisions/failover.md."""
+HAProxy sees only the beginning of each response, and marks one that it finds faulty. The executor sees the whole
+response, and makes the retry for a fault that either has found. HAProxy itself only retries lost connections, and sends
+hedged requests. See docs/decisions/failover.md."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ from nodegate.relay.requests.sending.job import (
 from nodegate.relay.requests.sending.judge import GapJudge
 
 NO_BLOCK = "block-unavailable"
-"""The rule with which HAProxy refuses a call if no node has the block that the call needs."""
+"""The reason with which HAProxy refuses a call if no node has the block that the call needs."""
 
 
 class _Outcome(NamedTuple):
-    """The judged result of one attempt."""
+    """The result of sending a request to one node: its response, and whether that calls for a retry."""
 
     response: HttpResponse | None
     """The response, or None if the connection was lost."""
@@ -72,7 +72,8 @@ class Executor:
         self.bill = bill
         self.guard = guard
         self.waited_ms = 0
-        """How long the client's request has waited for nodes to catch up, including this job's attempts."""
+        """Milliseconds that the client's request has waited so far for lagging nodes to catch up, over all its
+        attempts."""
         self._has_receipt = False
         self._returned_decision = ""
 
@@ -83,11 +84,13 @@ class Executor:
         judge: GapJudge | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> tuple[HttpResponse, Gaps | None]:
-        """Send a request until a response is acceptable, or no retry is left. Return the best response, and what it
-        lacks. Raises OverBudget, and OSError if there is no usable response.
+        """Send a request until a response is acceptable, or no retry is left. Return the response for the client, and
+        which data it lacks, if that was checked. Raises OverBudget, and OSError if there is no usable response.
 
-        - `advice`: may give the height at which the first attempt's log range ends, instead of `latest`.
-        - `judge`: checks each result for missing data."""
+        - `advice`: routing hints. For eth_getLogs, they may give a height that replaces `toBlock: "latest"` in the
+          first attempt.
+        - `judge`: checks each result for missing data. With it, the most complete response is returned, not just the
+          last."""
         started = clock()
         spent = Spent()
         self.waited_ms = job.waited_ms
@@ -123,7 +126,7 @@ class Executor:
         return job.decision or decision_in(self._returned_decision)
 
     async def _attempt(self, job: Job, judge: GapJudge | None) -> _Outcome:
-        """Send the job once, and judge its response."""
+        """Send the request through HAProxy once, and check whether its response calls for a retry."""
         fields = [*job.fields, *decision_header(job.decision).items(), (WAITED, str(self.waited_ms))]
         try:
             reply = await self.gateway.request(job.method, job.target, fields, job.body, reuse=job.reuse)
@@ -151,9 +154,11 @@ class Executor:
         return _Outcome(response, rejection, gaps)
 
     def _repeat(self, job: Job, rejection: Rejection, spent: Spent, judge: GapJudge | None) -> Job | None:
-        """Return the job for the next attempt, or None if the request must not be sent again."""
-        # A request that the relay has sent without a decision is retried only if HAProxy names the node that failed.
-        # Otherwise HAProxy may have passed it back to the relay, which has then made the retries already.
+        """Build the request for a retry. Return None if the retry limits are reached, or if it is a write that cannot
+        safely be sent twice."""
+        # If the relay has left a request's validation to HAProxy, HAProxy may have passed it to another of the relay's
+        # handlers, which makes its own retries. To avoid multiplying them, such a request is retried here only if
+        # HAProxy names a node that has failed.
         decision = self.decision_for(job) if rejection.attempts else job.decision
         if decision is None or decision.allowed is None:
             return None
@@ -177,8 +182,8 @@ class Executor:
     def _without_cost(self, job: Job, headers: dict[str, str]) -> Job:
         """Return the request for a retry: with these headers added, and marked so that the client is not charged twice.
 
-        An API key is only charged through a response from HAProxy. If no attempt has had a response yet, the retry is
-        still charged to the key, but not to the rate limits."""
+        The relay learns what to charge an API key from HAProxy's response. So if no attempt has had a response, the key
+        has not paid yet, and the retry is exempt only from the rate limits."""
         decision = job.decision
         if decision is None:
             headers[CHARGED] = receipts.CHARGED
@@ -203,8 +208,9 @@ def _is_futile(last: _Outcome, best: _Outcome, advice: Advice, judge: GapJudge |
 def _is_better(last: _Outcome, earlier: _Outcome) -> bool:
     """Whether the client should get the last attempt's outcome instead of an earlier one.
 
-    Normally the last one wins, but an incomplete result is kept until a more complete one arrives. If that result is
-    from a node without the needed history, even a final error replaces it."""
+    Normally it should. But if the earlier result was merely incomplete, it is kept until a more complete one arrives.
+    An error that ends the retries replaces it in two cases, in which it could mislead the client: its node has pruned
+    the needed history, or no node has the needed block."""
     if earlier.gaps is None or earlier.gaps.reason is None:
         return True
     final = None if last.rejection else last.response
@@ -218,7 +224,8 @@ def _ending_at_head(job: Job, original: Job, advice: Advice) -> Job:
     are returned unchanged.
 
     On a fast chain, each retry of eth_getLogs could otherwise end in a newer block, whose logs the node is not known to
-    have indexed. The change holds for one attempt: if that fails, a reorg may have replaced the block."""
+    have indexed. Each attempt starts from the original body again, because a reorg may have replaced that block in the
+    meantime."""
     if not advice.head or (body := ending_at(original.call, advice.head)) is None:
         return job
     return replace(job, body=body, decision=job.decision and job.decision.requiring(advice.head))

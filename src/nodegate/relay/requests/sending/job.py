@@ -1,4 +1,5 @@
-"""A request that the relay sends to HAProxy, and the headers that carry its state there and back."""
+"""A request that the relay sends to HAProxy, and the internal headers that go with it: the guard's decision, the nodes
+that have failed it, and the time that it has waited."""
 
 from __future__ import annotations
 
@@ -30,17 +31,19 @@ class Job(Struct, frozen=True, kw_only=True, dict=True):
     decision: Decision | None = None
     """The guard's decision on the body. Without one, HAProxy validates the request itself."""
     read: Read = Read.FIRST_CHUNK
-    """How much of the response must have arrived before it is judged."""
+    """How much of the response the relay waits for at least, before it decides whether to retry."""
     reuse: bool = False
-    """Whether the first attempt may use an idle connection to HAProxy, which may just be closing."""
+    """Whether the first attempt may reuse an idle connection to HAProxy. HAProxy may close that at the same moment, so
+    set this only for requests that are safe to repeat."""
     waited_ms: int = 0
-    """How long the client's request has already waited for nodes to catch up."""
+    """Milliseconds that the client's request has already waited for lagging nodes to catch up."""
     is_part: bool = False
-    """Whether this job repeats some calls of another job's batch."""
+    """Whether this request is a retry of some failed calls from a larger batch."""
 
     @cached_property
     def call(self) -> Call:
-        """The body as a single JSON-RPC call, parsed at its first use. Any other body has no method or arguments."""
+        """The body, parsed as a single JSON-RPC call. For a batch or invalid JSON, a placeholder with an empty
+        method."""
         try:
             return parse_call(self.body)
         except Malformed:
@@ -62,18 +65,15 @@ def decision_in(header: str) -> Decision | None:
 
 
 def waited_in(header: str) -> int:
-    """Parse the header `WAITED`: the milliseconds that a request has waited for nodes to catch up.
-
-    Return 0 if it is absent, as with an HAProxy of an earlier release."""
+    """Parse the header with the milliseconds that a request has waited for lagging nodes to catch up. Return 0 if it is
+    empty or invalid."""
     with suppress(ValueError):
         return max(0, int(header))
     return 0
 
 
 def tried_header(attempts: Sequence[Attempt], advice: Advice) -> dict[str, str]:
-    """Build the header that tells HAProxy which nodes have failed a request, and how to choose the next one. It is
-    omitted if no attempt has failed.
-
-    The lane and the height in `advice` are left out, because they are already in the request's decision and body."""
+    """Build the header for a retry, which lists for HAProxy the nodes that have failed the request. It also has hints
+    for choosing the next node, such as the old data that it must keep. Return no header if no attempt has failed."""
     rest = Advice(advice.server, head_hash=advice.head_hash, need=advice.need)
     return {TRIED: format_attempts(attempts) + format_advice(rest)} if attempts else {}

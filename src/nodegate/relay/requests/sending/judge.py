@@ -32,7 +32,8 @@ class GapJudge:
         self._judged: list[Gaps] = []
 
     async def gaps(self, job: Job, response: HttpResponse, guard: Guard | None) -> Gaps | None:
-        """Find what a node's response lacks. Return None for HAProxy's own response, or one that it found faulty."""
+        """Find what a node's response lacks. Return None without checking if the response is HAProxy's own error, or if
+        HAProxy has already rejected it as a failure of the node."""
         rejected = parse_attempts(response.headers.get(TRIED, ""))
         is_fault = bool(rejected) and rejected[-1].reason is not RetryReason.BEHIND
         if guard is None or is_fault or not response.is_from_node:
@@ -65,6 +66,7 @@ class GapJudge:
         return earlier is not None and self.query.is_unproven(earlier, response.server, response.plain_body())
 
     async def _fetch(self, job: Job, lane: str, need: Need | None, body: bytes) -> bytes | None:
-        """Send a further call, and return its response unless the responding node lacks the data in `need`."""
+        """Send an extra call to check a result that looks incomplete, and return the response's body. Return None if
+        the responding node does not keep the old data in `need`, because its response then proves nothing."""
         server, text = await self._follow_up(job, body, lane)
         return text if need is None or self.query.has(need, server) else None

@@ -12,11 +12,12 @@ from nodegate.relay.http.messages import Content, Fields
 from nodegate.relay.requests.messages.bodies import CHUNK_BYTES
 
 MAX_BODY_BYTES = 2**20
-"""The largest body that is read whole. It suffices for HAProxy's messages, and a block without transaction bodies."""
+"""The size limit for responses to the relay's own small requests. It suffices for HAProxy's internal messages, and for
+a block without transaction bodies."""
 
 
 async def read_whole(content: Content) -> bytes:
-    """Read a whole body. Raises OSError if it breaks off, or exceeds `MAX_BODY_BYTES`."""
+    """Read a whole body. Raises OSError if it breaks off, or exceeds 1 MiB."""
     if (body := content.read_if_complete(MAX_BODY_BYTES)) is not None:
         return body
     parts = bytearray()
@@ -31,7 +32,7 @@ async def exchange(
 ) -> tuple[Reply, bytes]:
     """Send a request, and return the reply with its whole body. Raises OSError.
 
-    If the idle connection was just closing, the request is sent again on a new one."""
+    It reuses an idle connection if there is one. If that is reset, the request is sent again on a new connection."""
     try:
         reply = await client.request(method, target, fields, body, reuse=True)
     except ConnectionResetError:

@@ -47,7 +47,8 @@ async def run_job(
     missing fields. Raises OverBudget, and OSError if there is no usable response.
 
     - `results`: the pool's rules for recognising incomplete results. Without them, results are not checked.
-    - `advice`: may give the height at which the first attempt's log range ends, instead of `latest`."""
+    - `advice`: routing hints. For eth_getLogs, they may give a height that replaces `toBlock: "latest"` in the first
+      attempt."""
     started = time.monotonic()
     is_batch = is_array(job.body)
     judge = _judge_for(executor, job, results) if results and not is_batch else None
@@ -66,7 +67,8 @@ async def run_job(
 def _judge_for(executor: Executor, job: Job, results: Results) -> GapJudge | None:
     """Return a checker for missing data if the call's method can return incomplete results, and otherwise None.
 
-    A call to a specific node or to the history lane gets none, because its sender checks the result itself."""
+    Also return None if the relay has directed the call to a specific node or to the least-pruned nodes, as in a quorum
+    read. The code that has done so checks the result itself."""
     if not (by_method := results.rules):
         return None
     method = job.decision.call.method if job.decision else job.call.method
@@ -129,8 +131,8 @@ async def _follow_up(executor: Executor, job: Job, body: bytes, lane: str = "") 
     """Send an extra, free call that checks or completes a request's result. Return (responding server, response body);
     the body is None if no node responds.
 
-    The call needs a node as trusted as the original request does. The relay validates it, so that HAProxy sends it
-    straight to a node."""
+    If the client's request is restricted to trusted nodes, so is this call. It carries the guard's decision, so that
+    HAProxy sends it straight to a node."""
     decision = executor.decision_for(job)
     if decision is None or (guard := executor.guard()) is None:
         return "", None
@@ -146,7 +148,8 @@ async def _follow_up(executor: Executor, job: Job, body: bytes, lane: str = "") 
 
 
 async def _run_free(parent: Executor, job: Job) -> HttpResponse | None:
-    """Run a further job for the client of `parent`, without billing it. Return None if there is no response."""
+    """Send an extra request that completes a client's request, with retries, and without charging the client. Return
+    None if there is no response."""
     free = replace(job, fields=[*job.fields, (CHARGED, receipts.CHARGED)], waited_ms=parent.waited_ms)
     with suppress(OSError, OverBudget), Bill(parent.bill.pool) as bill:
         return await run_job(Executor(parent.gateway, parent.reservation, bill, parent.guard), free)

@@ -40,7 +40,8 @@ from nodegate.relay.requests.sending.job import Job, decision_header, waited_in
 from nodegate.relay.requests.sending.pipeline import run_job
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
-"""The headers of a response that the relay has assembled. HAProxy does not log it, because it has logged the parts."""
+"""The headers of a response that the relay has assembled. One of them keeps HAProxy from logging it, because HAProxy
+has already logged the calls from which it was assembled."""
 
 HOP_HEADERS = frozenset({"connection", "content-length", "expect", "keep-alive", "transfer-encoding"})
 """The hop-by-hop headers, which are not passed on: they describe one connection, or the framing of one message."""
@@ -54,10 +55,11 @@ _CLIENT_ONLY_HEADERS = re.compile(
 _TRACE_HEADERS = frozenset({"traceparent", "tracestate"})
 """The headers of W3C Trace Context.
 
-Their repeated lines are combined: `tracestate` is a list, and a repeated `traceparent` must stay invalid."""
+If a client sends one of them several times, the values are joined with commas. Keeping only one would lose entries of
+`tracestate`, or make a duplicate `traceparent` look valid."""
 
 _INTERNAL_HEADERS = re.compile(r"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
-"""Headers with which HAProxy identifies the client."""
+"""Matches the request headers that HAProxy adds for the relay, such as the client's address."""
 
 _IDENTITY_HEADERS = (CLIENT, PEER, ID, ROUTE, CONNECTION, CHARGED)
 
@@ -69,14 +71,14 @@ def policy_of(request: Request) -> str:
 
 def heights_of(request: Request) -> Heights:
     """Return the pool's block heights, such as its head and its finalized block, from the header that HAProxy adds to
-    the request. The guard's `formatHeights` writes it, with -1 for an unknown height."""
+    the request."""
     return parse_heights(request.headers[HEIGHTS])
 
 
 @lru_cache(maxsize=256)
 def parse_heights(text: str) -> Heights:
-    # The last two numbers default to -1 (unknown). An HAProxy of an earlier release, which may still run during an
-    # upgrade, omits them.
+    # Pad the header's numbers with -1 (unknown). During an upgrade, HAProxy may still run an older guard, which omits
+    # the last two.
     head, *past, final, cacheable, contested = map(int, [*text.split("|"), "-1", "-1"][:10])
     return Heights(
         head=None if head < 0 else head,
@@ -113,7 +115,8 @@ def trace_headers(request: Request) -> dict[str, str]:
 
 
 def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
-    """The headers, in lower case, for calls made on behalf of a client's request with these `headers`."""
+    """Build the headers for a call that the relay makes on a client's behalf: the client's end-to-end headers, and
+    those by which HAProxy identifies the client. The names are in lower case."""
     kept = {name.lower(): text for name, text in headers.items() if _is_copied(name)}
     for name in _TRACE_HEADERS.intersection(kept):
         kept[name] = ",".join(text for each, text in headers.items() if each.lower() == name)
@@ -130,7 +133,7 @@ class Sender:
 
     - `gateway`: the HTTP client for HAProxy.
     - `reservation`: the share of the memory budget against which responses count.
-    - `guards`: the pools' policies, which are needed for calls that carry a decision.
+    - `guards`: the pools' policies, for checking responses. Without them, incomplete results are not retried.
     - `bill`: collects the calls' charges to the API key, which the caller commits or cancels. Free calls need none."""
 
     def __init__(
@@ -152,7 +155,7 @@ class Sender:
 
     @property
     def guard(self) -> Guard:
-        """The guard with the request's policy. Raises what `Guards.for_policy` does."""
+        """The guard instance that has loaded this request's policy. Errors in loading the policy propagate."""
         assert self.guards is not None
         return self.guards.for_policy(policy_of(self.request))
 
@@ -177,7 +180,8 @@ class Sender:
     async def fetch(
         self, body: bytes, decision: Decision | None = None, node: Mapping[str, str] | None = None
     ) -> HttpResponse:
-        """POST a body, and read the whole response. Its memory stays reserved, and it need not be closed.
+        """POST a body, and read the whole response. The caller need not close it: its memory stays reserved until the
+        client's request ends.
 
         `node` has the headers that choose a node, if any."""
         return await self.fetch_at("POST", self.target, body, decision, node or {})
@@ -206,10 +210,11 @@ class Sender:
     async def report(self, decision: Decision, hits: Mapping[str, str]) -> bool:
         """Report cache hits to HAProxy, which admits, charges and logs them without calling a node. Raises OSError.
 
-        Return False if HAProxy refuses them, or is of an earlier release."""
+        Return False if HAProxy refuses the calls, for example for a rate limit, or still runs an older nodegate's
+        configuration that lacks this feature. The hits must then not be served."""
         headers = {**call_headers(self.request.headers), **decision_header(decision), **hits}
-        # This request cannot be retried, because the hits could be charged twice. So it takes a new connection: an idle
-        # one may just be closing.
+        # Report the cache hits on a new connection. HAProxy may close an idle one at any moment, and a retry could
+        # charge the client twice.
         reply = await self._gateway.request("POST", self.request.raw_path, headers.items(), b"", reuse=False)
         with reply:
             self.bill.add(reply.headers.pop(CHARGED, ""))
@@ -239,8 +244,8 @@ class Sender:
             await self._stream(response, headers, int(length) if length else None)
 
     async def relay(self, response: HttpResponse, call_id: str = "") -> None:
-        """Stream a response to the client. If `call_id` is given, a small response without that id is replaced by an
-        error."""
+        """Stream a response to the client. If `call_id` is given, a fully buffered body that is not a JSON-RPC response
+        with that id, such as an error page, is replaced by a JSON-RPC error."""
         if call_id:
             response = await as_response_to(call_id, response, self.reservation)
         self.bill.check(response.status, response.headers)
@@ -293,9 +298,10 @@ class Sender:
 
     @property
     def _waited_ms(self) -> int:
-        """How long the client's request has waited for nodes to catch up.
+        """Milliseconds that the client's request has waited for lagging nodes to catch up.
 
-        It is kept in the request's headers, which the senders of all its parts share. Concurrent waits count once."""
+        The value is stored in the request's headers, so that all parts of a split batch share it. If parts wait at the
+        same time, the longest wait counts, not the sum."""
         return waited_in(self.request.headers.get(WAITED, ""))
 
     def _optional_guard(self) -> Guard | None:
@@ -303,7 +309,10 @@ class Sender:
 
 
 def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:
-    """Return a response's headers for the client. Unless it has cache hits, HAProxy is told not to log it again."""
+    """Return a response's headers for the client, without the hop-by-hop ones.
+
+    HAProxy has already logged the relay's call to the node, so an added header suppresses a second log line. It is left
+    out for cache hits, which have not been logged yet."""
     headers = CIMultiDict(response.headers)
     for name in HOP_HEADERS:
         headers.popall(name, None)

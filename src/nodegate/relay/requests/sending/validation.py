@@ -19,9 +19,9 @@ from nodegate.relay.requests.sending.job import decision_in
 from nodegate.relay.requests.sending.sender import Sender, client_headers, heights_of, policy_of
 
 _OWN_FORWARDING_HEADERS = re.compile(r"forwarded$|x-forwarded-|x-real-ip$", re.IGNORECASE)
-"""The forwarding headers that are hidden from the guard, which would take them as a sign that the client is a proxy.
+"""Matches the forwarding headers, such as `X-Forwarded-For`, that the relay removes before it validates a request.
 
-HAProxy has removed the client's own, so any that remain are HAProxy's. The guard still sees `Via`."""
+HAProxy has added them, but the guard would take them as a sign that the client is a proxy."""
 
 
 def attached_decision(request: Request) -> Decision | None:
@@ -31,14 +31,15 @@ def attached_decision(request: Request) -> Decision | None:
 
 
 class Validator:
-    """Validates requests against their pool's policy, as HAProxy would. Raises the errors of `Guards.for_policy`."""
+    """Validates requests against their pool's policy, as HAProxy would. Errors in loading a policy propagate."""
 
     def __init__(self, paths: Paths) -> None:
         self.guards = Pools(paths)
         self._api_keys = paths.api_keys
 
     async def validate(self, request: Request, body: bytes) -> Decision:
-        """The decision on the client's request with this body."""
+        """Return the guard's decision on the client's request as if it had this body, which may be a part of its
+        batch."""
         guard, arguments = self._guard_for(request)
         target = encode(request.raw_path)
         return await offload(len(body), guard.validate, request.method, target, body=body, **arguments)

@@ -1,5 +1,5 @@
-"""Routes validators' requests: registrations go to all nodes, and a block request to a node that has the fee
-recipient."""
+"""Routes beacon validators' requests. Registrations, such as fee recipients, go to all nodes. A request to build a
+block goes to a node that has just been sent the proposer's fee recipient."""
 
 from __future__ import annotations
 

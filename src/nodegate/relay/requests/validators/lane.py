@@ -40,7 +40,7 @@ class Lane:
     def __init__(self, lanes: Lanes, sender: Sender, decision: Decision) -> None:
         self._lanes = lanes
         self._sender = sender
-        # The caller chooses each further node, so neither HAProxy nor the executor may repeat a request.
+        # Automatic retries are turned off, because the caller itself chooses which node to try after a failure.
         self._charge = OneCharge(admitted(decision, sender.request).without_retries(), sender.bill)
 
     @property
@@ -59,7 +59,8 @@ class Lane:
         return lane
 
     async def picks(self, *, backups: bool = True) -> list[str]:
-        """Return a value of the header `PICK` for each node, in an order that depends on the client.
+        """List the lane's nodes, each as the header value that makes HAProxy send a request to it. The order is seeded
+        by the client's address, so that a client keeps using the same node.
 
         Raises RelayRefusal if the lane has no node."""
         seed = zlib.crc32(self._sender.request.headers[CLIENT_NETWORK].encode())
@@ -79,8 +80,8 @@ class Lane:
     ) -> HttpResponse:
         """Send a request to the node that `pick` selects, and read the whole response. Raises OverBudget.
 
-        If that node refuses the connection, another one may respond; the header `ANSWERED` names it. If the node has
-        left the lane, the status is 503.
+        If that node refuses the connection, another one may respond; a response header names it. If the selected node
+        has left the lane, the status is 503.
 
         - `headers`: are added to the client's, and must be in lower case.
         - `free`: never charge the client for this request."""
@@ -97,5 +98,5 @@ class Lane:
         return response
 
     def settle(self) -> None:
-        """Bill the client's request if none of the requests to nodes has been charged for it."""
+        """Charge the client's API key for its request, unless one of the requests to nodes has already done so."""
         self._charge.settle()

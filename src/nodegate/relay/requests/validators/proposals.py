@@ -1,8 +1,7 @@
 """Block production: a node gets the proposer's fee recipient immediately before it is asked for the block.
 
-So the block is right even if the node has restarted and nobody has noticed. Asking has no side effects, so further nodes
-are asked if the first one fails or is slow.
-"""
+A beacon node forgets fee recipients when it restarts, so this keeps the fees from going to the wrong address. Building
+a block has no side effects, so further nodes are asked if the first one fails or is slow."""
 
 from __future__ import annotations
 
@@ -32,14 +31,15 @@ from nodegate.relay.validators.store import RegistrationStore, Scope
 log = logging.getLogger("nodegate.subscriptions")
 
 HEDGE_DELAY = 1.0
-"""Seconds after which the next node is asked too. A block must be published in the first four seconds of its slot."""
+"""Seconds to wait for a beacon node to build a block before another node is asked too. A block must be published in the
+first four seconds of its slot."""
 
 MAX_NODES = 8
-"""Nodes to ask for one block."""
+"""The most beacon nodes that are asked to build one block, if earlier ones fail or are slow."""
 
 MAX_WITHOUT_LOOKUP = 256
-"""The most fee recipients that are all sent before a block request. With more, it is cheaper to look the proposer
-up."""
+"""The number of stored fee recipients up to which a node is sent all of them before it builds a block. With more, it is
+cheaper to ask which validator is the proposer, and send only its fee recipient."""
 
 FEE_RECIPIENT_BYTES = 250
 """The memory that one fee recipient takes after it has been read from the store."""
@@ -50,13 +50,13 @@ _UNCOMPRESSED = {"Cache-Control": "no-store, no-transform"}
 """The response header that keeps HAProxy from compressing a block, which takes too long for megabytes of blobs."""
 
 _CLIENT_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_ACCEPTABLE})
-"""Statuses after which no further node is asked."""
+"""The HTTP statuses which mean that a request to build a block is itself invalid, so that no other node is asked."""
 
 
 class Proposal:
     """A validator's request that a node build the block of one slot.
 
-    - `scope`: returns where the pool's registrations of a given type are stored.
+    - `scope`: builds the query for the pool's stored registrations of one type, such as fee recipients.
     - `target`: the path and query of the request."""
 
     def __init__(
@@ -94,7 +94,8 @@ class Proposal:
             message = f"no block was built, because the node did not accept the fee recipient ({reason})"
             return error_response(HTTPStatus.SERVICE_UNAVAILABLE, message)
         preferences = await self._read(PROPOSER_PREFERENCES)
-        # The response is ignored, because a node that already has the proposer's preferences may reject them.
+        # Send the node the proposer's preferences for this slot. Errors are ignored, because a node that already has
+        # them may reject them as duplicates.
         await self._post(
             pick, PROPOSER_PREFERENCES, [each for each in preferences if each.last_slot == self._slot]
         )
@@ -107,13 +108,14 @@ class Proposal:
         return response
 
     async def _prepare(self, pick: str) -> list[HttpResponse]:
-        """Send a node all fee recipients if there are few, and otherwise the proposer's. Return the node's
-        responses."""
+        """Make sure that a node has the proposer's fee recipient before it builds a block, and return its responses.
+
+        If few fee recipients are stored, all are sent, which saves asking which validator is the proposer."""
         few = await self._read(FEE_RECIPIENTS, limit=MAX_WITHOUT_LOOKUP + 1)
         if len(few) <= MAX_WITHOUT_LOOKUP:
             responses = await self._post(pick, FEE_RECIPIENTS, few)
-            # The node's responses are final unless it has rejected the list with status 400. Another validator's fee
-            # recipient may have caused that, so the proposer's is then sent alone.
+            # If the node rejects the list of fee recipients with status 400, another validator's entry may be the
+            # cause. In that case continue below, and send only the proposer's.
             if not responses or responses[-1].status != HTTPStatus.BAD_REQUEST:
                 return responses
         # Only the proposer's fee recipient is read from the store, or all of them if the node cannot name the proposer.
@@ -153,8 +155,8 @@ class Proposal:
     async def _read(self, topic: Topic, *, key: str | None = None, limit: int = -1) -> list[Registration]:
         try:
             return await self._store.read(self._scope(topic), key=key, limit=limit)
-        # If the store fails, the block is requested without sending registrations first. The node most likely
-        # has them already.
+        # If the database of validator registrations fails, the node is asked to build the block without being sent them
+        # first. The node most likely has them already.
         except Unavailable as error:
             log.error("%s", error)
             return []

@@ -1,4 +1,5 @@
-"""Registrations: sends a client's request to all nodes of its lane, and stores what one of them has accepted."""
+"""Sends a validator client's registrations, such as fee recipients, to all nodes of the lane. Once a node has accepted
+them, they are stored so that they can be replayed to nodes later."""
 
 from __future__ import annotations
 
@@ -19,7 +20,8 @@ from nodegate.relay.validators.store import RegistrationStore, Scope
 log = logging.getLogger("nodegate.subscriptions")
 
 GRACE_SECONDS = 0.5
-"""How long the client waits for the other nodes after one has accepted. Slower ones still get the request."""
+"""Seconds to wait for the other nodes after one has accepted a validator's registrations, so that the client learns of
+rejections. Requests to slower nodes continue in the background."""
 
 PARSED_SIZE_FACTOR = 3
 """The memory for parsed registrations, as a multiple of the size of their body."""
@@ -38,8 +40,8 @@ Copies = Sequence[asyncio.Task[HttpResponse]]
 
 
 class Registrar:
-    """Sends registrations to all nodes and stores them. It owns the copies still in flight after the client's
-    response."""
+    """Sends validators' registrations to all nodes, and stores them. Requests to slow nodes continue in its background
+    tasks after the client has its response."""
 
     def __init__(self, store: RegistrationStore) -> None:
         self._store = store
@@ -49,7 +51,7 @@ class Registrar:
         await self._tasks.close()
 
     async def register(self, lane: Lane, scope: Scope, content_type: str, body: bytes) -> HttpResponse:
-        """Send a client's registrations to all nodes, and return the client's response. Raises RelayRefusal and
+        """Send a client's registrations to all nodes, and return the response for the client. Raises RelayRefusal and
         OverBudget."""
         if len(body) > MAX_BODY_MIB * 2**20:
             raise _refusal("registration-limit", f"{MAX_BODY_MIB} MiB per request")
@@ -88,8 +90,8 @@ class Registrar:
         try:
             has_room = await self._store.has_room(scope, registrations)
         except Unavailable:
-            # If the store fails, its capacity goes unchecked, because the nodes need the registrations anyway. The
-            # client gets an error later, if storing them fails too.
+            # The database is unavailable, so skip the check that it has space for these registrations: the nodes need
+            # them anyway. The client gets an error later, if storing them fails too.
             return registrations
         if not has_room:
             raise full
