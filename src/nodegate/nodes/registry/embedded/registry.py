@@ -72,6 +72,7 @@ class DatabaseFile(SqliteFile):
         self._last_fingerprint: Fingerprint | None = None  # the file as we left it
         self._commits = 0  # SQLite increments this when another connection commits
         self._seen = False
+        self._is_locked = False  # whether another program's lock has outlasted the last transaction
         has_backup = self._form.application == _FORM.application
         self._cost_of_new_file = (
             "its nodes are kept until you confirm" if has_backup else "what only it holds is then lost"
@@ -79,10 +80,16 @@ class DatabaseFile(SqliteFile):
 
     def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
         """As `SqliteFile.transact`. A read also works while another program has locked the file without changing it."""
+        if self._db is not None:
+            # If every read waited for the same lock again, commands would time out in the queue behind them.
+            may_bypass = self._is_locked and not write and self._is_unchanged()
+            self._db.execute(f"PRAGMA busy_timeout = {0 if may_bypass else round(self._form.busy * 1000)}")
+        self._is_locked = False
         try:
             return super().transact(work, write=write)
         except Unavailable as error:
-            if write or code_of(error.__cause__) != sqlite3.SQLITE_BUSY or not self._is_unchanged():
+            self._is_locked = code_of(error.__cause__) == sqlite3.SQLITE_BUSY
+            if write or not self._is_locked or not self._is_unchanged():
                 raise
             unlocked = f"{self._path.as_uri()}?immutable=1"
             with suppress(sqlite3.Error), closing(sqlite3.connect(unlocked, uri=True)) as db:

@@ -276,6 +276,19 @@ async def test_a_locked_file_is_read_unless_it_has_changed_since(
             await registry.read()
 
 
+async def test_only_the_first_read_waits_for_a_lasting_lock(registry: SqliteRegistry, path: Path) -> None:
+    def timeout(db: sqlite3.Connection) -> int:
+        return db.execute("PRAGMA busy_timeout").fetchone()[0]
+
+    node = await registry.put(a_node())
+    usual = await registry.transact(timeout)
+    with closing(sqlite3.connect(path, isolation_level=None)) as holder:
+        holder.execute("BEGIN EXCLUSIVE")
+        for _ in range(3):
+            assert (await registry.read()).nodes == (node,)
+    assert [await registry.transact(timeout, write=False) for _ in range(2)] == [0, usual]
+
+
 async def test_a_write_waits_for_a_reader_in_another_program(registry: SqliteRegistry, path: Path) -> None:
     node = await registry.put(a_node())
     with closing(sqlite3.connect(path, isolation_level=None)) as reader:
