@@ -142,6 +142,7 @@ async def test_a_running_gateway_rebuilds_files_before_they_are_needed(how: str)
 async def test_primary_data_that_was_damaged_during_a_stop_is_reported_and_kept(how: str) -> None:
     async with furnished() as rig:
         gateway = rig.gateway
+        await until((gateway.state / "key-usage.db").exists, what="the first usage is stored")
         await rig.stop()
         names = PRIMARY.keys() - {"registry.db", "token", "metrics-token"}  # they prevent a start
         damaged = damage([gateway.state / name for name in names], how)
