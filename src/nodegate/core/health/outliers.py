@@ -102,7 +102,7 @@ class Ejection:
     relapse."""
 
     methods: frozenset[str]
-    """The RPC methods for which the daemon was testing the node when it ejected it."""
+    """The RPC methods that the node was suspected of failing, and that the daemon tests with calls of its own."""
     reason: str
     since: Instant
     """The time at which the node was ejected."""

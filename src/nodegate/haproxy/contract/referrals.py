@@ -233,11 +233,17 @@ class Referral(RecordText, frozen=True, kw_only=True):
 
     # How to query the pool's nodes, according to the policy.
     form: str = ""
+    """The request format of the pool's policy: `jsonrpc`, `command` (IRI) or `rest`."""
     head_field: str = ""
+    """The response field that holds a node's head height, or `@NAME` for a header; empty if the policy defines none."""
     head_requests: str = ""
+    """The space-separated methods or paths that ask a node for its head, in the order in which to try them."""
     block_field: str = ""
+    """The field that holds the height in a node's response to a call for a block."""
     block_call: str = ""
+    """The body of the JSON-RPC call for a block, with `{height:hex}` in place of its height; empty if there is none."""
     transaction_lookup: str = ""
+    """The method that finds the request's transaction by its hash, such as `eth_getTransactionByHash`."""
 
 
 class RecordQuery(Struct, frozen=True, kw_only=True):

@@ -43,8 +43,9 @@ async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Au
             break
         await asyncio.sleep(RETRY_DELAY)
     pool = current()
-    # The nodes that repeat the audited call count as caught up if they have advanced at all, even if they are still
-    # behind. Otherwise the audited node could evade audits by claiming to be far ahead.
+    # The retry is the audit's last attempt if the nodes that check the result have reached the audited node's height,
+    # or have at least advanced since the previous attempt. Insisting on that height would let the audited node evade
+    # audits by claiming to be far ahead.
     has_caught_up = target is None or lowest(pool) >= target or lowest(pool) > lowest(audit.pool)
     # The audited node may have responded from a block that a reorg has since replaced. The retry treats none of its
     # blocks as finalized, so that a difference from the now finalized block is not taken for a lie.

@@ -98,8 +98,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     sources: dict[str, Source]
     """The nodes whose responses may be cached, by node id."""
     inactive: frozenset[str] = frozenset()
-    """The nodes that are drained, down or in doubt, each as `ID@DIGEST`. A cache entry is not served if all the nodes
-    that supplied it are among these."""
+    """The nodes that are drained, down or in doubt. Each is its id and a digest of its pool and URL, such as
+    `eu-1@3fa85f64`. A cache entry is not served if all the nodes that supplied it are among these."""
     max_batch: int = 1
     """The most calls that the cache may send to a node in one batch."""
     rules: dict[str, MethodRules] = {}

@@ -48,8 +48,8 @@ async def search(ctx: RoutingContext) -> Instruction | None:
         nodes += [node for node in others if node not in nodes and node.server != referral.server]
         if node := _next_in_lane(ctx, nodes):
             return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(node.server)))
-    # Stop here if the relay has itself sent this request to get a second node's response. The routing decision for the
-    # original request compares the two.
+    # The relay may have sent this very request to get a second opinion on another node's response. It must not seek
+    # further opinions here: the handling of the client's original request compares both responses.
     if referral.referred:
         return None
     for node in [node for node in nodes if _is_worth_comparing(ctx, node)][:MAX_COMPARED]:

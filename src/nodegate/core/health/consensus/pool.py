@@ -200,8 +200,8 @@ class PoolState:
             # when an outvoted node's grace period ends, so that it is ejected on time. Tied votes eject nobody, and so
             # set no deadline.
             deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
-            # A comparison starts at once when a node is due for ejection. A second one may follow right after it, in
-            # case a reorg has made the first inconclusive.
+            # When a node is due for ejection, a round of comparing the nodes' data starts at once. The deadline stays
+            # urgent slightly beyond that round's start, which allows a second round if a reorg spoils the first.
             is_urgent = any(self.round_at - MIN_ROUND_INTERVAL < deadline <= now for deadline in deadlines)
             is_imminent = any(now < deadline <= now + SLOW_ROUND_DURATION for deadline in deadlines)
             is_due = is_urgent or (now - self.round_at >= RECHECK_DELAY and not is_imminent)

@@ -4,7 +4,8 @@
 --
 --   lua.nodegate_await_homes TABLE   an action for a client without a known home gateway: waits until the stick table
 --                                    of home gateways has stopped growing, and looks txn.home up again. A new HAProxy
---                                    worker gets requests before the table, and would claim other gateways' clients.
+--                                    worker gets requests before it has received the table from its peers, and would
+--                                    otherwise claim other gateways' clients.
 --   lua.nodegate_new_tip             a converter: a pool's newest block for the other gateways, if it has changed
 --   lua.nodegate_merge_tip           a converter: records the newest block that another gateway has seen
 

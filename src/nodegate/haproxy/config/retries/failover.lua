@@ -55,7 +55,7 @@ do
   -- step gives three flags ("0" or "1") and the server's name. The flags say whether:
   -- - the node is neither a backup nor deprioritised;
   -- - it has the newest block that the client has seen;
-  -- - it has served the client at a height that the guard does not know yet.
+  -- - it has just sent the client a result that names no block, such as a balance, which other nodes may be behind.
   local function floor_lines(txn)
     local ticket = txn:get_var(Var.FLOOR)
     local lines = ticket and record.floor(txn.f:be_name(), ticket, "", false) or ""

@@ -218,9 +218,9 @@ pub const Floor = struct {
         if (pool.branches.isNewRival(node.unproven)) {
             self.advance(pool, .{ .block = .{ .height = node.unproven.height +| 1 }, .at = at });
         } else if (node.unproven.hash != 0 and node.unproven.height == self.block.height) {
-            // The node that served the client last mentioned a block as high as the newest that the client has seen.
-            // The client may have received that block too, so its hash is recorded, in case there is a fork at this
-            // height.
+            // Some response of this node, such as a transaction receipt, has named a block at the greatest height that
+            // the client has seen. That response may have gone to this client, so the block's hash counts as seen too,
+            // in case there is a fork at this height.
             self.advance(pool, .{ .block = node.unproven, .node = read.node, .at = read.ended });
         }
         // The greatest height in the node's recent responses also counts as seen by the client, which may have received
@@ -318,7 +318,8 @@ pub const Floor = struct {
         return grown >= std.math.clamp(live, 1, 2) and self.hasGrownAbove(reader, possible_end, read.started);
     }
 
-    /// True if, at the time `at`, `node` was above `height`, and higher than when the client saw its newest block.
+    /// True if a node had passed a given height by a given time, and had also gained a block since the client was shown
+    /// the newest block that it knows. A stalled node thus never qualifies.
     fn hasGrownAbove(self: Floor, node: *const Node, height: u64, at: Stamp) bool {
         return node.history.highest(at).height > @max(height, node.history.highest(self.at).height);
     }

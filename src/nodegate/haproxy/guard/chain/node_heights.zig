@@ -264,7 +264,8 @@ pub const Pool = struct {
     /// The last block that the relay has sent to subscribers without saying who they are. All of the pool's clients are
     /// assumed to have seen it.
     announced: floors.Floor = .{},
-    /// When the relay last sent subscribers a reorg that all of the pool's clients are assumed to have seen.
+    /// When the relay last notified subscribers of a reorg without naming those subscribers to the guard. Any client of
+    /// the pool may be one of them, so all are assumed to have seen the reorg.
     announced_reorg_at: Stamp = 0,
     /// The time, in ms, until which all clients are assumed to have seen the last block that the relay has sent to
     /// subscribers. The relay extends it for as long as it has subscribers.

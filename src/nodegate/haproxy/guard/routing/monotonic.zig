@@ -123,9 +123,9 @@ const Ticket = struct {
         return .{ .block = .{ .height = self.height, .hash = self.hash }, .node = self.node, .at = self.at };
     }
 
-    /// The block that `node` must have to serve the client: the newest that the client may have seen. If another node
-    /// has sent the client a response that named no block, such as a balance, that node's next head counts as seen. The
-    /// result is null while that head is unknown.
+    /// Return the block that a node must have to serve the client: the newest that the client may have seen. For
+    /// example, node A has sent the client a balance, which names no block. That balance is no newer than the head that
+    /// A reports afterwards, so any other node must have that head. Return null until A has reported it.
     fn floorFor(self: *const Ticket, node: u64, pool: *node_heights.Pool, now: i64) ?floors.Floor {
         var advanced = self.floor();
         for (self.openReads()) |*open| {

@@ -43,9 +43,9 @@ const default_lane = "read";
 /// HAProxy runs its additional rules.
 const special_lanes = [_][]const u8{ "subscriptions", "issuer" };
 const max_id_bytes = 1024;
-/// The most calls in a fully cacheable batch that HAProxy handles itself. Other batches with possibly large results go
-/// through the relay, which buffers the response. Wallets poll in batches up to this size, and mostly hit the head
-/// cache.
+/// The most calls in a batch that skips the relay because the head cache can store all of them. Wallets poll in such
+/// batches, and mostly get cache hits. A longer batch with possibly large results goes through the relay, which buffers
+/// the response so that it can retry.
 const max_polling_calls = 8;
 /// Size of the proof-of-work nonce at the end of a block that is submitted in binary form.
 const nonce_bytes = 8;

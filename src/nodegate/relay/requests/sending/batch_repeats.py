@@ -202,8 +202,8 @@ class BatchCalls:
                     repeated.add(lacking.id)
                     parts += [text[done:start], lacking]
                     done = end
-            # Hold the last bytes back until the next chunk arrives, because they may be the start of a failed call's
-            # response.
+            # The last bytes may be the start of an error or a miss that continues in the next chunk. They are not
+            # passed to the client yet, so that a retry can still replace that whole response.
             passed = max(done, len(text) - MAX_LACKING_BYTES) if chunk else len(text)
             yield [*parts, text[done:passed]]
             offset += passed
