@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 import aiohttp
 from aiohttp import web
+from yarl import URL
 
 from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import Conflict, Malformed, Refused, Unavailable
@@ -71,6 +72,8 @@ class Link:
         secret = await self._cached_secret()
         nonce = secrets.token_hex(12)
         timestamp = f"{time.time():.3f}"
+        # The peer verifies the path as it is sent, where an IPv6 address has percent-encoded brackets.
+        path = URL(path).raw_path_qs
         headers = {
             TIME_HEADER: timestamp,
             NONCE_HEADER: nonce,

@@ -49,6 +49,8 @@ async def test_a_request_is_served_if_its_signature_and_its_time_are_valid() -> 
 
         await until(answers, what="the link listens")
         assert await asked() == (b"7!", "state")
+        for address in ("192.0.2.1:14269", "[2001:db8::1]:14269", "[fe80::1%wg0]:14269"):
+            assert await asked(path=f"/x?after={address}") == (f"{address}!".encode(), "state")
         wrong_secret = await asked(a_link(place, b"other"))
         assert isinstance(wrong_secret, Refused)
         assert "different secrets" in str(wrong_secret)
