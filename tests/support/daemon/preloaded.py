@@ -1,8 +1,8 @@
 """A program for `starting.py`: it has nodegate's modules loaded, and forks a `nodegate` for each request that it gets.
 
 It is given the number of a socket. A request is a JSON object with `arguments`, `environ` and `folder`, and comes with
-files: a socket that receives the process id and later its exit code, the network namespace, standard output,
-standard error, and standard input if the process has any.
+files: a socket that receives the process id and later its exit code, the network namespace if the request says
+`has_network`, standard output, standard error, and standard input if the process has any.
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from typing import Any
 from nodegate.cli import COMMANDS, main, module_of
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.web.api.app import api_router
-from support.namespaces import enter_network
 
 LONGEST = 200_000
 """Bytes of a request: mostly the environment."""
@@ -79,8 +78,12 @@ def serve(requests: socket.socket) -> None:
 
 def become(request: dict[str, Any], files: list[int]) -> None:
     """Take over what a program gets from whoever starts it."""
-    enter_network(files[1])
-    for file, number in zip(files[2:], (1, 2, 0), strict=False):
+    # The tests of 0.7.0 use this program too. They send no namespace, and do not have this module.
+    if request.get("has_network"):
+        from support.namespaces import enter_network
+
+        enter_network(files.pop(1))
+    for file, number in zip(files[1:], (1, 2, 0), strict=False):
         os.dup2(file, number)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
     path = os.environ.get("PYTHONPATH")

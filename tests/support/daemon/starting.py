@@ -57,7 +57,12 @@ async def start(
     environ: Mapping[str, str] | None = None,
 ) -> Started:
     """`nodegate` with these arguments, in this folder, network namespace and environment, with `environ` on top."""
-    request = {"arguments": arguments, "environ": {**os.environ, **(environ or {})}, "folder": os.getcwd()}
+    request = {
+        "arguments": arguments,
+        "environ": {**os.environ, **(environ or {})},
+        "has_network": True,
+        "folder": os.getcwd(),
+    }
     reports, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     reports.setblocking(False)
     with theirs, open_network() as network:
