@@ -53,6 +53,14 @@ SCENARIOS: dict[str, dict[tuple[str, str], str]] = {
         ("test_joining::test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again", "/rotate: 200"): (
             "Wrong result: the API refused to rotate a joined pool's key, which 0.6.0 did."
         ),
+        ("test_cometbft::test_subscribers_share_a_node_and_are_disconnected", "TimeoutError"): (
+            "Nodes are compared with CometBFT's method `blockchain`. The release's simulated node lacks it, so its "
+            "fork is not found. Today's scenario of this name is the same, with a node that has the method."
+        ),
+        ("test_providers::test_providers_serve_like_other_nodes_and_their_keys", "db-journal"): (
+            "The registry, which holds providers' keys, keeps its rollback journal as a reserve for a full disk. "
+            "Today's scenario of this name checks that only the owner can read that file too."
+        ),
     },
 }
 """A release's scenarios that fail today. Each key is the beginning of `MODULE::NAME`, and a part of the failure's message."""
