@@ -82,8 +82,10 @@ class DatabaseFile(SqliteFile):
         """As `SqliteFile.transact`. A read also works while another program has locked the file without changing it."""
         if self._db is not None:
             # If every read waited for the same lock again, commands would time out in the queue behind them.
-            may_bypass = self._is_locked and not write and self._is_unchanged()
-            self._db.execute(f"PRAGMA busy_timeout = {0 if may_bypass else round(self._form.busy * 1000)}")
+            with suppress(sqlite3.Error, OSError):  # the transaction reports these, with advice
+                may_bypass = self._is_locked and not write and self._is_unchanged()
+                timeout_ms = 0 if may_bypass else round(self._form.busy * 1000)
+                self._db.execute(f"PRAGMA busy_timeout = {timeout_ms}")
         self._is_locked = False
         try:
             return super().transact(work, write=write)
